@@ -6,6 +6,9 @@ use bytes::{Buf as _, BufMut as _};
 use super::{
     certificate::{CERTIFICATE_BYTES, MemberCertificate, take_array},
     frames::put_frame,
+    mesh::{
+        NEIGHBOURS_BYTES_MAX, NeighbourReport, SHORT_PROGRESS_BYTES_MAX, put_report, take_report,
+    },
     multicast::{CHUNK_BYTES, ControlFrame, take_counter},
 };
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
@@ -120,6 +123,7 @@ pub(crate) enum ControlStreamFrame {
     Ack(DirectAck),
     /// The writer's uptime in milliseconds.
     Clock(u64),
+    Neighbours(NeighbourReport),
 }
 
 impl ControlStreamFrame {
@@ -128,6 +132,8 @@ impl ControlStreamFrame {
             b'i' => Some(CERTIFICATE_BYTES),
             b't' => Some(8),
             b'q' => Some(16),
+            b'a' => Some(SHORT_PROGRESS_BYTES_MAX),
+            b'n' => Some(NEIGHBOURS_BYTES_MAX),
             _ => ControlFrame::length_max(kind),
         }
     }
@@ -136,6 +142,7 @@ impl ControlStreamFrame {
         match self {
             Self::Chain(frame) => frame.encode(out),
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
+            Self::Neighbours(report) => put_frame(out, b'n', |out| put_report(out, report)),
             Self::Hello(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
             Self::Ack(DirectAck { next, lost }) => put_frame(out, b'q', |out| {
                 out.put_u64(next.0);
@@ -153,6 +160,8 @@ impl ControlStreamFrame {
                 lost: take_counter(body)?,
             })),
             b't' => take_counter(body).map(Self::Clock),
+            b'a' => ControlFrame::parse_short(body).map(Self::Chain),
+            b'n' => take_report(body).map(Self::Neighbours),
             _ => ControlFrame::parse(kind, body).map(Self::Chain),
         }
     }

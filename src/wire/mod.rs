@@ -66,6 +66,8 @@ pub(crate) mod link;
 #[cfg(feature = "client")]
 pub(crate) mod members;
 #[cfg(feature = "client")]
+pub(crate) mod mesh;
+#[cfg(feature = "client")]
 pub(crate) mod multicast;
 mod object;
 #[cfg(feature = "client")]

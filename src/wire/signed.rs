@@ -9,6 +9,7 @@ use ring::digest::{Context, SHA256};
 use super::{
     certificate::{CERTIFICATE_BYTES, MemberCertificate, Signature, signing_context, take_array},
     frames::put_frame,
+    mesh::{FAN_OUT_BYTES_MAX, FanOutFrame},
     multicast::{EntryFrame, LogOffset, MessageChunk, MessageLogId, put_addressee, take_counter},
 };
 use crate::base::ids::MemberId;
@@ -86,6 +87,7 @@ pub(crate) enum EntryStreamFrame {
     Entry(EntryFrame),
     /// A chunk that has taken a shortcut, and the members that have been sent it too.
     Early(EntryFrame, Vec<MemberId>),
+    FanOut(FanOutFrame),
     /// Precedes the first batch of its log.
     Certificate(MemberCertificate),
     Batch(SignedBatch),
@@ -96,6 +98,7 @@ pub(crate) enum EntryStreamFrame {
 impl EntryStreamFrame {
     pub(crate) fn length_max(kind: u8) -> Option<usize> {
         match kind {
+            b'b' => Some(FAN_OUT_BYTES_MAX),
             b'e' => Some(1 + 8 * SERVED_MAX + EntryFrame::length_max(b'c')?),
             b'g' => Some(96 + 32 * BATCH_CHUNKS_MAX),
             b'i' => Some(CERTIFICATE_BYTES),
@@ -112,6 +115,7 @@ impl EntryStreamFrame {
                 frame.encode_body(out);
             }),
             Self::Certificate(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
+            Self::FanOut(frame) => frame.encode(out),
             Self::Batch(batch) => batch.encode(out),
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
         }
@@ -119,6 +123,7 @@ impl EntryStreamFrame {
 
     pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         match kind {
+            b'b' => FanOutFrame::parse(&mut body).map(Self::FanOut),
             b'e' => {
                 let served = take_served(&mut body)?;
                 Some(Self::Early(EntryFrame::parse(b'c', body)?, served))

@@ -1,6 +1,6 @@
 //! What a link offers to the other parts of the core, whatever protocol and path it runs on.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 
@@ -94,6 +94,9 @@ pub(super) trait FrameChannel {
 
     /// Queues a frame that is dropped if it cannot be sent soon.
     fn send_datagram(&mut self, frame: Bytes, now: Instant);
+
+    /// Returns the smoothed round-trip time, which includes the delay in queues.
+    fn round_trip(&self) -> Duration;
 }
 
 /// The links, as end-to-end delivery sees them.
@@ -106,6 +109,13 @@ pub(super) trait FrameLinks {
 
     /// Asks for a link to a member, or keeps it in use. Returns whether one is worth waiting for.
     fn want(&mut self, member: MemberId) -> bool;
+
+    /// Returns the number of members that the service last gave. It is `None` before the first
+    /// answer, and in a node that opens no member links.
+    fn room_size(&self) -> Option<usize>;
+
+    /// Asks the service for that number soon, because it is evidently out of date.
+    fn refresh_room_size(&mut self);
 }
 
 /// The links, as messages see them. A link that is missing or not up takes and gives nothing.

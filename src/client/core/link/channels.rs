@@ -1,5 +1,7 @@
 //! Offers both link protocols to messaging through one interface.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{
@@ -43,6 +45,10 @@ impl FrameChannel for QuicTransport {
     fn send_datagram(&mut self, frame: Bytes, now: Instant) {
         Self::send_datagram(self, frame, now);
     }
+
+    fn round_trip(&self) -> Duration {
+        Self::round_trip(self)
+    }
 }
 
 impl FrameLinks for Links {
@@ -78,6 +84,14 @@ impl FrameLinks for Links {
         is_encrypted
             .filter(|_| self.table.get(LinkId::Member(member)).is_none())
             .unwrap_or_else(|| Self::want(self, member))
+    }
+
+    fn room_size(&self) -> Option<usize> {
+        self.member_count()
+    }
+
+    fn refresh_room_size(&mut self) {
+        self.ask_for_peers_soon();
     }
 }
 

@@ -51,6 +51,7 @@ impl ReliableDelivery {
                 keyring,
                 peers: Default::default(),
                 lookups: Default::default(),
+                mesh: Default::default(),
             },
             sending: OutgoingMessages::default(),
             receiving: IncomingMessages::default(),
@@ -145,6 +146,9 @@ impl ReliableDelivery {
                         let Some(peer) = self.transport.peers.get_mut(id) else { continue };
                         LinkClock::read(&mut peer.clock, uptime, self.transport.logs.now());
                     }
+                    (ControlStreamFrame::Neighbours(report), _) => {
+                        self.transport.handle_report(id, report);
+                    }
                     (ControlStreamFrame::Ack(ack), _) => {
                         self.sending.handle_ack(&mut self.transport, id, ack)
                     }
@@ -162,11 +166,13 @@ impl ReliableDelivery {
     }
 
     /// Writes pending frames to every link, as far as it has room. A closing node sets `is_urgent`,
-    /// which sends acknowledgements immediately instead of waiting for their next batch.
+    /// which sends at once the acknowledgements and entries that would otherwise wait.
     pub(super) fn send(&mut self, links: &mut impl FrameLinks, is_urgent: bool) {
         if self.transport.peers.iter().next().is_some() {
-            self.transport.sign_and_flood();
+            self.transport.sign_and_spread();
         }
+        self.transport.drive_mesh(links);
+        let report = self.transport.own_report();
         self.sending.send_addressed(&mut self.transport, links);
         for id in self.transport.peers.ids() {
             let (Some(peer), Some(channel)) = (self.transport.peers.get_mut(id), links.frames(id))
@@ -174,17 +180,26 @@ impl ReliableDelivery {
                 continue;
             };
             peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
+            peer.send_report(channel, report, &self.transport.logs);
             let LinkId::Neighbour(part) = id else { continue };
             channel.send(OutStream::Control, &mut |out| {
                 let Some(frame) = self.transport.logs.poll_control(part, is_urgent) else {
                     return false;
                 };
-                frame.encode(out);
+                if peer.report.is_some() {
+                    frame.encode_short(out);
+                } else {
+                    frame.encode(out);
+                }
                 true
             });
+            if is_urgent {
+                self.transport.logs.forward_lazy_entries(part);
+            }
+            let round_trip = channel.round_trip();
             channel.send(OutStream::Entries, &mut |out| {
                 peer.write_entry(out, self.transport.logs.now(), || {
-                    self.transport.logs.poll_entry(part)
+                    self.transport.logs.poll_entry(part, round_trip)
                 })
             });
         }

@@ -11,6 +11,7 @@ mod instance;
 mod joining;
 mod lines;
 mod member_links;
+mod mesh;
 mod original;
 mod outage;
 mod pages;

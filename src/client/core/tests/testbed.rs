@@ -41,6 +41,10 @@ pub(super) struct Testbed {
     pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
     /// All requests to the service, with their times and nodes.
     pub(super) requests: Vec<(Instant, usize, String)>,
+    /// All events of the programs, with their times and nodes.
+    pub(super) events: Vec<(Instant, usize, NodeEvent)>,
+    /// The bytes that each node has sent in datagrams or to the relay, with IP and UDP headers.
+    pub(super) uploads: Vec<usize>,
     pub(super) connections: usize,
     pub(super) links_lost: usize,
     url: String,
@@ -80,6 +84,8 @@ impl Testbed {
             ignored: None,
             direct_sends: Vec::new(),
             requests: Vec::new(),
+            events: Vec::new(),
+            uploads: Vec::new(),
             connections: 0,
             links_lost: 0,
             url: url.to_owned(),
@@ -101,6 +107,7 @@ impl Testbed {
         self.lines.push(line);
         self.nodes.push(self.new_core(node, node as u64, adjust));
         self.timeouts.push(self.now);
+        self.uploads.push(0);
         self.give(node, Input::Timeout);
     }
 
@@ -196,6 +203,13 @@ impl Testbed {
     /// Records an action for the test, and passes it to the network.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no test inspects the other actions")]
     fn execute(&mut self, node: usize, mut action: Action) {
+        self.uploads[node] += match &action {
+            Action::Transmit { bytes, .. } | Action::WriteRelay { bytes, .. } => bytes.len() + 28,
+            Action::TransmitBatch { bytes, segment_size, .. } => {
+                bytes.len() + 28 * bytes.len().div_ceil(*segment_size)
+            }
+            _ => 0,
+        };
         match &mut action {
             Action::Connect { request, .. } => {
                 let is_join = request.contains("CONNECT");
@@ -222,6 +236,7 @@ impl Testbed {
             }
             Action::Emit(event) => {
                 self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
+                self.events.push((self.now, node, event.clone()));
                 return;
             }
             _ => {}

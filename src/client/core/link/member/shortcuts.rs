@@ -182,6 +182,15 @@ impl Links {
         })
     }
 
+    /// Returns the number of members in the service's last answer, if there has been an answer.
+    pub(in crate::client::core::link) fn member_count(&self) -> Option<usize> {
+        usize::try_from(self.members.search.members).ok().filter(|count| *count > 0)
+    }
+
+    pub(in crate::client::core::link) fn ask_for_peers_soon(&mut self) {
+        self.members.search.ask_soon(self.now);
+    }
+
     /// Returns whether the service is to be asked for random members now.
     pub(in crate::client::core) fn poll_peers_request(&mut self) -> bool {
         let now = self.now;

@@ -35,7 +35,7 @@ mod sender;
 mod store;
 mod view;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use self::{
     audience::Audience,
@@ -407,8 +407,26 @@ impl ChainLogs {
         self.receiver.is_news(frame, &self.store, &self.view())
     }
 
-    pub(crate) fn handle_early(&mut self, frame: &EntryFrame, proof: &Arc<BatchProof>) -> bool {
-        self.apply(|logs, view| logs.receiver.handle_early(frame, proof, &mut logs.store, view))
+    pub(crate) fn handle_early(
+        &mut self,
+        frame: &EntryFrame,
+        proof: &Arc<BatchProof>,
+        served: Option<Sides<bool>>,
+    ) -> bool {
+        let is_kept = self.apply(|logs, view| {
+            logs.receiver.handle_early(frame, proof, served, &mut logs.store, view)
+        });
+        self.append_fanned_out(frame.log);
+        is_kept
+    }
+
+    /// Appends the entries that their sender has fanned out, as far as they continue its log. They
+    /// must not wait for the chain's copy like other early entries, because normally none comes.
+    fn append_fanned_out(&mut self, id: MessageLogId) {
+        while let Some((entry, served)) = self.receiver.take_fanned_out(id, &self.store) {
+            self.note_fanned_out(id, entry.span.clone(), served);
+            self.apply(|logs, view| logs.store.append(id, entry, view));
+        }
     }
 
     pub(crate) fn handle_hop_by_hop(&mut self, id: MessageLogId, count: u64) -> bool {
@@ -439,17 +457,35 @@ impl ChainLogs {
     }
 
     pub(crate) fn handle_entry(&mut self, part: Part, entry: ProvenEntry) {
+        let id = entry.0.log;
         self.apply(|logs, view| logs.exchanges[part].handle_entry(entry, &mut logs.store, view));
+        self.append_fanned_out(id);
+    }
+
+    /// Notes that the newest entries of a log were fanned out, and which neighbours were served.
+    pub(crate) fn note_fanned_out(
+        &mut self,
+        id: MessageLogId,
+        span: Range<LogOffset>,
+        served: Sides<bool>,
+    ) {
+        for part in Part::BOTH.into_iter().filter(|part| served[*part]) {
+            self.exchanges[part].note_served(id, span.clone(), self.now);
+        }
+    }
+
+    pub(crate) fn forward_lazy_entries(&mut self, part: Part) {
+        self.exchanges[part].forward_lazy_entries();
     }
 
     pub(crate) fn poll_control(&mut self, part: Part, is_urgent: bool) -> Option<ControlFrame> {
         self.apply(|logs, view| logs.exchanges[part].poll_control(is_urgent, &mut logs.store, view))
     }
 
-    pub(crate) fn poll_entry(&mut self, part: Part) -> Option<ProvenEntry> {
+    pub(crate) fn poll_entry(&mut self, part: Part, round_trip: Duration) -> Option<ProvenEntry> {
         let view = self.view();
         let (exchange, opposite) = with_opposite(&mut self.exchanges, part);
-        exchange.poll_entry(opposite, self.sender.withhold_until(), &self.store, &view)
+        exchange.poll_entry(opposite, self.sender.withhold_until(), round_trip, &self.store, &view)
     }
 
     pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<BridgedMessage> {

@@ -47,6 +47,7 @@ impl Forger {
                 alter(entry, chance)
             }
             (_, EntryStreamFrame::Certificate(certificate)) => certificate.member.0 ^= 1,
+            (_, EntryStreamFrame::FanOut(frame)) => frame.sender.0 ^= 1,
             (_, EntryStreamFrame::Clock(uptime)) => *uptime = chance.between(0, *uptime),
             (2, EntryStreamFrame::Batch(batch)) => batch.time += 1,
             (_, EntryStreamFrame::Batch(batch)) => batch.digests.fill([0; 32]),

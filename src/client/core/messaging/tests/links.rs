@@ -1,6 +1,9 @@
 //! One node's ends of its links, as delivery sees them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -94,6 +97,10 @@ impl FrameChannel for SimLink {
     fn send_datagram(&mut self, _: Bytes, _: Instant) {
         unreachable!("reliable delivery sends no datagrams");
     }
+
+    fn round_trip(&self) -> Duration {
+        Duration::from_millis(100)
+    }
 }
 
 #[derive(Default)]
@@ -102,6 +109,7 @@ pub(super) struct SimLinks {
     /// The members that it has asked for in this tick, and whether that may succeed.
     pub(super) wanted: BTreeSet<usize>,
     pub(super) is_hopeful: bool,
+    pub(super) room_size: Option<usize>,
 }
 
 impl FrameLinks for SimLinks {
@@ -117,4 +125,11 @@ impl FrameLinks for SimLinks {
         self.wanted.insert(member.0 as usize);
         self.is_hopeful
     }
+
+    fn room_size(&self) -> Option<usize> {
+        self.room_size
+    }
+
+    /// The world sets the size in every tick.
+    fn refresh_room_size(&mut self) {}
 }

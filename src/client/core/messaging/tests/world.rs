@@ -405,6 +405,7 @@ impl World {
                 self.break_link(node, id);
             }
         }
+        self.nodes[node].links.room_size = self.has_member_links.then_some(self.nodes.len());
         self.nodes[node].links.is_hopeful = self.has_member_links && self.service.is_up();
         for peer in std::mem::take(&mut self.nodes[node].links.wanted) {
             let is_linked = self.nodes[node].links.ends.values().any(|end| end.peer == peer);

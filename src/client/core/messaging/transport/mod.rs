@@ -1,20 +1,22 @@
 //! The state that all end-to-end messages need in order to travel: the logs, the keys and the
 //! links. This module verifies and dates the entries that arrive, and *floods* small new entries:
-//! it sends them over the shortcuts, so that they arrive sooner than along the chain.
+//! it sends them over the shortcuts, so that they arrive sooner than along the chain. In a
+//! small room, the [`mesh`] takes the place of flooding.
 //!
 //! # Invariants
 //!
 //! An entry that contradicts its signature never reaches the logs. Only signed entries are flooded,
-//! and only when this node first sees them, so flooding ends. The chain carries every entry as
-//! well, so a flooded copy may be dropped at any point without loss.
+//! and only when this node first sees them, so flooding ends. The chain makes sure that every
+//! member gets every entry, so a flooded copy may be dropped at any point without loss.
 
 mod lookup;
+mod mesh;
 mod peers;
 
 use std::sync::Arc;
 
-use self::{lookup::KeyLookups, peers::PeerStates};
-pub(super) use self::{lookup::Keying, peers::InboundMessage};
+use self::{lookup::KeyLookups, mesh::MeshState, peers::PeerStates};
+pub(super) use self::{lookup::Keying, mesh::ChainStart, peers::InboundMessage};
 use super::{
     clock::{LinkClock, LocalTime},
     logs::ChainLogs,
@@ -24,16 +26,14 @@ use super::{
 use crate::{
     base::ids::MemberId,
     client::core::channel::{FrameChannel, LinkId},
-    wire::{multicast::EntryFrame, signed::EntryStreamFrame},
+    wire::{mesh::SMALL_MESSAGE_BYTES_MAX, multicast::EntryFrame, signed::EntryStreamFrame},
 };
-
-/// The size in bytes of the longest message that is also sent over shortcuts.
-const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// Returns whether an entry is worth sending over shortcuts: it must be small and recent. An older
 /// entry is part of a backlog, for which lower latency no longer matters.
 fn is_urgent(frame: &EntryFrame) -> bool {
-    let is_small = frame.chunk.as_ref().is_some_and(|chunk| chunk.length <= MESSAGE_BYTES_MAX);
+    let is_small =
+        frame.chunk.as_ref().is_some_and(|chunk| chunk.length <= SMALL_MESSAGE_BYTES_MAX);
     is_small && u128::from(frame.age) <= 2 * TRANSIT_TIME.as_millis() && !frame.is_fetched
 }
 
@@ -43,6 +43,7 @@ pub(super) struct MessageTransport {
     pub(super) keyring: Keyring,
     pub(super) peers: PeerStates,
     pub(super) lookups: KeyLookups,
+    pub(super) mesh: MeshState,
 }
 
 impl MessageTransport {
@@ -55,6 +56,10 @@ impl MessageTransport {
             && let Some(frame) = channel.poll_entry()
         {
             peer.count_read();
+            if let EntryStreamFrame::FanOut(frame) = &frame {
+                self.handle_fan_out(id, frame);
+                continue;
+            }
             if let EntryStreamFrame::Clock(uptime) = frame {
                 peer.written_at = Some(LinkClock::read(&mut peer.clock, uptime, now));
             }
@@ -72,14 +77,17 @@ impl MessageTransport {
                     // unreliable after a pause. Nothing is lost, because the chain brings the entry
                     // too.
                     let is_fresh = self.keyring.is_fresh(proof.batch.time)
-                        && peer.clock.is_none_or(|it| !it.may_lag(self.logs.resumed_at(), now));
-                    if is_fresh && is_urgent(&frame) && self.logs.handle_early(&frame, &proof) {
+                        && !peer.may_misdate(self.logs.resumed_at(), now);
+                    if is_fresh && is_urgent(&frame) && self.logs.handle_early(&frame, &proof, None)
+                    {
                         served.extend(peer.member().into_iter().chain([proof.signer.member]));
                         self.flood(&frame, &proof, served, false);
                     }
                 }
                 (proof, None, LinkId::Neighbour(part)) => {
-                    let may_flood = is_urgent(&frame) && self.peers.has_shortcuts();
+                    let may_flood = is_urgent(&frame)
+                        && self.peers.has_shortcuts()
+                        && !self.is_mesh_peer(frame.log);
                     if let Some(it) =
                         proof.as_ref().filter(|_| may_flood && self.logs.is_news(&frame))
                     {
@@ -96,16 +104,29 @@ impl MessageTransport {
         self.logs.now()
     }
 
-    /// Signs the new entries of this node's log, and sends the small entries over the shortcuts.
-    pub(super) fn sign_and_flood(&mut self) {
-        let has_shortcuts = self.peers.has_shortcuts();
+    /// Signs the new entries of this node's log, and sends the small entries ahead of the chain: to
+    /// the peers of the mesh, and over the shortcuts to any other members.
+    pub(super) fn sign_and_spread(&mut self) {
         loop {
             let Some(entries) = self.logs.sign_next_batch(&self.keyring) else { return };
-            let urgent =
-                entries.take_while(|_| has_shortcuts).filter(|(frame, _)| is_urgent(frame));
-            for (frame, proof) in Vec::from_iter(urgent) {
-                if let Some(proof) = proof {
-                    self.flood(&frame, &proof, Vec::new(), true);
+            let mut urgent = Vec::new();
+            let mut batch_proof = None;
+            let mut has_broadcast = false;
+            for (frame, proof) in entries {
+                has_broadcast |= frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none());
+                if is_urgent(&frame) {
+                    urgent.push(frame);
+                    batch_proof = proof;
+                }
+            }
+            if has_broadcast {
+                self.note_broadcast();
+            }
+            let Some(proof) = batch_proof else { continue };
+            let served = self.fan_out(&urgent, &proof);
+            if self.peers.has_shortcuts() {
+                for frame in &urgent {
+                    self.flood(frame, &proof, served.clone(), true);
                 }
             }
         }

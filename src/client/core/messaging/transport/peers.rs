@@ -28,6 +28,7 @@ use crate::{
     wire::{
         certificate::MemberCertificate,
         direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
+        mesh::NeighbourReport,
         multicast::MessageLogId,
         signed::EntryStreamFrame,
     },
@@ -101,6 +102,10 @@ pub(crate) struct PeerState {
     pub(crate) certificate: Option<Arc<MemberCertificate>>,
     /// The certificate that this node has last sent to the peer.
     own: Option<Arc<MemberCertificate>>,
+    /// The peer's neighbours, while it takes part in the mesh.
+    pub(crate) report: NeighbourReport,
+    /// The report that this node has last sent to the peer.
+    sent_report: NeighbourReport,
     pub(crate) reader: ProofReader,
     writer: ProofWriter,
     /// The estimate of the peer's clock. `None` until it sends one, which older releases never do.
@@ -131,6 +136,8 @@ impl PeerState {
             presented: None,
             certificate: None,
             own: None,
+            report: None,
+            sent_report: None,
             reader: ProofReader::default(),
             writer: ProofWriter::default(),
             clock: None,
@@ -166,12 +173,14 @@ impl PeerState {
         self.read_budget.spend(matches!(self.link.id, LinkId::Member(_)).into());
     }
 
-    /// Returns whether another message may be sent on this link ahead of the chain. The link must
-    /// not be relayed, and must be within its buffer and rate limits.
-    fn takes_early(&mut self, now: LocalTime) -> bool {
-        self.link.path == LinkPath::Direct
-            && self.early.len() < 2 * SHORTCUT_BYTES as usize
-            && self.send_budget.has_room(now)
+    /// Returns whether the link's buffer and rate limit allow another message ahead of the chain.
+    pub(super) fn has_early_budget(&mut self, now: LocalTime) -> bool {
+        self.early.len() < 2 * SHORTCUT_BYTES as usize && self.send_budget.has_room(now)
+    }
+
+    /// Returns whether the peer's entries may look far newer than they are, after a pause.
+    pub(super) fn may_misdate(&self, resumed_at: LocalTime, now: LocalTime) -> bool {
+        self.clock.is_some_and(|clock| clock.may_lag(resumed_at, now))
     }
 
     pub(crate) fn count_early(&mut self, bytes: usize) {
@@ -225,6 +234,25 @@ impl PeerState {
         }
     }
 
+    /// Sends this node's neighbours to the peer, if they have changed. The first report invites the
+    /// peer to fan out, so it waits until this node can attribute and date the peer's entries.
+    pub(crate) fn send_report(
+        &mut self,
+        channel: &mut dyn FrameChannel,
+        report: NeighbourReport,
+        logs: &ChainLogs,
+    ) {
+        let is_ready =
+            self.certificate.is_some() && !self.may_misdate(logs.resumed_at(), logs.now());
+        if report != self.sent_report && (is_ready || self.sent_report.is_some()) {
+            channel.send(OutStream::Control, &mut |out| {
+                ControlStreamFrame::Neighbours(report).encode(out);
+                self.sent_report = report;
+                false
+            });
+        }
+    }
+
     /// Appends the buffered early entries to `out`, or else the entry that `next` returns, preceded
     /// by any signature and clock frame that it needs. Returns whether anything was appended.
     pub(crate) fn write_entry(
@@ -257,8 +285,13 @@ impl PeerState {
         self.writer.write(proof, &mut out);
         self.tell_time(now, &mut out);
         frame.encode(&mut out);
-        self.send_budget.spend(out.len());
-        self.early.append(&mut out);
+        self.queue_early(&out);
+    }
+
+    /// Queues encoded frames that bypass the chain, and charges them to the link's rate limit.
+    pub(super) fn queue_early(&mut self, frames: &[u8]) {
+        self.send_budget.spend(frames.len());
+        self.early.extend_from_slice(frames);
     }
 
     fn tell_time(&mut self, now: LocalTime, out: &mut Vec<u8>) {
@@ -329,6 +362,10 @@ impl PeerStates {
         self.links.values()
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PeerState> {
+        self.links.values_mut()
+    }
+
     pub(crate) fn get(&self, id: LinkId) -> Option<&PeerState> {
         self.links.get(&id)
     }
@@ -352,6 +389,7 @@ impl PeerStates {
     /// Chooses the links on which to send a message ahead of the chain. `served` lists the members
     /// that have been sent it; they are skipped, and the chosen members are added. If
     /// `is_on_chain`, the neighbours are added without being chosen, because the chain serves them.
+    /// Relayed links are never chosen, so that duplicates do not use up the relay's quota.
     pub(crate) fn choose_shortcuts(
         &mut self,
         served: &mut Vec<MemberId>,
@@ -371,7 +409,7 @@ impl PeerStates {
             }
             if is_neighbour && is_on_chain {
                 served.push(member);
-            } else if peer.takes_early(now) {
+            } else if peer.link.path == LinkPath::Direct && peer.has_early_budget(now) {
                 served.push(member);
                 chosen.push(*id);
             }

@@ -17,7 +17,8 @@ use crate::{
 /// clear their tables, so they stay in agreement without an extra frame.
 const LOGS_MAX: usize = 1024;
 
-/// A valid signature over a batch of chunks, with the certificate of its signer.
+/// A signature over a batch of chunks, with the certificate of its signer. Either this node has
+/// verified the signature, or the signer itself has sent the batch over an authenticated link.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BatchProof {
     pub(crate) signer: Arc<MemberCertificate>,
@@ -105,7 +106,7 @@ impl ProofReader {
         let (mut frame, served) = match frame {
             EntryStreamFrame::Entry(frame) => (frame, None),
             EntryStreamFrame::Early(frame, served) => (frame, Some(served)),
-            EntryStreamFrame::Clock(_) => return None,
+            EntryStreamFrame::Clock(_) | EntryStreamFrame::FanOut(_) => return None,
             EntryStreamFrame::Certificate(certificate) => {
                 let log = certificate.log;
                 let proofs = LogProofs { signer: keyring.accept(certificate), batch: None };

@@ -62,19 +62,40 @@ pub(crate) enum DatagramVerdict {
 }
 
 impl Keyring {
+    /// Returns the sequence number for this node's next unreliable message.
+    pub(crate) fn next_datagram_number(&mut self) -> u64 {
+        self.datagrams.sent += 1;
+        self.datagrams.sent
+    }
+
+    /// Records the sequence number of a broadcast that its sender has sent straight over a link.
+    /// Returns `false` if a signed copy has already arrived by another path.
+    pub(crate) fn accept_direct_datagram(
+        &mut self,
+        sender: &Arc<MemberCertificate>,
+        number: u64,
+        now: LocalTime,
+    ) -> bool {
+        let is_new = self.datagrams.senders.get(&sender.log).is_none_or(|it| !it.is_replay(number));
+        if is_new {
+            self.pass(sender, number, self.clock.latest(now), now);
+        }
+        is_new
+    }
+
     /// Signs a broadcast, if this node has a certificate.
     pub(crate) fn sign_datagram<'a>(
-        &mut self,
+        &self,
+        number: u64,
         bytes: &'a [u8],
         now: LocalTime,
     ) -> Option<SignedDatagram<'a>> {
         let own = self.own.as_ref()?;
-        self.datagrams.sent += 1;
         let mut datagram = SignedDatagram {
             served: None,
             certificate: None,
             log: own.log,
-            number: self.datagrams.sent,
+            number,
             time: self.clock.latest(now),
             signature: [0; 64],
             bytes,
@@ -121,9 +142,8 @@ impl Keyring {
         bytes: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        self.datagrams.sent += 1;
-        let order =
-            MessageOrder { number: MessageNumber(self.datagrams.sent), ..MessageOrder::default() };
+        let number = MessageNumber(self.next_datagram_number());
+        let order = MessageOrder { number, ..MessageOrder::default() };
         self.seal(to, SealPurpose::Unreliable, order, bytes, now)
     }
 

@@ -53,7 +53,8 @@ fn pair() -> (Keyring, Keyring) {
 
 fn signed(sender: &mut Keyring, bytes: &[u8]) -> Vec<u8> {
     let certificate = Some((**sender.own().unwrap()).clone());
-    SignedDatagram { certificate, ..sender.sign_datagram(bytes, NOW).unwrap() }.encode()
+    let number = sender.next_datagram_number();
+    SignedDatagram { certificate, ..sender.sign_datagram(number, bytes, NOW).unwrap() }.encode()
 }
 
 fn check(receiver: &mut Keyring, datagram: &[u8]) -> DatagramVerdict {
@@ -135,7 +136,7 @@ fn a_sender_does_not_stay_ahead_of_a_service_that_has_lost_time() {
     let (mut sender, at) = (process("a", 1, 0), |seconds| NOW + Duration::from_secs(seconds));
     sender.clock.set(100_000, at(130), at(130));
     assert!(sender.clock.latest(at(131)) >= 130_000, "its time has gone back");
-    let time = sender.sign_datagram(TEXT, at(200)).unwrap().time;
+    let time = sender.sign_datagram(1, TEXT, at(200)).unwrap().time;
     assert!(process("a", 2, 170_000).is_fresh(time) && !process("a", 2, 171_100).is_fresh(time));
 }
 
@@ -145,7 +146,7 @@ fn the_longest_datagrams_fit_two_pieces() {
     let certificate = Some((**sender.own().unwrap()).clone());
     let served = Some(vec![MemberId(1); 100]);
     let early =
-        SignedDatagram { served, certificate, ..sender.sign_datagram(&longest, NOW).unwrap() };
+        SignedDatagram { served, certificate, ..sender.sign_datagram(1, &longest, NOW).unwrap() };
     for message in [early.encode(), sender.seal_datagram(MemberId(2), &longest, NOW).unwrap()] {
         assert!(DatagramPiece::cut(1, &message).iter().all(|it| it.len() <= UNRELIABLE_BYTES_MAX));
     }

@@ -14,6 +14,7 @@ use crate::{
     },
     wire::{
         frames::parse_unreliable,
+        mesh::MeshDatagram,
         multicast::MessageKind,
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
     },
@@ -83,13 +84,53 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         while let Some(datagram) = self.links.poll_datagram(id) {
             match datagram {
                 LinkDatagram::Bare(bytes) => bare.push(bytes),
-                LinkDatagram::Framed(frame) => match RoutedDatagram::parse(&frame) {
-                    Some(routed) => self.handle_routed(id, routed),
-                    None => bare.extend(parse_unreliable(&frame).map(<[u8]>::to_vec)),
-                },
+                LinkDatagram::Framed(frame) => {
+                    if let Some(datagram) = MeshDatagram::parse(&frame) {
+                        self.handle_mesh(id, datagram);
+                    } else if let Some(routed) = RoutedDatagram::parse(&frame) {
+                        self.handle_routed(id, routed);
+                    } else {
+                        bare.extend(parse_unreliable(&frame).map(<[u8]>::to_vec));
+                    }
+                }
             }
         }
         bare
+    }
+
+    /// Handles a broadcast of the link's own peer. The link has authenticated that peer, so the
+    /// message counts as verified without a signature.
+    fn handle_mesh(&mut self, id: LinkId, datagram: MeshDatagram<'_>) {
+        let now = self.transport.now();
+        let Some(peer) = self.transport.peers.get_mut(id) else { return };
+        let Some(sender) = peer.certificate.clone() else { return };
+        match datagram {
+            MeshDatagram::Direct { number, bytes } => {
+                if self.transport.keyring.accept_direct_datagram(&sender, number, now)
+                    && self.is_first_early_copy(sender.member, bytes)
+                {
+                    let part = self.transport.logs.side_of_link(id, sender.member);
+                    self.deliver(sender.member, Some(sender.keys.signing), bytes, true, Some(part));
+                }
+            }
+            // The rate is limited here, because the neighbour will verify each signature.
+            MeshDatagram::Onward(part, piece) if peer.may_be_read(now) => {
+                peer.count_read();
+                let Some(message) = self.state.inbox.join(id, piece) else { return };
+                if let Some(signed) =
+                    SignedDatagram::parse(&message).filter(|it| it.log == sender.log)
+                {
+                    self.route_signed(part, &sender, &signed, piece.hops_left);
+                }
+            }
+            MeshDatagram::Onward(..) => {}
+        }
+    }
+
+    /// Returns whether to deliver a verified broadcast that has bypassed the chain. The chain may
+    /// already have brought an unsigned copy, which counts unless strict mode has refused it.
+    fn is_first_early_copy(&mut self, from: MemberId, bytes: &[u8]) -> bool {
+        !self.state.inbox.is_second_copy(from, bytes, true) || self.transport.keyring.is_strict
     }
 
     fn handle_routed(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
@@ -158,16 +199,15 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let signer =
             match self.transport.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
                 DatagramVerdict::Verified(signer) => {
-                    if is_on_chain
-                        || !self.state.inbox.is_second_copy(from, signed.bytes, true)
-                        || self.transport.keyring.is_strict
-                    {
+                    if is_on_chain || self.is_first_early_copy(from, signed.bytes) {
                         let key = Some(signer.keys.signing);
                         self.deliver(signer.member, key, signed.bytes, true, Some(part));
                     }
-                    let mut served = signed.served.clone().unwrap_or_default();
-                    served.extend(neighbour.map(|neighbour| neighbour.member));
-                    self.flood_signed(&signer, signed.clone(), served, is_on_chain);
+                    if !is_on_chain || !self.transport.is_mesh_peer(signer.log) {
+                        let mut served = signed.served.clone().unwrap_or_default();
+                        served.extend(neighbour.map(|neighbour| neighbour.member));
+                        self.flood_signed(&signer, signed.clone(), served, is_on_chain);
+                    }
                     signer
                 }
                 DatagramVerdict::Repeated(signer) => signer,

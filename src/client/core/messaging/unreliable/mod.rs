@@ -1,6 +1,7 @@
 //! Sends unreliable messages, which are neither acknowledged, retransmitted nor ordered.
 //!
-//! A broadcast is signed, and travels both along the chain and over the shortcuts. An addressed
+//! In a small room a broadcast goes straight to each member. For all members that it does not reach
+//! in this way, it is signed, and travels both along the chain and over the shortcuts. An addressed
 //! message uses a link to its recipient, or else travels sealed along the chain. There each node
 //! forwards it until it reaches the recipient or an end, so only the sender has to choose a side.
 //!
@@ -11,11 +12,13 @@ mod arrival;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
+
 use self::arrival::DatagramInbox;
 use super::{
     logs::SideMode,
     timing::{ANSWER_WAIT, TRANSIT_TIME},
-    transport::{Keying, MessageTransport},
+    transport::{ChainStart, Keying, MessageTransport},
 };
 use crate::{
     base::{
@@ -28,6 +31,7 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
+        mesh::MeshDatagram,
         multicast::{ADDRESSEE_MAX, MessageKind},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
     },
@@ -148,15 +152,36 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let plain =
             RoutedDatagram { from, to: None, kind: MessageKind::Plain, hops_left: u16::MAX, bytes };
         let now = self.transport.now();
-        let keyring = &mut self.transport.keyring;
-        let Some((signer, signed)) = keyring.own().cloned().zip(keyring.sign_datagram(bytes, now))
-        else {
+        let Some(signer) = self.transport.keyring.own().cloned() else {
             return Part::BOTH.into_iter().for_each(|part| self.route(part, plain));
         };
-        for part in Part::BOTH {
-            self.route_signed(part, &signer, &signed, u16::MAX);
+        let number = self.transport.keyring.next_datagram_number();
+        self.transport.note_broadcast();
+        let plan = self.transport.plan_fan_out();
+        let direct = Bytes::from(MeshDatagram::Direct { number, bytes }.encode());
+        for served in plan.served() {
+            self.send_encoded(served.link, direct.clone());
+            if let Some(peer) = self.transport.peers.get_mut(served.link) {
+                peer.count_early(direct.len());
+            }
         }
-        self.flood_signed(&signer, signed, Vec::new(), true);
+        if !plan.is_partial() {
+            return;
+        }
+        let Some(signed) = self.transport.keyring.sign_datagram(number, bytes, now) else { return };
+        for part in Part::BOTH {
+            match plan.chain_start(part) {
+                Some(ChainStart::Here) => self.route_signed(part, &signer, &signed, u16::MAX),
+                Some(ChainStart::At(link)) => {
+                    for bytes in &self.state.cut(&signed.encode()) {
+                        let piece = RoutedDatagram { kind: MessageKind::Signed, bytes, ..plain };
+                        self.send_encoded(link, MeshDatagram::Onward(part, piece).encode().into());
+                    }
+                }
+                None => {}
+            }
+        }
+        self.flood_signed(&signer, signed, plan.served().map(|peer| peer.member).collect(), true);
     }
 
     /// Passes a signed broadcast along the chain. An older neighbour gets it without the signature.
@@ -232,8 +257,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     }
 
     fn send_datagram(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
+        self.send_encoded(id, datagram.encode().into());
+    }
+
+    fn send_encoded(&mut self, id: LinkId, datagram: Bytes) {
         if let Some(channel) = self.links.frames(id) {
-            channel.send_datagram(datagram.encode().into(), self.now);
+            channel.send_datagram(datagram, self.now);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{
     super::{LocalTime, store::SenderLog, view::NodeView},
     fetch::Wanted,
+    lazy::LazyEntries,
 };
 use crate::{
     base::ids::Part,
@@ -25,8 +26,12 @@ pub(super) struct NeighbourCursor {
     pub(super) receipts: BTreeSet<LogOffset>,
     /// The range that the neighbour has requested with a fetch, and has not been sent yet.
     pub(super) asked: Option<Wanted>,
+    pub(super) lazy: LazyEntries,
+    /// Whether the log has grown by entries that were fanned out. The neighbour must be told even
+    /// if nothing new is acknowledged, or it would send this node its own copies of them.
+    pub(super) is_report_owed: bool,
     /// The last progress report sent, so that only changes are sent. Its `have` is left at zero,
-    /// because a longer log alone is no reason for a new report.
+    /// because a longer log alone is usually no reason for a new report.
     reported: LogProgress,
     reported_doubt: u64,
     reported_verdict: DoubtVerdict,
@@ -67,7 +72,8 @@ impl NeighbourCursor {
         }
         let acked = log.delivered.min(log.acked_by(part.opposite(), view));
         let progress = LogProgress { acked, loss: log.loss.clone(), ..LogProgress::default() };
-        if progress == self.reported {
+        let is_owed = std::mem::take(&mut self.is_report_owed);
+        if progress == self.reported && !is_owed {
             return None;
         }
         self.reported = progress.clone();

@@ -15,16 +15,19 @@
 
 mod cursor;
 mod fetch;
+mod lazy;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::Arc,
+    time::Duration,
 };
 
 use self::{
     cursor::NeighbourCursor,
     fetch::{Fetches, Wanted},
+    lazy::LazyEntries,
 };
 use super::{
     LocalTime,
@@ -49,6 +52,10 @@ use crate::{
 /// The most logs in a summary. The neighbour sends any log that is left out from its start, and
 /// this node drops the duplicates.
 const SUMMARY_LOGS_MAX: usize = 512;
+
+/// While several members send small messages, batches of acknowledgements are up to this many times
+/// [`ACK_INTERVAL`] apart.
+const ACK_INTERVALS_MAX: usize = 3;
 
 /// The largest age that is put into a frame, in milliseconds. At 35 years it means "any entry".
 const AGE_MAX: u64 = 1 << 40;
@@ -209,6 +216,26 @@ impl NeighbourExchange {
         self.retry_at.take_if(|at| *at <= now).is_some()
     }
 
+    fn retry_by(&mut self, time: LocalTime) {
+        self.retry_at = Some(self.retry_at.map_or(time, |at| at.min(time)));
+    }
+
+    /// Notes that the sender of a log has sent its newest entries straight to the neighbour.
+    pub(super) fn note_served(&mut self, id: MessageLogId, span: Range<LogOffset>, now: LocalTime) {
+        let cursor = self.cursor(id);
+        cursor.lazy.push(span, now);
+        cursor.is_report_owed = true;
+    }
+
+    /// Stops waiting for the neighbour's reports, because this node is closing. If a sender has
+    /// crashed halfway through a fan-out, this node may hold the only copy of an entry.
+    pub(super) fn forward_lazy_entries(&mut self) {
+        for (id, cursor) in &mut self.cursors {
+            cursor.lazy = LazyEntries::default();
+            self.sendable.insert(*id);
+        }
+    }
+
     fn cursor(&mut self, id: MessageLogId) -> &mut NeighbourCursor {
         self.cursors.entry(id).or_default()
     }
@@ -360,7 +387,7 @@ impl NeighbourExchange {
             if let Some(log) = store.get(id)
                 && let Some(frame) = self.poll_control_of(id, log, view)
             {
-                self.next_batch_at = Some(view.now + ACK_INTERVAL);
+                self.next_batch_at = Some(view.now + ack_interval(store, view));
                 return Some(frame);
             }
             self.batch.pop_first();
@@ -392,6 +419,7 @@ impl NeighbourExchange {
         &mut self,
         opposite: &mut Self,
         withhold_until: LocalTime,
+        round_trip: Duration,
         store: &MessageStore,
         view: &NodeView,
     ) -> Option<ProvenEntry> {
@@ -399,6 +427,13 @@ impl NeighbourExchange {
             return None;
         }
         while let Some((id, log)) = self.next_unsent_log(store, view) {
+            let cursor = self.cursor(id);
+            let lazy_until = cursor.lazy.withheld_until(cursor.sent..log.end, round_trip);
+            if let Some(until) = lazy_until.filter(|until| view.now < *until) {
+                self.retry_by(until);
+                self.sendable.remove(id);
+                continue;
+            }
             match self.next_owed(id, log, opposite, view) {
                 // A long addressed message goes first to the side where its recipient probably is,
                 // and is withheld from this side until the receipt comes. That guess can be wrong,
@@ -407,7 +442,7 @@ impl NeighbourExchange {
                 Some(entry)
                     if view.now < withhold_until && opposite.may_bring_receipt(&entry, log) =>
                 {
-                    self.retry_at.get_or_insert(withhold_until);
+                    self.retry_by(withhold_until);
                 }
                 Some(entry) => {
                     self.cursor(id).sent = entry.span.end;
@@ -483,7 +518,7 @@ impl NeighbourExchange {
             }
             cursor.search_at = view.now + TRANSIT_TIME;
         }
-        self.retry_at.get_or_insert(view.now + TRANSIT_TIME);
+        self.retry_by(view.now + TRANSIT_TIME);
         None
     }
 
@@ -605,6 +640,18 @@ impl NeighbourExchange {
         assert!(self.cursors.keys().all(|id| store.get(*id).is_some()));
         self.fetches.check_invariants(&view.limits);
     }
+}
+
+/// Returns the least time until the next batch of acknowledgements.
+///
+/// With eight players at 30 Hz there is always something to acknowledge, and a batch every 10 ms
+/// would double the packets that each player sends. So the interval grows with the number of active
+/// senders, but only while they are far from filling their windows.
+fn ack_interval(store: &MessageStore, view: &NodeView) -> Duration {
+    if store.unstable_bytes() >= view.limits.window_initial {
+        return ACK_INTERVAL;
+    }
+    ACK_INTERVAL * store.active_logs().clamp(1, ACK_INTERVALS_MAX) as u32
 }
 
 /// Returns the logs to list in a summary: the logs that had an entry most recently.

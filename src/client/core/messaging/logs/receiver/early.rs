@@ -3,6 +3,9 @@
 //! The receiver delivers them from this buffer, and they normally never enter the log from here. If
 //! they did, two neighbours would both forward them, and each link would carry them in both
 //! directions. An early entry is appended to its log only if the chain fails to bring it.
+//!
+//! An entry that its sender has fanned out is different, because the neighbours know not to forward
+//! it. It waits here only while the log lacks an earlier entry, such as a large message.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +15,26 @@ use super::super::{
     timing::{HISTORY_TIME, RETRY_INTERVAL, TRANSIT_TIME},
     view::NodeView,
 };
-use crate::wire::multicast::{LogOffset, MessageLogId};
+use crate::{
+    base::ids::Sides,
+    wire::multicast::{LogOffset, MessageLogId},
+};
 
 /// The limit on buffered early entries, in bytes. Each entry is charged for its whole signed batch.
 const WAITING_BYTES_MAX: usize = 2 << 20;
 
+#[derive(Debug)]
+struct EarlyEntry {
+    entry: StoredEntry,
+    arrived_at: LocalTime,
+    /// If the sender has fanned the entry out: whether it has served the neighbour on each side.
+    served: Option<Sides<bool>>,
+}
+
 /// The early entries that wait for the chain to bring their regular copies.
 #[derive(Debug, Default)]
 pub(super) struct EarlyEntries {
-    /// Each entry with the time of its arrival, by log and position.
-    waiting: BTreeMap<(MessageLogId, LogOffset), (StoredEntry, LocalTime)>,
+    waiting: BTreeMap<(MessageLogId, LogOffset), EarlyEntry>,
     bytes: usize,
     /// When [`Self::sweep`] is next due. It is always set while the buffer holds an entry.
     sweep_at: Option<LocalTime>,
@@ -33,27 +46,44 @@ impl EarlyEntries {
     }
 
     pub(super) fn get(&self, id: MessageLogId, position: LogOffset) -> Option<&StoredEntry> {
-        self.waiting.get(&(id, position)).map(|(entry, _)| entry)
+        self.waiting.get(&(id, position)).map(|it| &it.entry)
     }
 
     /// Returns each buffered entry with its log and the time of its arrival.
     pub(super) fn iter(&self) -> impl Iterator<Item = (MessageLogId, &StoredEntry, LocalTime)> {
-        self.waiting.iter().map(|((id, _), (entry, at))| (*id, entry, *at))
+        self.waiting.iter().map(|((id, _), it)| (*id, &it.entry, it.arrived_at))
     }
 
     pub(super) fn has_room_for(&self, entry: &StoredEntry) -> bool {
         self.bytes + entry.cost() <= WAITING_BYTES_MAX
     }
 
-    pub(super) fn insert(&mut self, id: MessageLogId, entry: StoredEntry, now: LocalTime) {
+    pub(super) fn insert(
+        &mut self,
+        id: MessageLogId,
+        entry: StoredEntry,
+        served: Option<Sides<bool>>,
+        now: LocalTime,
+    ) {
         self.bytes += entry.cost();
-        self.waiting.insert((id, entry.span.start), (entry, now));
+        self.waiting.insert((id, entry.span.start), EarlyEntry { entry, arrived_at: now, served });
         self.sweep_at.get_or_insert(now + RETRY_INTERVAL);
+    }
+
+    pub(super) fn take_fanned_out(
+        &mut self,
+        id: MessageLogId,
+        position: LogOffset,
+    ) -> Option<(StoredEntry, Sides<bool>)> {
+        let served = self.waiting.get(&(id, position))?.served?;
+        let entry = self.waiting.remove(&(id, position))?.entry;
+        self.bytes -= entry.cost();
+        Some((entry, served))
     }
 
     pub(super) fn discard_before(&mut self, id: MessageLogId, end: LogOffset) {
         let range = (id, LogOffset::default())..(id, end);
-        for (_, (entry, _)) in self.waiting.extract_if(range, |_, _| true) {
+        for (_, EarlyEntry { entry, .. }) in self.waiting.extract_if(range, |_, _| true) {
             self.bytes -= entry.cost();
         }
     }
@@ -64,16 +94,18 @@ impl EarlyEntries {
         if self.sweep_at.is_none_or(|at| view.now < at) {
             return;
         }
-        for ((id, position), (entry, at)) in std::mem::take(&mut self.waiting) {
+        for ((id, position), EarlyEntry { entry, arrived_at, served }) in
+            std::mem::take(&mut self.waiting)
+        {
             let end = store.open(id, view).end;
             self.bytes -= entry.cost();
-            if position == end && at + TRANSIT_TIME <= view.now {
+            if position == end && arrived_at + TRANSIT_TIME <= view.now {
                 // If the sender crashed while the chain was broken, this may be the only copy left.
                 // Appending it to the log forwards it to the members that no shortcut has reached.
                 store.append(id, entry, view);
-            } else if position >= end && view.now < at + HISTORY_TIME {
+            } else if position >= end && view.now < arrived_at + HISTORY_TIME {
                 self.bytes += entry.cost();
-                self.waiting.insert((id, position), (entry, at));
+                self.waiting.insert((id, position), EarlyEntry { entry, arrived_at, served });
             }
         }
         self.sweep_at = (self.bytes > 0).then(|| view.now + RETRY_INTERVAL);

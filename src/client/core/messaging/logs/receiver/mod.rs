@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, Sides},
         limits::ALONE_LINGER,
     },
     wire::{
@@ -211,11 +211,14 @@ impl LogReceiver {
             && self.early.get(frame.log, position).is_none()
     }
 
-    /// Takes a whole, verified message from a shortcut. Returns whether it was new and was kept.
+    /// Takes a whole, verified message that has bypassed the chain. If its sender has fanned it
+    /// out, `served` says which neighbours were sent it too. Returns whether it was new and was
+    /// kept.
     pub(super) fn handle_early(
         &mut self,
         frame: &EntryFrame,
         proof: &Arc<BatchProof>,
+        served: Option<Sides<bool>>,
         store: &mut MessageStore,
         view: &NodeView,
     ) -> bool {
@@ -233,10 +236,19 @@ impl LogReceiver {
             && self.early.has_room_for(&entry);
         if is_kept {
             store.note_signature(frame.log, proof, view);
-            self.early.insert(frame.log, entry, view.now);
+            self.early.insert(frame.log, entry, served, view.now);
             self.pending.insert(frame.log);
         }
         is_kept
+    }
+
+    /// Removes the early entry that continues a log, if its sender has fanned it out.
+    pub(super) fn take_fanned_out(
+        &mut self,
+        id: MessageLogId,
+        store: &MessageStore,
+    ) -> Option<(StoredEntry, Sides<bool>)> {
+        self.early.take_fanned_out(id, store.get(id)?.end)
     }
 
     pub(super) fn sweep_early(&mut self, store: &mut MessageStore, view: &NodeView) {
