@@ -28,7 +28,7 @@ use crate::{
     base::ids::MemberId,
     wire::{
         direct::{MessageNumber, encode_barrier, encode_probe, encode_withdrawal},
-        multicast::{ADDRESSEE_MAX, MessageKind},
+        multicast::{ADDRESSEE_MAX, MessageKind, MessageLogId},
     },
 };
 
@@ -81,11 +81,19 @@ pub(super) struct BacklogState {
     handed_over: MessageNumber,
     /// The application has been told that the messages below this number are unreached.
     notified: MessageNumber,
+    /// The process whose backlog was last dropped because it had been replaced, and when.
+    replaced: Option<(MessageLogId, LocalTime)>,
 }
 
 impl BacklogState {
     pub(super) fn is_absent(&self) -> bool {
         matches!(self.finding, ProbeFinding::Absent(_))
+    }
+
+    /// Returns the replaced process that a call of this date was made for. Such a call has waited
+    /// for room until that process's backlog was dropped.
+    pub(super) fn replaced_process(&self, date: LocalTime) -> Option<MessageLogId> {
+        self.replaced.filter(|(_, at)| date < *at).map(|(process, _)| process)
     }
 
     pub(super) fn handle_link(&mut self) {
@@ -214,6 +222,7 @@ impl OutgoingMessages {
             }
         };
         if count > 0 {
+            queue.backlog.replaced = queue.messages[0].process.map(|it| (it, transport.now()));
             return self.drop_oldest(transport, member, count, cause);
         }
         let now = transport.now();

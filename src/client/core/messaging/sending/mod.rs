@@ -116,12 +116,14 @@ impl OutgoingMessages {
         let cost = message.cost();
         let queue = self.recipients.entry(to).or_default();
         queue.after = queue.after.max(self.forgotten_after);
+        let current = transport.keyring.certificate_of(to).map(|it| it.log);
+        let process = queue.backlog.replaced_process(message.since).or(current);
         queue.messages.push_back(AddressedMessage {
             message,
             number: self.dispatched,
             follows: self.broadcast_count,
             broadcast_bytes: self.broadcast_bytes,
-            process: transport.keyring.certificate_of(to).map(|it| it.log),
+            process,
             _permit: permit,
         });
         queue.bytes += cost;

@@ -48,7 +48,7 @@ pub(super) struct AddressedMessage {
     pub(super) follows: LogLength,
     /// The total cost of all broadcasts that were sent before this message.
     pub(super) broadcast_bytes: u64,
-    /// The recipient's latest process that this node knew of when it queued the message.
+    /// The recipient's latest process that this node knew of at the message's date.
     pub(super) process: Option<MessageLogId>,
     pub(super) _permit: QueuePermit,
 }
