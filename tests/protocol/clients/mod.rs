@@ -10,6 +10,7 @@ mod messaging;
 #[cfg(target_os = "linux")]
 mod network;
 mod owed;
+mod queues;
 mod room_option;
 mod rooms;
 mod tokens;

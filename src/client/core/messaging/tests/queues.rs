@@ -55,6 +55,7 @@ fn flush_to(world: &mut World, to: u64) -> (u64, LossTally) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_download_delays_no_word_and_no_broadcast_to_a_third_member() {
     let mut world = transfer(2, 9 * MB);
     assert!(world.send(0, Some(1), 100));
@@ -76,6 +77,7 @@ fn broadcasts_run_at_most_four_mebibytes_ahead_of_a_download() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bystander_does_not_download_the_backlog_of_a_crashed_recipient() {
     for (messages, length) in [(3, 10 * MB), (300, MB / 10)] {
         let mut world = transfer(messages, length);

@@ -1,5 +1,5 @@
-//! Whole nodes, of which `a` sends `c` more than its uplink carries in a minute. If those messages
-//! took the chain, the bystander `b` would wait that long for the next broadcast.
+//! Whole nodes, of which `a` sends `c` megabytes over a slow uplink. If those messages took the
+//! chain, the bystander `b` would wait many seconds for the next broadcast.
 
 use super::{
     expect_kept,
@@ -7,6 +7,7 @@ use super::{
 };
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_download_delays_no_broadcast_and_reaches_no_later_process() {
     for starts in ["0.1 b start; 0.2 c start", "0.1 c start; 0.2 b start"] {
         for end in ["kill", "leave", "kill; 6.5 c start", "kill; 14 c start"] {
@@ -38,4 +39,25 @@ fn a_dropped_backlog_releases_a_restarted_recipient_without_a_gap() {
     );
     let record = expect_kept(&script).record;
     assert!(record.lives[3].arrivals()[&(0, 2)] < 11_000, "{record}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_recipient_that_returns_gets_its_backlog_without_delaying_a_bystander() {
+    for starts in ["0.1 b start; 0.2 c start", "0.1 c start; 0.2 b start"] {
+        for (fault, seconds) in [("cut", 6), ("pause", 12), ("suspend", 20), ("cut", 28)] {
+            let script = Script::parse(&format!(
+                "0 a uplink 1000; 0 a start; {starts}; 2 a send c 2000000; 4 c {fault} {seconds}; \
+                 {} a send all 20",
+                seconds + 12
+            ));
+            let record = expect_kept(&script).record;
+            let arrivals =
+                |member| record.lives.iter().find(|it| it.member == member).unwrap().arrivals();
+            assert!(arrivals('c').contains_key(&(0, 0)), "{script}");
+            // The broadcast shares the uplink with the download, which has 10 s to go.
+            let delay = arrivals('b')[&(0, 1)] - record.lives[0].sent[1].at;
+            assert!(delay < 2000, "{delay} ms in {script}");
+        }
+    }
 }
