@@ -151,6 +151,18 @@ impl Links {
         is_first && may_open
     }
 
+    /// Lets the next [`Self::want`] start afresh, because a member has shown that it is back. Its
+    /// backoff ends, and an offer that it has left unanswered for a second is dropped.
+    pub(in crate::client::core) fn end_backoff(&mut self, member: MemberId) {
+        if let Some((state, _)) = self.table.member(member)
+            && state.peer_attempt.is_none()
+            && state.opened_at + Duration::from_secs(1) <= self.now
+        {
+            self.drop_member(member, "it was absent during the offer");
+        }
+        self.members.failures.forget(member);
+    }
+
     /// Takes the id of a new session, unless the service has not certified this node's keys.
     pub(in crate::client::core) fn set_certified_id(&mut self, id: Option<MemberId>) {
         let id = id.filter(|_| self.members.is_enabled);
