@@ -110,6 +110,9 @@ pub(super) trait FrameLinks {
     /// Asks for a link to a member, or keeps it in use. Returns whether one is worth waiting for.
     fn want(&mut self, member: MemberId) -> bool;
 
+    /// Forgets the failed attempts to link to a member, which has shown that it is back.
+    fn end_backoff(&mut self, member: MemberId);
+
     /// Returns the number of members that the service last gave. It is `None` before the first
     /// answer, and in a node that opens no member links.
     fn room_size(&self) -> Option<usize>;

@@ -76,6 +76,10 @@ impl FrameLinks for Links {
         Some(self.table.ice(id)?.open_transport()?)
     }
 
+    fn end_backoff(&mut self, member: MemberId) {
+        Self::end_backoff(self, member);
+    }
+
     fn want(&mut self, member: MemberId) -> bool {
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
         let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     base::ids::MemberId,
+    client::core::channel::FrameLinks,
     wire::{
         direct::{MessageNumber, encode_barrier, encode_probe, encode_withdrawal},
         multicast::{ADDRESSEE_MAX, MessageKind, MessageLogId},
@@ -39,12 +40,13 @@ const UNPROBED_BYTES_PER_MILLI: u64 = 16;
 /// How far an envelope is backdated so that a restarted recipient certainly skips it.
 const BACKDATING: Duration = Duration::from_secs(24 * 3600);
 
-/// What the probes have shown of a recipient, and since when.
+/// What the probes have shown of a recipient.
 #[derive(Clone, Copy, Debug, Default)]
 enum ProbeFinding {
     #[default]
     Unknown,
-    Present(LocalTime),
+    Present,
+    /// No probe has found it since this time.
     Absent(LocalTime),
 }
 
@@ -75,8 +77,11 @@ pub(super) struct BacklogState {
     finding: ProbeFinding,
     /// The latest probe's number in the log, and when it was sent.
     probe: Option<(u64, LocalTime)>,
-    /// Whether the recipient has had a link since a backlog last took the chain.
-    had_link: bool,
+    /// Whether the recipient has had a link or been absent since a probe last found it. A new link
+    /// is then worth another attempt.
+    may_relink: bool,
+    /// Until when the backlog waits for that attempt.
+    relink_until: LocalTime,
     /// Messages below this number enter the log although their recipient is absent.
     handed_over: MessageNumber,
     /// The application has been told that the messages below this number are unreached.
@@ -98,7 +103,7 @@ impl BacklogState {
 
     pub(super) fn handle_link(&mut self) {
         self.forget_probes();
-        self.had_link = true;
+        self.may_relink = true;
     }
 
     /// Notes that the queue is empty. The next backlog must find out anew that nobody is there.
@@ -145,11 +150,26 @@ impl BacklogState {
             return false;
         }
         self.finding = match (self.finding, is_answered) {
-            (ProbeFinding::Present(_), true) | (ProbeFinding::Absent(_), false) => self.finding,
-            (_, true) => ProbeFinding::Present(logs.now()),
+            (ProbeFinding::Absent(_), false) => self.finding,
+            (_, true) => ProbeFinding::Present,
             (_, false) => ProbeFinding::Absent(logs.now()),
         };
+        self.may_relink |= !is_answered;
         sent_at + TRANSIT_TIME <= logs.now()
+    }
+
+    /// Gives a recipient that is back a moment to link, before its backlog takes the chain.
+    fn await_link(
+        &mut self,
+        to: MemberId,
+        links: &mut impl FrameLinks,
+        now: LocalTime,
+    ) -> BacklogStep {
+        if std::mem::take(&mut self.may_relink) {
+            links.end_backoff(to);
+            self.relink_until = if links.want(to) { now + DETOUR_WAIT } else { now };
+        }
+        if now < self.relink_until { BacklogStep::Wait } else { BacklogStep::Send }
     }
 
     fn send_probe(&mut self, to: MemberId, date: LocalTime, logs: &mut ChainLogs) {
@@ -205,6 +225,7 @@ impl OutgoingMessages {
         transport: &mut MessageTransport,
         member: MemberId,
         keying: Keying,
+        links: &mut impl FrameLinks,
     ) -> BacklogStep {
         let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
         // A member without a key understands no probe, and a node that is alone burdens nobody.
@@ -236,13 +257,7 @@ impl OutgoingMessages {
         }
         let absent_since = match queue.backlog.finding {
             ProbeFinding::Unknown => return BacklogStep::Wait,
-            ProbeFinding::Present(since) if queue.backlog.had_link && now < since + DETOUR_WAIT => {
-                return BacklogStep::Wait;
-            }
-            ProbeFinding::Present(_) => {
-                queue.backlog.had_link = false;
-                return BacklogStep::Send;
-            }
+            ProbeFinding::Present => return queue.backlog.await_link(member, links, now),
             ProbeFinding::Absent(since) => since,
         };
         if queue.has_before(queue.backlog.handed_over) {

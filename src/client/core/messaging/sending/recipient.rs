@@ -35,6 +35,10 @@ use crate::{
 /// other members need not forward them.
 const IMPATIENT_BYTES: usize = 16 * 1024;
 
+/// After this many links have ended during one message, it takes the chain. Each new link starts
+/// the message again, so links that keep failing would never complete a long message.
+const INTERRUPTIONS_MAX: u8 = 2;
+
 /// The tracing target. It is this module's path in an earlier release, so that users' log filters
 /// still match.
 const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
@@ -76,6 +80,8 @@ pub(super) struct RecipientQueue {
     progress_at: LocalTime,
     /// The serial number of a link that made no progress for too long, and is not used again.
     stalled: Option<u64>,
+    /// How many links have ended while they carried the oldest message.
+    interruptions: u8,
     /// The bytes sent to this recipient through the log since it last had a link.
     chain_bytes: usize,
     /// The messages below this number have been written to some link, and may have arrived.
@@ -161,7 +167,7 @@ impl OutgoingMessages {
             if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
                 return;
             }
-            match self.advance_backlog(transport, member, keying) {
+            match self.advance_backlog(transport, member, keying, links) {
                 BacklogStep::Send => self.send_oldest_by_chain(transport, member, keying),
                 BacklogStep::Wait => return,
                 BacklogStep::Reroute => return self.route(transport, member, links),
@@ -194,7 +200,10 @@ impl OutgoingMessages {
         // recipient sees its date and skips it if it is not owed.
         let oldest = queue.messages.front().map(|it| it.message.since);
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
-        queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
+        queue.interruptions += u8::from(current.is_some() && kept.is_none());
+        let may_restart = queue.interruptions < INTERRUPTIONS_MAX;
+        queue.link =
+            kept.or_else(|| usable().find(|link| may_restart && started_by(link) <= oldest));
         if kept.is_none() {
             queue.sent = 0;
             queue.offset = 0;
@@ -283,6 +292,7 @@ impl OutgoingMessages {
         let oldest = queue.messages.pop_front()?;
         queue.bytes -= oldest.message.cost();
         queue.sent = queue.sent.saturating_sub(1);
+        queue.interruptions = 0;
         if queue.messages.is_empty() {
             queue.messages.shrink_to(4);
             queue.backlog.handle_empty();

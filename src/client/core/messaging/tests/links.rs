@@ -121,6 +121,9 @@ impl FrameLinks for SimLinks {
         Some(self.ends.get_mut(&id)?)
     }
 
+    /// Simulated links are retried in every tick.
+    fn end_backoff(&mut self, _: MemberId) {}
+
     fn want(&mut self, member: MemberId) -> bool {
         self.wanted.insert(member.0 as usize);
         self.is_hopeful

@@ -9,7 +9,7 @@ use super::{
     expect_no_loss, linked_chain,
     world::{Life, SECOND, SLOW_LINE, World},
 };
-use crate::base::ids::MemberId;
+use crate::{base::ids::MemberId, client::core::channel::LinkId};
 
 const MB: usize = 1_000_000;
 /// Bytes in a tick at 1 Mbit/s.
@@ -177,4 +177,15 @@ fn a_flush_for_one_recipient_reports_a_loss_on_either_path() {
         world.send(0, Some(2), length);
         assert_eq!(flush_to(&mut world, 2).1, LossTally { lost: 1, ..LossTally::default() });
     }
+}
+
+#[test]
+fn a_long_message_arrives_although_its_links_keep_failing() {
+    let mut world = transfer(1, MB);
+    for _ in 0..8 {
+        world.pass(4 * SECOND);
+        world.break_link(0, LinkId::Member(MemberId(2)));
+    }
+    assert_eq!(world.ledger.deliveries, 1);
+    expect_no_loss(&mut world);
 }
