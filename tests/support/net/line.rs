@@ -45,11 +45,59 @@ pub struct Bottleneck {
     pub loss: f64,
 }
 
+/// The bytes between a site and all others, with IP headers. They are counted at the site, so
+/// `sent` includes the packets that a bottleneck drops, and `received` does not.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SiteTraffic {
+    pub sent: u64,
+    pub received: u64,
+}
+
+/// One direction of a site's line.
+#[derive(Debug, Default)]
+struct Lane {
+    /// With the time at which its queue will be empty.
+    bottleneck: Option<(Bottleneck, Instant)>,
+    jitter: Duration,
+    /// When the latest packet with jitter leaves. The next packet must not overtake it.
+    last_exit: Option<Instant>,
+}
+
+impl Lane {
+    /// Returns when a packet leaves the lane, unless it is dropped.
+    fn pass(&mut self, packet: &Packet, now: Instant, chance: &mut Chance) -> Option<Instant> {
+        let mut fraction = || chance.next() as f64 / u64::MAX as f64;
+        let mut exit = now;
+        if let Some((line, empty_at)) = &mut self.bottleneck {
+            if fraction() < line.loss || *empty_at > now + line.queue {
+                return None;
+            }
+            let nanos = packet.bytes().len() as u64 * 8_000_000_000 / line.bits_per_second;
+            *empty_at = now.max(*empty_at) + Duration::from_nanos(nanos);
+            exit = *empty_at;
+        }
+        if self.jitter.is_zero() {
+            return Some(exit);
+        }
+        self.last_exit = self.last_exit.max(Some(exit + self.jitter.mul_f64(fraction())));
+        self.last_exit
+    }
+}
+
 #[derive(Debug, Default)]
 struct SiteLine {
     delay: Duration,
-    /// With the time at which its queue will be empty.
-    bottleneck: Option<(Bottleneck, Instant)>,
+    uplink: Lane,
+    downlink: Lane,
+    traffic: SiteTraffic,
+}
+
+/// Where a packet waits. It joins the downlink's queue only when it has left the uplink, or a slow
+/// sender would hold up the packets of other sites.
+#[derive(Clone, Copy, Debug)]
+enum Leg {
+    Uplink,
+    Downlink,
 }
 
 #[derive(Debug)]
@@ -60,21 +108,24 @@ struct State {
 }
 
 impl State {
-    /// Returns when a packet arrives, unless it is dropped.
-    fn admit(&mut self, packet: &Packet, now: Instant) -> Option<Instant> {
+    /// Returns until when a new packet waits and where, unless it is dropped.
+    fn admit(&mut self, packet: &Packet, now: Instant) -> Option<(Instant, Leg)> {
         self.taps.retain(|tap| tap.record(packet));
-        let [from, to] = packet.sites().map(usize::from);
-        let delay = self.sites[from].delay + self.sites[to].delay;
-        let Some((line, empty_at)) = &mut self.sites[to].bottleneck else {
-            return Some(now + delay);
-        };
-        let is_lost = (self.chance.next() as f64) < line.loss * u64::MAX as f64;
-        if is_lost || *empty_at > now + line.queue {
-            return None;
+        let from = &mut self.sites[usize::from(packet.sites()[0])];
+        from.traffic.sent += packet.bytes().len() as u64;
+        let exit = from.uplink.pass(packet, now, &mut self.chance)?;
+        if exit > now {
+            return Some((exit, Leg::Uplink));
         }
-        let nanos = packet.bytes().len() as u64 * 8_000_000_000 / line.bits_per_second;
-        *empty_at = now.max(*empty_at) + Duration::from_nanos(nanos);
-        Some(*empty_at + delay)
+        Some((self.enter_downlink(packet, now)?, Leg::Downlink))
+    }
+
+    /// Returns when a packet that has left its uplink arrives, unless it is dropped.
+    fn enter_downlink(&mut self, packet: &Packet, now: Instant) -> Option<Instant> {
+        let [from, to] = packet.sites().map(usize::from);
+        let exit = self.sites[to].downlink.pass(packet, now, &mut self.chance)?;
+        self.sites[to].traffic.received += packet.bytes().len() as u64;
+        Some(exit + self.sites[from].delay + self.sites[to].delay)
     }
 }
 
@@ -109,9 +160,24 @@ impl Lines {
         self.state.lock().unwrap().sites[usize::from(site)].delay = one_way;
     }
 
-    pub(super) fn set_bottleneck(&self, site: u8, bottleneck: Bottleneck) {
+    pub(super) fn set_downlink(&self, site: u8, bottleneck: Bottleneck) {
         let empty = Some((bottleneck, clock::now()));
-        self.state.lock().unwrap().sites[usize::from(site)].bottleneck = empty;
+        self.state.lock().unwrap().sites[usize::from(site)].downlink.bottleneck = empty;
+    }
+
+    pub(super) fn set_uplink(&self, site: u8, bottleneck: Bottleneck) {
+        let empty = Some((bottleneck, clock::now()));
+        self.state.lock().unwrap().sites[usize::from(site)].uplink.bottleneck = empty;
+    }
+
+    pub(super) fn set_jitter(&self, site: u8, most: Duration) {
+        let line = &mut self.state.lock().unwrap().sites[usize::from(site)];
+        line.uplink.jitter = most;
+        line.downlink.jitter = most;
+    }
+
+    pub(super) fn traffic(&self, site: u8) -> SiteTraffic {
+        self.state.lock().unwrap().sites[usize::from(site)].traffic
     }
 
     pub(super) fn capture(&self, site: u8) -> Capture {
@@ -126,13 +192,21 @@ async fn forward(device: File, state: Arc<Mutex<State>>, mut stopped: oneshot::R
     // SAFETY: a `File` owns its descriptor until it is dropped.
     let device = unsafe { AsyncFd::register(device) }.unwrap();
     // The count keeps packets that are due at the same instant apart, and in order.
-    let (mut queue, mut count) = (BTreeMap::<_, Packet>::new(), 0_u64);
+    let (mut queue, mut count) = (BTreeMap::<_, (Leg, Packet)>::new(), 0_u64);
     let mut buffer = vec![0; 1 << 16];
     loop {
         let now = clock::now();
         while let Some(first) = queue.first_entry().filter(|first| *first.key() <= (now, count)) {
-            // A packet that the kernel refuses is lost, as on any line.
-            let _ = device.get_ref().write(first.remove().bytes());
+            let ((exit, number), (leg, packet)) = first.remove_entry();
+            match leg {
+                Leg::Uplink => {
+                    if let Some(due) = state.lock().unwrap().enter_downlink(&packet, exit) {
+                        queue.insert((due, number), (Leg::Downlink, packet));
+                    }
+                }
+                // A packet that the kernel refuses is lost, as on any line.
+                Leg::Downlink => _ = device.get_ref().write(packet.bytes()),
+            }
         }
         let due = queue.first_key_value().map(|((due, _), _)| *due);
         let mut ready = tokio::select! {
@@ -144,9 +218,9 @@ async fn forward(device: File, state: Arc<Mutex<State>>, mut stopped: oneshot::R
         for _ in 0..READ_BATCH {
             let Ok(length) = ready.try_io(|it| it.get_ref().read(&mut buffer)) else { break };
             let packet = Packet::new(&buffer[..length.unwrap()]);
-            if let Some(due) = state.admit(&packet, clock::now()) {
+            if let Some((due, leg)) = state.admit(&packet, clock::now()) {
                 count += 1;
-                queue.insert((due, count), packet);
+                queue.insert((due, count), (leg, packet));
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The test network: hosts, NAT routers, delay, bottlenecks, loss, partitions, packet capture and a
-//! DNS name. It needs root.
+//! The test network: hosts, NAT routers, delay, jitter, bottlenecks, loss, partitions, packet
+//! capture and a DNS name. It needs root.
 //!
 //! ```text
 //!  host ────────────────┐
@@ -42,7 +42,7 @@ use std::{
 use tempfile::TempDir;
 
 #[allow(unused_imports, reason = "each test program uses its own part")]
-pub use self::{access::Access, capture::Capture, host::Host, line::Bottleneck};
+pub use self::{access::Access, capture::Capture, host::Host, line::{Bottleneck, SiteTraffic}};
 use self::{host::Entered, line::Lines};
 use super::{Finish as _, eventually, privileged::require};
 
@@ -167,7 +167,22 @@ impl Net {
 
     /// Puts a bottleneck before the packets from other sites to this one.
     pub fn throttle(&self, to: u8, bottleneck: Bottleneck) {
-        self.lines().set_bottleneck(to, bottleneck);
+        self.lines().set_downlink(to, bottleneck);
+    }
+
+    /// Puts a bottleneck before the packets from this site to others.
+    pub fn throttle_uplink(&self, from: u8, bottleneck: Bottleneck) {
+        self.lines().set_uplink(from, bottleneck);
+    }
+
+    /// Delays each packet to or from a site by a random time of up to `most`, without reordering.
+    pub fn jitter(&self, site: u8, most: Duration) {
+        self.lines().set_jitter(site, most);
+    }
+
+    /// Returns a site's running totals. Subtract two readings to measure the time between them.
+    pub fn traffic(&self, site: u8) -> SiteTraffic {
+        self.lines().traffic(site)
     }
 
     /// Limits a site's line in both directions, with a queue of 50 ms. Unlike [`Self::throttle`],
