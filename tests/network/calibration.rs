@@ -212,3 +212,27 @@ fn a_bottleneck_paces_queues_and_loses_packets() {
     let (count, _) = burst(1_000_000, PATIENCE, 0.5);
     assert!((20..=80).contains(&count), "{count} of 100");
 }
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn an_uplink_and_jitter_delay_packets_in_order_and_traffic_is_counted() {
+    let net = two_servers();
+    let [sender, receiver] = [1, 2].map(|site| bind(&net, site, 1000));
+    receiver.set_read_timeout(Some(PATIENCE)).unwrap();
+    // Returns how long 100 packets of 125 bytes take.
+    let burst = || {
+        let start = clock::now();
+        (0..100).for_each(|number| _ = sender.send_to(&[number; 97], (net.ip(2), 1000)).unwrap());
+        for number in 0..100 {
+            let mut first = [0];
+            receiver.recv(&mut first).unwrap();
+            assert_eq!(first, [number]);
+        }
+        clock::now() - start
+    };
+    net.throttle_uplink(1, Bottleneck { bits_per_second: 1_000_000, queue: PATIENCE, loss: 0.0 });
+    assert!(burst() >= Duration::from_millis(100));
+    assert_eq!([net.traffic(1).sent, net.traffic(2).received], [12_500; 2]);
+    net.jitter(2, Duration::from_millis(600));
+    assert!(burst() >= Duration::from_millis(400));
+}

@@ -42,7 +42,12 @@ use std::{
 use tempfile::TempDir;
 
 #[allow(unused_imports, reason = "each test program uses its own part")]
-pub use self::{access::Access, capture::Capture, host::Host, line::{Bottleneck, SiteTraffic}};
+pub use self::{
+    access::Access,
+    capture::Capture,
+    host::Host,
+    line::{Bottleneck, SiteTraffic},
+};
 use self::{host::Entered, line::Lines};
 use super::{Finish as _, eventually, privileged::require};
 
