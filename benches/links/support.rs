@@ -24,7 +24,8 @@ use std::{
 use emnetchain::clock;
 use tempfile::TempDir;
 
-use self::{chance::Chance, finish::Finish, net::Host, process::ChildGuard};
+pub use self::process::ChildGuard;
+use self::{chance::Chance, finish::Finish, net::Host};
 
 /// Polls until `look` finds something, for at most 30 s.
 pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -38,7 +39,7 @@ pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// An instance that introduces the nodes. It carries none of their traffic.
+/// An instance that introduces the nodes, and relays for those without a direct path.
 #[derive(Debug)]
 pub struct Server {
     pub url: String,
