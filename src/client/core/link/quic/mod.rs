@@ -6,6 +6,7 @@
 //! - `streams`: reliable messages and their acknowledgements.
 //! - `unreliable`: the queue of unreliable messages.
 //! - `congestion`, `floor`: the congestion controller, and the rate that unreliable messages keep.
+//! - `light`: the exceptions from congestion control for light traffic.
 //!
 //! [`crate::wire::frames`] has the framing.
 
@@ -13,6 +14,7 @@ mod congestion;
 mod endpoint;
 mod floor;
 mod identity;
+mod light;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -23,7 +25,7 @@ use std::{num::NonZeroUsize, time::Duration};
 use bytes::Bytes;
 use noq_proto::{
     Connection, ConnectionError, Event, PathId, StreamEvent, TransportErrorCode, VarInt,
-    congestion::Controller as _, rustls::AlertDescription,
+    rustls::AlertDescription,
 };
 
 pub use self::congestion::Congestion;
@@ -205,7 +207,7 @@ impl QuicTransport {
             if let Some(due_at) = self.due_at.take().filter(|at| *at < now) {
                 connection.controller.set_lateness(now - due_at);
             }
-            self.unreliable.feed(&mut connection.inner, connection.controller.window(), now);
+            self.unreliable.feed(&mut connection.inner, &connection.controller, now);
         }
         let segments = NonZeroUsize::new(segments_max).unwrap_or(NonZeroUsize::MIN);
         let transmit = self.connections.iter_mut().find_map(|connection| {
