@@ -1,5 +1,6 @@
-//! Wraps the library's congestion controller, to keep a [`RateFloor`] under it and to restart it on
-//! a new path. The library cannot do the latter itself, because it sees only one virtual address.
+//! Wraps the library's congestion controller, to keep a [`RateFloor`] under it, to exempt
+//! [light traffic](super::light), and to restart it on a new path. The library cannot restart it
+//! itself, because it sees only one virtual address.
 
 use std::{
     any::Any,
@@ -12,7 +13,10 @@ use noq_proto::{
     congestion::{Bbr3Config, Controller, ControllerFactory, ControllerMetrics, CubicConfig},
 };
 
-use super::floor::{PacketFate, RateFloor};
+use super::{
+    floor::{PacketFate, RateFloor},
+    light::{LightLoad, OvertakingCredit},
+};
 use crate::base::{clock::Instant, mutex};
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
@@ -36,6 +40,11 @@ const CATCH_UP: Duration = Duration::from_millis(40);
 /// What the library's pacer saves up: ten packets, within these times at its rate.
 const PACER_BYTES: f64 = 10.0 * PACKET_BYTES_MAX as f64;
 const PACER_TIMES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(10)];
+
+/// The share of lost packets that, together with a queue, shows an overflow; and the number of
+/// packets over which that share is averaged.
+const OVERFLOW_LOSS: f64 = 0.1;
+const LOSS_PACKETS: f64 = 64.0;
 
 /// The congestion control algorithm of a node's encrypted links. It affects only what the node
 /// sends, so neighbours need not agree.
@@ -67,6 +76,8 @@ pub(super) struct SharedController(Arc<Mutex<ControllerState>>);
 struct ControllerState {
     algorithm: Congestion,
     inner: Box<dyn Controller>,
+    light: LightLoad,
+    overtaking: OvertakingCredit,
     floor: RateFloor,
     /// The floor at the last transmission, in bytes per second.
     floor_rate: u64,
@@ -78,6 +89,8 @@ struct ControllerState {
     /// The minimum round-trip time on the current path, and the smoothed one.
     min_round_trip: Option<Duration>,
     round_trip: Duration,
+    /// The moving average of the share of packets that are lost.
+    loss_share: f64,
     next_packet: u64,
     in_flight: u64,
     /// Packets below this number were sent on an earlier path, and `inner` does not know them.
@@ -92,20 +105,37 @@ struct ControllerState {
 }
 
 impl ControllerState {
-    fn floor_window(&self) -> u64 {
-        let round_trip = self.min_round_trip.unwrap_or(self.round_trip) + DELAY_ALLOWANCE;
-        (self.floor_rate as f64 * round_trip.as_secs_f64()) as u64
+    /// Returns how long a packet stays in flight if it meets no queue.
+    fn flight_time(&self) -> Duration {
+        self.min_round_trip.unwrap_or(self.round_trip) + DELAY_ALLOWANCE
     }
 
+    fn floor_window(&self) -> u64 {
+        (self.floor_rate as f64 * self.flight_time().as_secs_f64()) as u64
+    }
+
+    fn light_window(&self) -> u64 {
+        if self.floor.is_overloaded(self.floor_updated) {
+            return 0;
+        }
+        self.light.window(self.flight_time())
+    }
+
+    /// Returns the smallest window on the current path that admits another packet.
+    fn needed_window(&self) -> u64 {
+        self.in_flight.saturating_sub(self.earlier_in_flight) + u64::from(PACKET_BYTES_MAX)
+    }
+
+    /// Returns the window on the current path.
     fn window(&self) -> u64 {
-        self.inner.window().max(self.floor_window()).saturating_add(self.earlier_in_flight)
+        let overtaking = if self.overtaking.is_granted() { self.needed_window() } else { 0 };
+        self.inner.window().max(self.floor_window()).max(self.light_window()).max(overtaking)
     }
 
     /// Returns whether only the floor admits the next packet. The algorithm's rate does not apply
     /// to it: BBR starts with hundreds of Mbit/s, and relies on its window.
     fn is_beyond_inner_window(&self) -> bool {
-        let needed =
-            self.in_flight.saturating_sub(self.earlier_in_flight) + u64::from(PACKET_BYTES_MAX);
+        let needed = self.needed_window();
         self.inner.window() < needed && needed <= self.floor_window()
     }
 
@@ -128,6 +158,29 @@ impl ControllerState {
         now > self.probed_at + self.min_round_trip.unwrap_or(self.round_trip) / 2
     }
 
+    /// Returns whether the path's queue overflows while it delivers less than half of BBR's
+    /// estimate. Its capacity has then fallen, so the estimate must age. Probes would not age it,
+    /// because loss ends each of them before a sample is unmarked.
+    ///
+    /// Delay without loss is no such sign. It may be a longer route or another flow's queue, and
+    /// yielding to those would starve the link.
+    fn has_lost_capacity(&self) -> bool {
+        let (Some(min), Some(estimate)) =
+            (self.min_round_trip, self.inner.metrics().bandwidth_estimate)
+        else {
+            return false;
+        };
+        let bits_per_second = 8.0 * self.in_flight as f64 / self.round_trip.as_secs_f64();
+        self.loss_share > OVERFLOW_LOSS
+            && self.round_trip > min * 5 / 4 + QUEUE_DELAY
+            && bits_per_second < estimate as f64 / 2.0
+    }
+
+    fn record(&mut self, fate: PacketFate, now: Instant) {
+        self.floor.record(fate, now);
+        self.loss_share += (f64::from(fate == PacketFate::Lost) - self.loss_share) / LOSS_PACKETS;
+    }
+
     /// Accounts for an acknowledged or lost packet. Returns whether it took the current path.
     fn settle(&mut self, packet: u64, bytes: u64) -> bool {
         self.in_flight = self.in_flight.saturating_sub(bytes);
@@ -144,6 +197,8 @@ impl SharedController {
         Self(Arc::new(Mutex::new(ControllerState {
             algorithm,
             inner: algorithm.build(now),
+            light: LightLoad::default(),
+            overtaking: OvertakingCredit::default(),
             floor: RateFloor::new(floor_limit, now),
             floor_rate: 0,
             arrears: 0.0,
@@ -151,6 +206,7 @@ impl SharedController {
             late_bytes: 0.0,
             min_round_trip: None,
             round_trip: INITIAL_ROUND_TRIP,
+            loss_share: 0.0,
             next_packet: 0,
             in_flight: 0,
             first_packet: 0,
@@ -164,6 +220,12 @@ impl SharedController {
     /// Records an unreliable message from the application.
     pub(super) fn offer(&self, bytes: usize, now: Instant) {
         self.state().floor.offer(bytes, now);
+    }
+
+    /// Tries to admit one packet although the window is full. Returns whether it has.
+    pub(super) fn try_overtake(&self) -> bool {
+        let mut state = self.state();
+        state.window() < state.needed_window() && state.overtaking.request(PACKET_BYTES_MAX.into())
     }
 
     /// Brings the floor up to date before a transmission.
@@ -195,6 +257,7 @@ impl SharedController {
         state.inner = state.algorithm.build(now);
         state.floor.restart(now);
         state.min_round_trip = None;
+        state.loss_share = 0.0;
         state.is_primed = false;
         state.first_packet = state.next_packet;
         state.earlier_in_flight = state.in_flight;
@@ -232,6 +295,8 @@ impl Controller for SharedController {
         state.in_flight += u64::from(bytes);
         state.arrears -= f64::from(bytes);
         state.late_bytes -= f64::from(bytes);
+        state.light.handle_sent(bytes.into());
+        state.overtaking.handle_sent();
         state.inner.on_packet_sent(now, bytes, packet);
     }
 
@@ -257,7 +322,8 @@ impl Controller for SharedController {
             // The smoothed time ignores a single outlier, and the sample a queue that has drained.
             let is_queued = sample.min(rtt.get()) > min + QUEUE_DELAY;
             let fate = if is_queued { PacketFate::Queued } else { PacketFate::Prompt };
-            state.floor.record(fate, now);
+            state.record(fate, now);
+            state.overtaking.handle_acknowledged(bytes);
             // BBR takes the smoothed time at its first acknowledgement as the path's minimum. One
             // that is a guess, or from a shorter path, would keep its window too small for 10 s.
             state.is_primed = state.is_primed || rtt.get() >= min * 3 / 4;
@@ -271,9 +337,13 @@ impl Controller for SharedController {
         let mut state = self.state();
         state.in_flight = in_flight;
         state.earlier_in_flight = state.earlier_in_flight.min(in_flight);
+        if app_limited {
+            state.light.handle_app_limited();
+        }
         if last.is_none_or(|packet| packet >= state.first_packet) {
             let in_flight = in_flight - state.earlier_in_flight;
-            let is_marked = state.is_between_probes(now) || app_limited;
+            let keeps_estimate = state.is_between_probes(now) && !state.has_lost_capacity();
+            let is_marked = keeps_estimate || app_limited;
             state.inner.on_end_acks(now, in_flight, is_marked, last);
             // In one call, noq-proto 1.6 ends an application-limited phase or begins one, but not
             // both. BBR would take every other message of a quiet link for the path's capacity.
@@ -301,7 +371,7 @@ impl Controller for SharedController {
     fn on_packet_lost(&mut self, bytes: u16, packet: u64, now: Instant) {
         let mut state = self.state();
         if state.settle(packet, bytes.into()) {
-            state.floor.record(PacketFate::Lost, now);
+            state.record(PacketFate::Lost, now);
             state.inner.on_packet_lost(bytes, packet, now);
         }
     }
@@ -319,7 +389,8 @@ impl Controller for SharedController {
     }
 
     fn window(&self) -> u64 {
-        self.state().window()
+        let state = self.state();
+        state.window().saturating_add(state.earlier_in_flight)
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -329,7 +400,12 @@ impl Controller for SharedController {
         let rate = metrics.pacing_rate.unwrap_or_else(|| {
             (metrics.congestion_window as f64 / state.round_trip.as_secs_f64()) as u64
         });
-        if !state.is_paced || state.arrears.max(state.late_bytes) >= PACKET_BYTES_MAX.into() {
+        let is_behind = state.arrears.max(state.late_bytes) >= PACKET_BYTES_MAX.into();
+        // At a high rate, the pacer itself allows a burst, which an exemption would double.
+        let allows_burst = rate as f64 * PACER_TIMES[1].as_secs_f64() >= PACER_BYTES
+            && !state.is_beyond_inner_window();
+        let is_light = !allows_burst && state.needed_window() <= state.light_window();
+        if !state.is_paced || is_behind || is_light {
             // The library does not pace a window of this size.
             metrics.pacing_rate = None;
             metrics.congestion_window = 1 << 32;

@@ -104,6 +104,11 @@ impl RateFloor {
         ((self.payload + self.overhead) * HEADROOM).min(limit) as u64
     }
 
+    /// Returns whether persistent loss has shown that the path is overloaded.
+    pub(super) fn is_overloaded(&self, now: Instant) -> bool {
+        self.breaker.is_tripped(now)
+    }
+
     fn decay(&mut self, now: Instant) {
         if now > self.updated {
             let remaining = (-(now - self.updated).div_duration_f64(AVERAGING)).exp();

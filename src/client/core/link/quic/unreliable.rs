@@ -7,12 +7,16 @@
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
-use noq_proto::Connection;
+use noq_proto::{Connection, congestion::Controller as _};
 
+use super::congestion::{PACKET_BYTES_MAX, SharedController};
 use crate::base::clock::Instant;
 
 /// A message that has waited this long is dropped.
 const AGE_MAX: Duration = Duration::from_millis(100);
+
+/// A message that has waited this long for the congestion window may exceed it.
+const OVERTAKE_AFTER: Duration = Duration::from_millis(25);
 
 /// Beyond this many messages, the oldest is dropped.
 const QUEUED_MAX: usize = 2048;
@@ -45,18 +49,31 @@ impl UnreliableQueue {
         self.queue.push_back((now, datagram));
     }
 
-    /// Hands the library its next batch, if it has sent the last one. `window` is the congestion
-    /// window, of which a batch is a small part, so that it leaves well within a round trip.
-    pub(super) fn feed(&mut self, connection: &mut Connection, window: u64, now: Instant) {
+    /// Hands the library its next batch, if it has sent the last one. A batch is a small part of
+    /// the congestion window, so that it leaves well within a round trip.
+    pub(super) fn feed(
+        &mut self,
+        connection: &mut Connection,
+        controller: &SharedController,
+        now: Instant,
+    ) {
         while self.queue.pop_front_if(|(since, _)| now >= *since + AGE_MAX).is_some() {}
         let space = connection.datagrams().send_buffer_space();
         self.capacity = self.capacity.max(space);
+        let packet = u64::from(PACKET_BYTES_MAX);
+        let is_overdue =
+            self.queue.front().is_some_and(|(since, _)| now >= *since + OVERTAKE_AFTER);
+        if is_overdue && self.holds_at_most(4 * packet) && controller.try_overtake() {
+            let room = packet.saturating_sub((self.capacity - space) as u64);
+            return self.hand_over(connection, room);
+        }
         if space < self.capacity || self.is_stream_turn {
             return;
         }
-        if self.queue.is_empty() {
+        if self.holds_at_most(packet / 2) {
+            // Streams need no turn, because they get the rest of the packet.
             self.stream_turn_at = None;
-            return;
+            return self.hand_over(connection, packet);
         }
         if now >= *self.stream_turn_at.get_or_insert(now + STREAM_TURN_INTERVAL) {
             // The PING ensures that there is a transmission to end the turn, if streams are idle.
@@ -65,7 +82,16 @@ impl UnreliableQueue {
             self.stream_turn_at = None;
             return;
         }
-        let mut budget = (window / 8).clamp(1, BATCH_BYTES_MAX);
+        self.hand_over(connection, (controller.window() / 8).clamp(1, BATCH_BYTES_MAX));
+    }
+
+    fn holds_at_most(&self, bytes: u64) -> bool {
+        let mut sizes = self.queue.iter().map(|(_, datagram)| datagram.len() as u64 + ENTRY_BYTES);
+        sizes.try_fold(bytes, u64::checked_sub).is_some()
+    }
+
+    /// Passes messages to the library until they have used up `budget` bytes.
+    fn hand_over(&mut self, connection: &mut Connection, mut budget: u64) {
         while budget > 0
             && let Some((_, datagram)) = self.queue.pop_front()
         {

@@ -229,3 +229,19 @@ fn bbr_keeps_its_rate_when_the_task_is_woken_late() {
     // The line carries 2,930 full packets in that time.
     assert!(traffic.transferred > before + 2000, "{before}, {}", traffic.transferred);
 }
+
+#[test]
+fn bbr_stops_overflowing_the_queue_of_a_line_that_has_slowed() {
+    let mut pair =
+        TransportPair::established(LineShape { megabits: 10, delay: ms(40), ..CLEAN }, BBR);
+    let mut traffic = Traffic { has_transfer: true, ..Traffic::default() };
+    traffic.run(&mut pair, 2000);
+    pair.shape = LineShape { megabits: 1, queue: ms(250), ..pair.shape };
+    traffic.run(&mut pair, 10_000);
+    let before = traffic.transferred;
+    pair.overflows = 0;
+    traffic.run(&mut pair, 10_000);
+    // The line carries 980 full packets in that time.
+    let delivered = traffic.transferred - before;
+    assert!(pair.overflows < 100 && delivered > 700, "{}, {delivered}", pair.overflows);
+}

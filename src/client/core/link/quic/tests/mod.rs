@@ -1,6 +1,7 @@
 //! Tests of the transport: authentication, hostile packets, delivery and closing.
 
 mod game;
+mod light;
 mod line;
 mod load;
 
