@@ -110,6 +110,19 @@ pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
     let _ = (socket, bytes);
 }
 
+/// Returns whether a connection holds more unsent bytes than it should. A write alone does not
+/// tell: despite [`limit_unsent`], Linux appends up to 64 KiB to the last unsent segment. After
+/// true, the kernel signals when the socket is writable again. False on systems other than Linux.
+pub(crate) fn is_backlogged(socket: &Socket) -> bool {
+    #[cfg(target_os = "linux")]
+    return linux::is_backlogged(socket);
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = socket;
+        false
+    }
+}
+
 /// Enables TCP keepalive: three probes at `interval`, after `idle`. Windows before 10 sends ten.
 ///
 /// # Errors
@@ -377,6 +390,12 @@ mod linux {
         const TCP_CLOSE: u8 = 7;
         const TCP_CLOSE_WAIT: u8 = 8;
         matches!(tcp_info(socket).tcpi_state, TCP_CLOSE | TCP_CLOSE_WAIT)
+    }
+
+    pub(super) fn is_backlogged(socket: &Socket) -> bool {
+        let mut entry = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLOUT, revents: 0 };
+        // SAFETY: the call reads and writes the one entry that it is given, and does not wait.
+        unsafe { libc::poll(&raw mut entry, 1, 0) == 0 }
     }
 
     fn tcp_info(socket: &Socket) -> libc::tcp_info {

@@ -4,7 +4,7 @@
 use std::{
     fmt, io,
     net::{IpAddr, Shutdown},
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -13,11 +13,16 @@ use socket2::SockRef;
 use tokio::{io::Interest, net::TcpStream};
 
 use crate::platform::sockets::{
-    enlarge_buffers, is_closed_by_peer, send_held, time_since_last_data, unacknowledged,
+    enlarge_buffers, is_backlogged, is_closed_by_peer, limit_unsent, send_held,
+    time_since_last_data, unacknowledged,
 };
 
 /// The kernel buffers of a connection that carries relayed traffic (Linux doubles them).
 const BULK_BUFFER_BYTES: usize = 128 * 1024;
+
+/// How much of that buffer may be unsent. The rest is for bytes in flight: a buffer full of unsent
+/// bytes would delay relayed packets by two seconds at 1 Mbit/s.
+pub(super) const BULK_UNSENT_BYTES: u32 = 8 * 1024;
 
 /// An ordered, bidirectional byte stream with non-blocking reads and writes.
 pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
@@ -132,7 +137,16 @@ impl ClientStream for TcpStream {
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_write_ready(context)
+        let confirm = || match is_backlogged(&SockRef::from(self)) {
+            true => Err(io::ErrorKind::WouldBlock.into()),
+            false => Ok(()),
+        };
+        loop {
+            ready!(self.poll_write_ready(context))?;
+            if self.try_io(Interest::WRITABLE, confirm).is_ok() {
+                return Poll::Ready(Ok(()));
+            }
+        }
     }
 
     fn broken(&self) -> BoxFuture<'_, ()> {
@@ -162,6 +176,7 @@ impl ClientStream for TcpStream {
 
     fn enlarge_buffers(&self) {
         enlarge_buffers(&SockRef::from(self), BULK_BUFFER_BYTES);
+        limit_unsent(&SockRef::from(self), BULK_UNSENT_BYTES);
     }
 
     fn time_since_last_data(&self) -> Duration {
