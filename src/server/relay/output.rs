@@ -6,6 +6,7 @@ use std::{
     net::IpAddr,
     sync::Arc,
     task::{Context, Waker},
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -13,10 +14,17 @@ use crate::{
     relay::{ClientTransport, DropReason, FiveTuple, TurnOutput},
 };
 
-/// The bytes that may wait for a connection beyond its socket buffer. More would only add delay.
+/// The bytes that may wait for a connection beyond its socket buffer. While the socket is full, the
+/// limit is what the connection carries in [`QUEUE_TIME`], within these bounds. TCP hides a slow
+/// line from the link's congestion control, so the relay must drop packets as a router would.
+const QUEUE_BYTES_MIN: usize = 8 * 1024;
 const QUEUE_BYTES_MAX: usize = 64 * 1024;
+const QUEUE_TIME: Duration = Duration::from_millis(60);
 
-/// Room beyond that for responses, so that a slow receiver can still refresh its allocation.
+/// The least time over which a connection's rate is measured.
+const RATE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Room beyond the largest queue for responses, so that a slow receiver can still refresh its allocation.
 const RESPONSE_BYTES: usize = 4096;
 
 /// Whole messages that wait for a connection's task.
@@ -24,6 +32,34 @@ const RESPONSE_BYTES: usize = 4096;
 struct StreamQueue {
     bytes: Vec<u8>,
     task: Option<Waker>,
+    /// Whether the task waits for room in its socket.
+    is_blocked: bool,
+    /// The bytes that the task has taken since `measured_at`.
+    taken: u64,
+    measured_at: Option<Instant>,
+    /// The bytes that the connection carried per [`QUEUE_TIME`] before `measured_at`.
+    carried: usize,
+}
+
+impl StreamQueue {
+    fn mark_blocked(&mut self, now: Instant) {
+        self.is_blocked = true;
+        if let Some(since) = self.measured_at {
+            if now < since + RATE_INTERVAL {
+                return;
+            }
+            self.carried = (self.taken as f64 * QUEUE_TIME.div_duration_f64(now - since)) as usize;
+        }
+        self.measured_at = Some(now);
+        self.taken = 0;
+    }
+
+    fn limit(&self) -> usize {
+        match self.is_blocked {
+            true => self.carried.clamp(QUEUE_BYTES_MIN, QUEUE_BYTES_MAX),
+            false => QUEUE_BYTES_MAX,
+        }
+    }
 }
 
 /// The sockets and connections of the relay.
@@ -56,7 +92,16 @@ impl RelayPorts {
     pub(super) fn take_queued(&mut self, stream: u64, context: &Context<'_>) -> Vec<u8> {
         let Some(queue) = self.streams.get_mut(&stream) else { return Vec::new() };
         queue.task = Some(context.waker().clone());
+        queue.is_blocked = false;
+        queue.taken += queue.bytes.len() as u64;
         std::mem::take(&mut queue.bytes)
+    }
+
+    /// Notes that a connection's socket is full, until the next [`Self::take_queued`].
+    pub(super) fn mark_blocked(&mut self, stream: u64, now: Instant) {
+        if let Some(queue) = self.streams.get_mut(&stream) {
+            queue.mark_blocked(now);
+        }
     }
 
     /// Sends the collected datagrams, and returns how many could not be sent.
@@ -85,7 +130,8 @@ impl<F: FnMut(IpAddr) -> bool> TurnOutput for LimitedPorts<'_, F> {
         let queue = self.ports.streams.get_mut(&to.socket).ok_or(DropReason::SendError)?;
         // Only the type of a response has this bit (RFC 8489, 5).
         let is_response = matches!(parts, [[0x01, ..], ..]);
-        if queue.bytes.len() >= QUEUE_BYTES_MAX + if is_response { RESPONSE_BYTES } else { 0 } {
+        let limit = if is_response { QUEUE_BYTES_MAX + RESPONSE_BYTES } else { queue.limit() };
+        if queue.bytes.len() >= limit {
             return Err(DropReason::QueueFull);
         }
         parts.iter().for_each(|part| queue.bytes.extend_from_slice(part));

@@ -16,7 +16,7 @@ use crate::{
     base::clock,
     net::ratelimit::{Rate, TokenBucket},
     relay::{ClientTransport, DropReason, FiveTuple, framing::split_message},
-    server::connection::Connection,
+    server::{connection::Connection, stream::BULK_UNSENT_BYTES},
 };
 
 /// The bytes of one read. The buffer is on the stack, so an idle connection holds none.
@@ -40,6 +40,8 @@ struct StreamPump {
     unread: Vec<u8>,
     /// Bytes from the queue that the socket has not accepted yet.
     unsent: Vec<u8>,
+    /// The bytes taken from the queue since the socket was last seen to keep up.
+    unchecked_bytes: usize,
     requests: TokenBucket,
     /// Reports the first allocation.
     allocated: Option<oneshot::Sender<()>>,
@@ -63,6 +65,7 @@ pub(in crate::server) async fn pump(
         tuple: FiveTuple { client, transport, socket, server: None },
         unread: first,
         unsent: Vec::new(),
+        unchecked_bytes: 0,
         requests: TokenBucket::new(clock::now()),
         allocated: Some(allocated),
     };
@@ -118,8 +121,16 @@ impl StreamPump {
     fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         let stream = self.connection.stream();
         loop {
+            // A backlog must form in the queue, which can drop packets, and not in the kernel.
+            if self.unchecked_bytes >= BULK_UNSENT_BYTES as usize / 2 && self.unsent.is_empty() {
+                if let Err(error) = ready!(self.poll_writable(context)) {
+                    return error.into();
+                }
+                self.unchecked_bytes = 0;
+            }
             if self.unsent.is_empty() {
                 self.unsent = self.relay.lock().ports.take_queued(self.tuple.socket, context);
+                self.unchecked_bytes += self.unsent.len();
             }
             let is_blocked = match self.unsent.is_empty() {
                 true => match stream.try_flush() {
@@ -135,12 +146,21 @@ impl StreamPump {
                 Ok(false) => {}
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return error.into(),
                 Ok(true) | Err(_) => {
-                    if let Err(error) = ready!(stream.poll_writable(context)) {
+                    if let Err(error) = ready!(self.poll_writable(context)) {
                         return error.into();
                     }
                 }
             }
         }
+    }
+
+    /// Waits for room in the socket, and keeps the queue short meanwhile.
+    fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let writable = self.connection.stream().poll_writable(context);
+        if writable.is_pending() {
+            self.relay.lock().ports.mark_blocked(self.tuple.socket, clock::now());
+        }
+        writable
     }
 
     /// Handles the messages that `bytes` complete. Returns whether one of them was dropped.

@@ -212,6 +212,27 @@ fn a_receiver_that_does_not_read_loses_packets_and_keeps_its_allocation() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_backlog_of_a_slow_receiver_is_under_half_a_second_at_one_megabit() {
+    use socket2::{Domain, Socket, Type};
+    let (service, _dir) = start(&["--relay-link-rate-max", "9Gbit", "--relay-rate-max", "9Gbit"]);
+    let grant = Asker::join(&service).ask();
+    // The receiver's own buffer is small, so that the backlog is the instance's.
+    let slow = Socket::new(Domain::for_address(service.chain()), Type::STREAM, None).unwrap();
+    slow.set_recv_buffer_size(4096).unwrap();
+    slow.set_read_timeout(Some(PATIENCE)).unwrap();
+    slow.connect(&service.chain().into()).unwrap();
+    let slow = Wire::Stream(Box::new(std::net::TcpStream::from(slow)));
+    let [mut a, mut b] = link([Wire::tcp(service.chain()), slow], signers(&grant));
+    for _ in 0..40 {
+        (0..8).for_each(|_| a.send(&[7; 1000]));
+        a.sync();
+    }
+    b.sync();
+    assert!((8..62).contains(&b.received.len()), "{} kB have waited", b.received.len());
+}
+
+#[test]
 fn a_connection_may_begin_with_a_proxy_header_and_ends_with_its_allocation() {
     let (service, _dir) = start(&[]);
     let grant = Asker::join(&service).ask();
