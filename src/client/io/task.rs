@@ -11,6 +11,7 @@ use tokio::{
 
 use super::{
     dial::{self, Destination, PendingDial},
+    handshakes::SlowHandshakes,
     interfaces,
     proxy::HttpProxy,
     relay::{RelayChannel, RelayReport},
@@ -53,6 +54,7 @@ pub(super) struct NodeTask {
     pub(super) tail: LinkSocket,
     pub(super) head: LinkSocket,
     pub(super) resolver: Resolver,
+    pub(super) handshakes: SlowHandshakes,
 }
 
 /// Aborts a task when dropped.
@@ -168,7 +170,7 @@ impl NodeTask {
 
     fn destination(&self, to: Vec<HostPort>, tried: Vec<SocketAddr>, is_v4: bool) -> Destination {
         let (tls, proxy, resolver) = (self.tls.clone(), self.proxy.clone(), self.resolver.clone());
-        Destination { to, tried, is_v4, tls, proxy, resolver }
+        Destination { to, tried, is_v4, tls, proxy, resolver, handshakes: self.handshakes.clone() }
     }
 
     fn discover(
