@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{proxy::HttpProxy, resolver::Resolver, tls::TlsClient};
+use super::{handshakes::SlowHandshakes, proxy::HttpProxy, resolver::Resolver, tls::TlsClient};
 use crate::{
     base::{clock, limits::JUNK_BYTES_MAX},
     client::{
@@ -30,9 +30,6 @@ use crate::{
     },
     wire::{Decoder, Dialect},
 };
-
-/// Timeout for one TCP handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The further wait for DNS once the proxy is tried, which can resolve the name itself.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -60,6 +57,7 @@ pub(super) struct Destination {
     /// Set if the connection uses TLS.
     pub(super) tls: Option<TlsClient>,
     pub(super) proxy: Option<HttpProxy>,
+    pub(super) handshakes: SlowHandshakes,
 }
 
 /// An established TCP connection.
@@ -84,7 +82,9 @@ pub(super) struct PendingDial {
 impl PendingDial {
     pub(super) fn start(destination: Destination) -> Self {
         let (mut task, own) = (JoinSet::new(), destination.clone());
-        task.spawn(async move { Box::pin(own.connect()).await });
+        task.spawn(
+            async move { Box::pin(own.connect()).await.inspect(|_| own.handshakes.clear()) },
+        );
         Self { destination, task }
     }
 
@@ -207,13 +207,14 @@ impl Destination {
         let (index, stream, handshake) = loop {
             if let Some((index, (at, _))) = waiting.next() {
                 let proxy = proxy.cloned();
+                let handshakes = self.handshakes.clone();
                 attempts.spawn(async move {
                     let began = clock::now();
-                    let stream = match proxy {
-                        Some(proxy) => proxy.tunnel(at).await?,
-                        None => timeout(CONNECT_TIMEOUT, TcpStream::connect(at)).await??,
+                    let (stream, handshake) = match proxy {
+                        Some(proxy) => (proxy.tunnel(at).await?, clock::now() - began),
+                        None => handshakes.connect(at, TcpStream::connect(at)).await?,
                     };
-                    Ok((index, stream, clock::now() - began))
+                    Ok((index, stream, handshake))
                 });
             }
             match timeout(stagger, attempts.join_next()).await {
@@ -296,7 +297,7 @@ async fn send(stream: &mut (impl AsyncWrite + Unpin), text: &str) -> io::Result<
 mod tests {
     use tokio::io::{BufWriter, duplex};
 
-    use super::*;
+    use super::{super::handshakes::CONNECT_TIMEOUT, *};
 
     #[tokio::test(start_paused = true)]
     async fn writes_to_a_buffering_stream_are_flushed() {
@@ -315,7 +316,8 @@ mod tests {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
         let (to, resolver) = (to.to_vec(), Resolver::default());
         let (tried, tls, proxy) = (Vec::new(), None, None);
-        let destination = Destination { to, tried, resolver, is_v4: true, tls, proxy };
+        let handshakes = SlowHandshakes::default();
+        let destination = Destination { to, tried, resolver, is_v4: true, tls, proxy, handshakes };
         assert_eq!([0, 1, 2].map(|index| destination.host(index)), ["a.test", "a.test", "b.test"]);
     }
 }

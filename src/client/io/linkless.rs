@@ -15,6 +15,7 @@ use tokio::{
 
 use super::{
     dial::{self, Destination, Dialled, PendingDial},
+    handshakes::SlowHandshakes,
     resolver::Resolver,
     task::REQUESTS_MAX,
 };
@@ -102,6 +103,7 @@ impl LinklessNodes {
         let mut core = LinklessCore::new(settings, clock::now(), Arc::new(system_random));
         let (reporter, mut inputs) = mpsc::channel(16);
         let mut connections = BTreeMap::new();
+        let handshakes = SlowHandshakes::default();
         let mut was_ready = false;
         loop {
             let (actions, mut deadline) = core.drive(clock::now());
@@ -110,7 +112,16 @@ impl LinklessNodes {
                 match action {
                     Action::Connect { connection, to, tried, is_v4, request } => {
                         let (tls, resolver) = (tls.clone(), self.resolver.clone());
-                        let to = Destination { to, tried, resolver, is_v4, tls, proxy: None };
+                        let handshakes = handshakes.clone();
+                        let to = Destination {
+                            to,
+                            tried,
+                            resolver,
+                            is_v4,
+                            tls,
+                            proxy: None,
+                            handshakes,
+                        };
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }

@@ -2,6 +2,7 @@
 //! handshakes and files that it uses.
 
 mod dial;
+mod handshakes;
 mod identity;
 mod interfaces;
 mod key_file;

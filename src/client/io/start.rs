@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 
 use super::{
+    handshakes::SlowHandshakes,
     proxy::HttpProxy,
     resolver::{Resolver, is_unknown_name},
     task::NodeTask,
@@ -118,7 +119,9 @@ impl ChainBuilder {
         let suspends = Box::new(move || suspends.poll());
         let (driver, sender, close) =
             self.assemble(&service, (identity, ports), (sink, reader), suspends)?;
-        tokio::spawn(NodeTask { driver, service, tls, proxy, tail, head, resolver }.run());
+        let handshakes = SlowHandshakes::default();
+        let task = NodeTask { driver, service, tls, proxy, tail, head, resolver, handshakes };
+        tokio::spawn(task.run());
         Ok((sender, close))
     }
 

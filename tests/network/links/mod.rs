@@ -18,6 +18,7 @@ mod privacy;
 mod proxy;
 mod quorum;
 mod recovery;
+mod slow_line;
 mod soak;
 mod start;
 mod third_host;

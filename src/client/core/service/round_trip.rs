@@ -8,8 +8,8 @@ use crate::base::clock::Instant;
 /// A reply may take this many round trips: one of its own, one for TLS, and one to spare.
 const ROUND_TRIPS_PER_REPLY: u32 = 3;
 
-/// A longer sample counts as this. A TCP handshake is given no longer either.
-const SAMPLE_MAX: Duration = Duration::from_secs(2);
+/// A longer sample counts as this. It is the longest round trip that the guide promises to bear.
+const SAMPLE_MAX: Duration = Duration::from_secs(4);
 
 /// Unanswered requests that are timed.
 const REQUESTS_MAX: usize = 16;

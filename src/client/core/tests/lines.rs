@@ -1,7 +1,7 @@
 //! Links over slow lines, direct paths that open late, and excluded networks.
 
 use super::{
-    testbed::{AccessLine, Testbed},
+    testbed::{AccessLine, Testbed, machine},
     *,
 };
 use crate::client::LinkPath::{Direct, Relayed};
@@ -37,6 +37,40 @@ fn slow_lines_link_at_the_first_attempt_and_stay_linked() {
             "{lines:?}"
         );
     }
+}
+
+#[test]
+fn a_node_behind_a_full_uplink_queue_joins_and_stays_linked() {
+    for queue in [3000, 3900] {
+        for (slow, has_udp, path) in
+            [(1, true, Direct), (0, true, Direct), (1, true, Relayed), (1, false, Relayed)]
+        {
+            let mut area = Testbed::new(path == Direct, "emnet://a.test/chain");
+            let line = area.internet.line(machine(slow));
+            line.standing_queue = queue;
+            line.jitter = 30;
+            (0..2).for_each(|_| area.join(AccessLine::new(40, has_udp), |_| {}));
+            let case = format!("{queue} ms at node {slow}, {path:?}, UDP {has_udp}");
+            let time = area.until(|area| area.path().is_some());
+            assert!(time <= 16 * Duration::from_millis(queue), "{case}: {time:?}");
+            area.pass(30 * SECOND);
+            assert_eq!(
+                (area.path(), area.links_lost, area.connections),
+                (Some(path), 0, 2),
+                "{case}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_unanswered_dial_blames_the_network_and_not_the_port() {
+    let mut area = Testbed::new(true, "emnet://a.test/chain");
+    area.internet.line(machine(0)).offline_until = 60_000;
+    area.join(AccessLine::new(40, true), |_| {});
+    area.until(|area| area.nodes[0].status().trouble.is_some());
+    let text = &area.nodes[0].status().trouble.unwrap().text;
+    assert!(text.contains("congested") && !text.contains("port"), "{text}");
 }
 
 #[test]

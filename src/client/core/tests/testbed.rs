@@ -48,7 +48,7 @@ pub(super) struct Testbed {
     timeouts: Vec<Instant>,
 }
 
-fn machine(node: usize) -> char {
+pub(super) fn machine(node: usize) -> char {
     char::from(1 + node as u8)
 }
 

@@ -40,9 +40,6 @@ const RETRANSMISSION: Millis = 250;
 /// When a dial without an answer fails.
 const DIAL_TIMEOUT: Millis = 2 * SECOND;
 
-/// A slow uplink drops datagrams that would wait for longer.
-const QUEUE_MAX: Millis = 200;
-
 /// For how long a firewall admits replies.
 const FIREWALL_TIMEOUT: Millis = 30 * SECOND;
 
@@ -82,6 +79,12 @@ pub(crate) struct DirectPaths {
 pub(crate) struct Line {
     pub(crate) one_way: Millis,
     pub(crate) kilobits: Option<u64>,
+    /// A slow uplink drops datagrams that would wait for longer.
+    pub(crate) queue_max: Millis,
+    /// How long every packet waits in the uplink behind the traffic of other machines.
+    pub(crate) standing_queue: Millis,
+    /// The most that a datagram is delayed at random, in either direction. This reorders datagrams.
+    pub(crate) jitter: Millis,
     pub(crate) loss: u64,
     pub(crate) has_udp: bool,
     /// Whether a socket receives only from addresses that it has recently sent to.
@@ -199,6 +202,9 @@ impl Internet {
             Line {
                 one_way: 20,
                 kilobits: None,
+                queue_max: 200,
+                standing_queue: 0,
+                jitter: 0,
                 loss: 0,
                 has_udp: true,
                 has_firewall: false,
@@ -334,7 +340,8 @@ impl Internet {
         let time = self.downlink(life)?;
         let now = self.now;
         let line = self.line_of(life);
-        let is_lost = line.chance.percent(line.loss) || line.free_at / 1000 > now + QUEUE_MAX;
+        let is_lost = line.chance.percent(line.loss) || line.free_at / 1000 > now + line.queue_max;
+        let time = time + line.standing_queue;
         (!is_lost).then(|| time + self.queue(life, size))
     }
 
@@ -342,7 +349,8 @@ impl Internet {
     fn downlink(&mut self, life: usize) -> Option<Millis> {
         let is_online = self.offline_until(life).is_none();
         let line = self.line_of(life);
-        (line.has_udp && is_online).then_some(line.one_way)
+        let jitter = if line.jitter > 0 { line.chance.next() % (line.jitter + 1) } else { 0 };
+        (line.has_udp && is_online).then_some(line.one_way + jitter)
     }
 
     fn transmit(
@@ -403,14 +411,15 @@ impl Internet {
         let (now, one_way) = (self.now, self.line_of(life).one_way);
         // A lost SYN is repeated after a second.
         let wait = self.offline_until(life).map_or(0, |at| (at - now).next_multiple_of(SECOND));
-        let time = wait + round_trips * 2 * one_way;
+        let up = one_way + self.line_of(life).standing_queue;
+        let time = wait + round_trips * (up + one_way);
         if wait >= DIAL_TIMEOUT || !self.is_up() {
             self.schedule(now + time.min(DIAL_TIMEOUT), life, ended(stream, Some("no answer")));
             return None;
         }
         self.streams.insert((life, stream));
         self.dials.insert((life, stream), now + time);
-        self.last_arrivals.insert((life, stream, Way::Up), now + time + one_way);
+        self.last_arrivals.insert((life, stream, Way::Up), now + time + up);
         self.last_arrivals.insert((life, stream, Way::Down), now + time);
         Some(time)
     }
@@ -423,7 +432,9 @@ impl Internet {
             self.offline_until(life).filter(|at| dialled_at < Some(*at)).map_or(0, |at| {
                 (((at - now).div_ceil(RETRANSMISSION) + 1).next_power_of_two() - 1) * RETRANSMISSION
             });
-        let at = now + wait + backoff + self.line_of(life).one_way;
+        let line = self.line_of(life);
+        let queued = if way.2 == Way::Up { line.standing_queue } else { 0 };
+        let at = now + wait + queued + backoff + line.one_way;
         let last = self.last_arrivals.entry(way).or_default();
         *last = at.max(*last);
         let at = *last;
