@@ -117,14 +117,23 @@ impl ServiceClient {
             return self.handle_preflight_reply(None);
         }
         if self.connector.connection() == Some(connection) {
-            if self.connector.is_unanswered(now) {
+            let is_unanswered = self.connector.is_unanswered(now);
+            if is_unanswered {
                 self.suspect_own_network();
             }
             self.connector.end(now, jitter);
             let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
             let port = "the URL names the port of -chain-addr, usually 8081";
             if let Some(why) = why {
-                let text = format!("{why}; see that the service runs there: {port}");
+                // Windows takes two seconds to report a refusal.
+                let text = if is_unanswered && !why.contains("refused") {
+                    format!(
+                        "{why}; the network is congested or down, or the service's host is down \
+                         or behind a firewall"
+                    )
+                } else {
+                    format!("{why}; see that the service runs there: {port}")
+                };
                 self.set_trouble(Some(Trouble::new(text)));
             } else if matches!(phase, SessionPhase::AwaitingHello { .. }) {
                 let text =

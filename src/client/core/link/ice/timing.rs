@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 /// A longer round trip to the service counts as this, so a neighbour cannot stall a link for long.
-const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
 
 /// The round trips of both ends to the service.
 #[derive(Clone, Copy, Debug, Default)]
