@@ -52,7 +52,7 @@ pub(super) struct Testbed {
     timeouts: Vec<Instant>,
 }
 
-fn machine(node: usize) -> char {
+pub(super) fn machine(node: usize) -> char {
     char::from(1 + node as u8)
 }
 
