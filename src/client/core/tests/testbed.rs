@@ -9,6 +9,12 @@ use super::{
 };
 use crate::{base::network::IpNetwork, client::LinkPath};
 
+/// The IPv4 and UDP headers of a datagram.
+const UDP_OVERHEAD: usize = 28;
+
+/// The headers of a TCP segment with timestamps, and of a separate acknowledgement.
+const TCP_OVERHEAD: usize = 2 * 52;
+
 /// How a node is connected.
 #[derive(Clone, Debug)]
 pub(super) struct AccessLine {
@@ -43,10 +49,12 @@ pub(super) struct Testbed {
     pub(super) requests: Vec<(Instant, usize, String)>,
     /// All events of the programs, with their times and nodes.
     pub(super) events: Vec<(Instant, usize, NodeEvent)>,
-    /// The bytes that each node has sent in datagrams or to the relay, with IP and UDP headers.
+    /// The bytes that each node has sent, with headers.
     pub(super) uploads: Vec<usize>,
     pub(super) connections: usize,
     pub(super) links_lost: usize,
+    /// The bytes that each node has sent and received, with headers.
+    pub(super) traffic: BTreeMap<usize, usize>,
     url: String,
     pub(super) nodes: Vec<Core>,
     timeouts: Vec<Instant>,
@@ -59,6 +67,34 @@ pub(super) fn machine(node: usize) -> char {
 /// Returns the public address of a node's head.
 pub(super) fn head(node: usize) -> SocketAddr {
     public_address(machine(node), node, Part::Head)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other actions carry no data")]
+fn bytes_sent(action: &Action) -> usize {
+    match action {
+        Action::Connect { request, .. } | Action::Write { request, .. } => {
+            request.len() + TCP_OVERHEAD
+        }
+        Action::Transmit { bytes, .. } | Action::WriteRelay { bytes, .. } => {
+            bytes.len() + UDP_OVERHEAD
+        }
+        Action::TransmitBatch { bytes, segment_size, .. } => {
+            bytes.len() + bytes.len().div_ceil(*segment_size) * UDP_OVERHEAD
+        }
+        _ => 0,
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other inputs are not from the network")]
+fn bytes_received(input: &Input<'_>) -> usize {
+    match input {
+        // The message is already decoded, and its debug form is a little longer than its JSON.
+        Input::Received { decoded, .. } => format!("{decoded:?}").len() + TCP_OVERHEAD,
+        Input::Datagram { bytes, .. } | Input::RelayReceived { bytes, .. } => {
+            bytes.len() + UDP_OVERHEAD
+        }
+        _ => 0,
+    }
 }
 
 impl Testbed {
@@ -88,6 +124,7 @@ impl Testbed {
             uploads: Vec::new(),
             connections: 0,
             links_lost: 0,
+            traffic: BTreeMap::new(),
             url: url.to_owned(),
             nodes: Vec::new(),
             timeouts: Vec::new(),
@@ -194,7 +231,9 @@ impl Testbed {
             let tunnel = self.internet.line_of(node).tunnel;
             self.give(node, Input::Interfaces(tunnel.into_iter().collect()));
         }
+        *self.traffic.entry(node).or_default() += bytes_received(&input);
         for action in self.nodes[node].handle_input(input, self.now) {
+            *self.traffic.entry(node).or_default() += bytes_sent(&action);
             self.execute(node, action);
         }
         self.timeouts[node] = self.nodes[node].poll_timeout();
@@ -203,13 +242,7 @@ impl Testbed {
     /// Records an action for the test, and passes it to the network.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no test inspects the other actions")]
     fn execute(&mut self, node: usize, mut action: Action) {
-        self.uploads[node] += match &action {
-            Action::Transmit { bytes, .. } | Action::WriteRelay { bytes, .. } => bytes.len() + 28,
-            Action::TransmitBatch { bytes, segment_size, .. } => {
-                bytes.len() + 28 * bytes.len().div_ceil(*segment_size)
-            }
-            _ => 0,
-        };
+        self.uploads[node] += bytes_sent(&action);
         match &mut action {
             Action::Connect { request, .. } => {
                 let is_join = request.contains("CONNECT");
