@@ -1,5 +1,7 @@
 //! Offers both link protocols to messaging through one interface.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::{
@@ -43,6 +45,10 @@ impl FrameChannel for QuicTransport {
     fn send_datagram(&mut self, frame: Bytes, now: Instant) {
         Self::send_datagram(self, frame, now);
     }
+
+    fn round_trip(&self) -> Duration {
+        Self::round_trip(self)
+    }
 }
 
 impl FrameLinks for Links {
@@ -70,6 +76,10 @@ impl FrameLinks for Links {
         Some(self.table.ice(id)?.open_transport()?)
     }
 
+    fn end_backoff(&mut self, member: MemberId) {
+        Self::end_backoff(self, member);
+    }
+
     fn want(&mut self, member: MemberId) -> bool {
         self.rouse_neighbour_links();
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
@@ -79,6 +89,14 @@ impl FrameLinks for Links {
         is_encrypted
             .filter(|_| self.table.get(LinkId::Member(member)).is_none())
             .unwrap_or_else(|| Self::want(self, member))
+    }
+
+    fn room_size(&self) -> Option<usize> {
+        self.member_count()
+    }
+
+    fn refresh_room_size(&mut self) {
+        self.ask_for_peers_soon();
     }
 }
 
@@ -133,6 +151,11 @@ impl LinkChannels for Links {
             LinkProtocol::Datagram(link) => link.received.take(may_pass),
             LinkProtocol::Ice(link) => link.take_message(may_pass),
         }
+    }
+
+    fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)> {
+        let transport = self.table.ice(id)?.open_transport()?;
+        Some((transport.round_trip(), transport.sample_loss(self.now)))
     }
 
     fn acknowledge(&mut self, id: LinkId, has_accepted: bool) {

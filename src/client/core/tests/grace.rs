@@ -38,7 +38,7 @@ fn id(area: &Testbed, node: usize) -> MemberId {
 /// Returns what a node has been told about the members.
 fn news(area: &Testbed, node: usize) -> Vec<NodeEvent> {
     use NodeEvent::{Away, Back, Host, Joined, Left, Updated};
-    let own = area.events.iter().filter(|it| it.0 == node).map(|it| it.1.clone());
+    let own = area.events.iter().filter(|it| it.1 == node).map(|it| it.2.clone());
     own.filter(|it| matches!(it, Away(_) | Back(_) | Host(_) | Joined(_) | Left(_) | Updated(_)))
         .collect()
 }
@@ -46,9 +46,9 @@ fn news(area: &Testbed, node: usize) -> Vec<NodeEvent> {
 /// Sends a message, and returns how long it takes to reach `reader`.
 fn latency(area: &mut Testbed, sender: usize, to: Option<MemberId>, reader: usize) -> Duration {
     let text = format!("{sender} at {}", area.internet.now).into_bytes();
-    area.give(sender, Input::Multicast { to, bytes: text.clone().into() });
+    area.give(sender, Input::Multicast { to, bytes: text.clone() });
     let is_it = |it: &NodeEvent| matches!(it, NodeEvent::Message { bytes, .. } if *bytes == text);
-    area.until(|area| area.events.iter().any(|it| it.0 == reader && is_it(&it.1)))
+    area.until(|area| area.events.iter().any(|it| it.1 == reader && is_it(&it.2)))
 }
 
 /// Lets time pass, and returns the traffic of the busiest node in megabytes a day.
@@ -70,7 +70,7 @@ fn a_host_that_stalls_stays_the_host_even_with_a_new_address() {
             area.internet.line_of(0).offline_until = area.internet.now + seconds * 1000;
             for _ in 0..seconds {
                 if is_busy {
-                    area.give(2, Input::Multicast { to: None, bytes: vec![0; 100].into() });
+                    area.give(2, Input::Multicast { to: None, bytes: vec![0; 100] });
                 }
                 area.pass(SECOND);
             }

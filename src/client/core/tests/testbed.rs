@@ -47,10 +47,12 @@ pub(super) struct Testbed {
     pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
     /// All requests to the service, with their times and nodes.
     pub(super) requests: Vec<(Instant, usize, String)>,
+    /// All events of the programs, with their times and nodes.
+    pub(super) events: Vec<(Instant, usize, NodeEvent)>,
+    /// The bytes that each node has sent, with headers.
+    pub(super) uploads: Vec<usize>,
     pub(super) connections: usize,
     pub(super) links_lost: usize,
-    /// All events, with their nodes.
-    pub(super) events: Vec<(usize, NodeEvent)>,
     /// The bytes that each node has sent and received, with headers.
     pub(super) traffic: BTreeMap<usize, usize>,
     url: String,
@@ -58,7 +60,7 @@ pub(super) struct Testbed {
     timeouts: Vec<Instant>,
 }
 
-fn machine(node: usize) -> char {
+pub(super) fn machine(node: usize) -> char {
     char::from(1 + node as u8)
 }
 
@@ -118,9 +120,10 @@ impl Testbed {
             ignored: None,
             direct_sends: Vec::new(),
             requests: Vec::new(),
+            events: Vec::new(),
+            uploads: Vec::new(),
             connections: 0,
             links_lost: 0,
-            events: Vec::new(),
             traffic: BTreeMap::new(),
             url: url.to_owned(),
             nodes: Vec::new(),
@@ -141,6 +144,7 @@ impl Testbed {
         self.lines.push(line);
         self.nodes.push(self.new_core(node, node as u64, adjust));
         self.timeouts.push(self.now);
+        self.uploads.push(0);
         self.give(node, Input::Timeout);
     }
 
@@ -238,6 +242,7 @@ impl Testbed {
     /// Records an action for the test, and passes it to the network.
     #[expect(clippy::wildcard_enum_match_arm, reason = "no test inspects the other actions")]
     fn execute(&mut self, node: usize, mut action: Action) {
+        self.uploads[node] += bytes_sent(&action);
         match &mut action {
             Action::Connect { request, .. } => {
                 let is_join = request.contains("CONNECT");
@@ -264,7 +269,7 @@ impl Testbed {
             }
             Action::Emit(event) => {
                 self.links_lost += usize::from(matches!(event, NodeEvent::Down { .. }));
-                self.events.push((node, event.clone()));
+                self.events.push((self.now, node, event.clone()));
                 return;
             }
             _ => {}

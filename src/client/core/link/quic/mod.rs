@@ -5,7 +5,9 @@
 //! - `endpoint`: the library's configuration, and the creation of connections.
 //! - `streams`: reliable messages and their acknowledgements.
 //! - `unreliable`: the queue of unreliable messages.
+//! - `loss`: the loss rate that programs can read.
 //! - `congestion`, `floor`: the congestion controller, and the rate that unreliable messages keep.
+//! - `light`: the exceptions from congestion control for light traffic.
 //!
 //! [`crate::wire::frames`] has the framing.
 
@@ -13,6 +15,8 @@ mod congestion;
 mod endpoint;
 mod floor;
 mod identity;
+mod light;
+mod loss;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -23,7 +27,7 @@ use std::{num::NonZeroUsize, time::Duration};
 use bytes::Bytes;
 use noq_proto::{
     Connection, ConnectionError, Event, PathId, StreamEvent, TransportErrorCode, VarInt,
-    congestion::Controller as _, rustls::AlertDescription,
+    rustls::AlertDescription,
 };
 
 pub use self::congestion::Congestion;
@@ -32,6 +36,7 @@ pub(crate) use self::{congestion::PACKET_BYTES_MAX, identity::IdentityKey};
 use self::{
     congestion::{INITIAL_ROUND_TRIP, SharedController},
     endpoint::{QuicAcceptor, QuicConnection},
+    loss::LossMeter,
     streams::Decoded,
     unreliable::UnreliableQueue,
 };
@@ -121,6 +126,7 @@ pub(crate) struct QuicTransport {
     streams: Option<LinkStreams>,
     unreliable: UnreliableQueue,
     frames_received: u64,
+    loss: LossMeter,
     end: Option<TransportEnd>,
     /// When the next transmission was due at the end of the last one.
     due_at: Option<Instant>,
@@ -147,6 +153,7 @@ impl QuicTransport {
             streams: None,
             unreliable: UnreliableQueue::default(),
             frames_received: 0,
+            loss: LossMeter::default(),
             end: None,
             due_at: None,
             buffer: Vec::new(),
@@ -213,7 +220,7 @@ impl QuicTransport {
             if let Some(due_at) = self.due_at.take().filter(|at| *at < now) {
                 connection.controller.set_lateness(now - due_at);
             }
-            self.unreliable.feed(&mut connection.inner, connection.controller.window(), now);
+            self.unreliable.feed(&mut connection.inner, &connection.controller, now);
         }
         let segments = NonZeroUsize::new(segments_max).unwrap_or(NonZeroUsize::MIN);
         let transmit = self.connections.iter_mut().find_map(|connection| {
@@ -354,6 +361,14 @@ impl QuicTransport {
     pub(crate) fn round_trip(&self) -> Duration {
         let connection = self.connections.first();
         connection.and_then(|it| it.inner.rtt(PathId::ZERO)).unwrap_or(INITIAL_ROUND_TRIP)
+    }
+
+    /// Returns the recent share of lost packets. This costs too much to ask for every packet.
+    pub(crate) fn sample_loss(&mut self, now: Instant) -> f64 {
+        let Some(stats) = self.connections.first_mut().map(|it| it.inner.stats()) else {
+            return 0.0;
+        };
+        self.loss.sample(stats.sent_packets, stats.lost_packets, now)
     }
 
     /// Returns the congestion window in bytes, without the floor, or 0 if there is no connection.

@@ -35,7 +35,7 @@ mod sender;
 mod store;
 mod view;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use self::{
     audience::Audience,
@@ -47,7 +47,7 @@ use self::{
 };
 pub(crate) use self::{
     receiver::{Delivery, LogMessage, LogPlace, ReaderState},
-    sender::{LossTally, WaitingMessage},
+    sender::{LossTally, Outcomes, RecipientLosses, WaitingMessage},
     store::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
     view::{LogLimits, PlantedFault, SideMode},
 };
@@ -193,7 +193,9 @@ impl ChainLogs {
     /// single pass is enough.
     fn route_events(&mut self) {
         self.sender.read_feedback(&mut self.store, self.now);
-        self.sender.losses().lost += self.receiver.take_lost_loopback();
+        if let Some(id) = self.id {
+            self.sender.outcomes().count_lost(id, self.receiver.take_lost_loopback());
+        }
         while let Some((id, change)) = self.store.poll_change() {
             self.receiver.handle_change(id, change, &self.store);
             for exchange in self.exchanges.iter_mut() {
@@ -356,13 +358,48 @@ impl ChainLogs {
         self.sender.try_settle(count)
     }
 
+    /// Like [`Self::try_flush`], for the messages to one recipient among the first `count`.
+    pub(crate) fn try_flush_to(&mut self, to: MemberId, count: LogLength) -> bool {
+        // Messages that have their receipts need not wait for a third member that is catching up.
+        let is_confirmed = count <= self.stable_count() && !self.outcomes().has_unmet(to);
+        let has_waited = is_confirmed
+            || self.apply(|logs, view| {
+                logs.sender.advance_flush(count.0, &mut logs.store, &mut logs.audience, view)
+            });
+        has_waited
+            && (Some(to) != self.id || self.receiver.loopback_bytes() == 0)
+            && self.outcomes().try_settle_for(to, count.0)
+    }
+
+    /// Returns the outcomes, to count the failures of messages that never enter the log.
+    pub(crate) fn outcomes(&mut self) -> &mut Outcomes {
+        self.sender.outcomes()
+    }
+
+    pub(crate) fn expected_until(&self, member: MemberId) -> LocalTime {
+        self.store.expected_until(member)
+    }
+
+    pub(crate) fn has_neighbour(&self) -> bool {
+        self.view().has_neighbour()
+    }
+
+    /// Returns whether the node has no neighbour and expects none.
+    pub(crate) fn is_alone(&self) -> bool {
+        !self.has_neighbour() && !self.view().has_side(SideMode::Waiting)
+    }
+
+    /// Returns how many logs have been active since a time.
+    pub(crate) fn senders_since(&self, time: LocalTime) -> usize {
+        self.store.iter().filter(|(_, log)| log.sent_at >= Some(time)).count()
+    }
+
     pub(crate) fn abandon(&mut self) {
         self.receiver.abandon_loopback();
         self.apply(|logs, view| logs.sender.abandon(&mut logs.store, &logs.audience, view));
     }
 
-    /// Returns the tally of failures that the next flush will report. Callers add to it the
-    /// failures of addressed messages that never entered the log.
+    /// Returns the tally of failures that the next flush will report.
     pub(crate) fn losses(&mut self) -> &mut LossTally {
         self.sender.losses()
     }
@@ -407,8 +444,26 @@ impl ChainLogs {
         self.receiver.is_news(frame, &self.store, &self.view())
     }
 
-    pub(crate) fn handle_early(&mut self, frame: &EntryFrame, proof: &Arc<BatchProof>) -> bool {
-        self.apply(|logs, view| logs.receiver.handle_early(frame, proof, &mut logs.store, view))
+    pub(crate) fn handle_early(
+        &mut self,
+        frame: &EntryFrame,
+        proof: &Arc<BatchProof>,
+        served: Option<Sides<bool>>,
+    ) -> bool {
+        let is_kept = self.apply(|logs, view| {
+            logs.receiver.handle_early(frame, proof, served, &mut logs.store, view)
+        });
+        self.append_fanned_out(frame.log);
+        is_kept
+    }
+
+    /// Appends the entries that their sender has fanned out, as far as they continue its log. They
+    /// must not wait for the chain's copy like other early entries, because normally none comes.
+    fn append_fanned_out(&mut self, id: MessageLogId) {
+        while let Some((entry, served)) = self.receiver.take_fanned_out(id, &self.store) {
+            self.note_fanned_out(id, entry.span.clone(), served);
+            self.apply(|logs, view| logs.store.append(id, entry, view));
+        }
     }
 
     pub(crate) fn handle_hop_by_hop(&mut self, id: MessageLogId, count: u64) -> bool {
@@ -439,17 +494,35 @@ impl ChainLogs {
     }
 
     pub(crate) fn handle_entry(&mut self, part: Part, entry: ProvenEntry) {
+        let id = entry.0.log;
         self.apply(|logs, view| logs.exchanges[part].handle_entry(entry, &mut logs.store, view));
+        self.append_fanned_out(id);
+    }
+
+    /// Notes that the newest entries of a log were fanned out, and which neighbours were served.
+    pub(crate) fn note_fanned_out(
+        &mut self,
+        id: MessageLogId,
+        span: Range<LogOffset>,
+        served: Sides<bool>,
+    ) {
+        for part in Part::BOTH.into_iter().filter(|part| served[*part]) {
+            self.exchanges[part].note_served(id, span.clone(), self.now);
+        }
+    }
+
+    pub(crate) fn forward_lazy_entries(&mut self, part: Part) {
+        self.exchanges[part].forward_lazy_entries();
     }
 
     pub(crate) fn poll_control(&mut self, part: Part, is_urgent: bool) -> Option<ControlFrame> {
         self.apply(|logs, view| logs.exchanges[part].poll_control(is_urgent, &mut logs.store, view))
     }
 
-    pub(crate) fn poll_entry(&mut self, part: Part) -> Option<ProvenEntry> {
+    pub(crate) fn poll_entry(&mut self, part: Part, round_trip: Duration) -> Option<ProvenEntry> {
         let view = self.view();
         let (exchange, opposite) = with_opposite(&mut self.exchanges, part);
-        exchange.poll_entry(opposite, self.sender.withhold_until(), &self.store, &view)
+        exchange.poll_entry(opposite, self.sender.withhold_until(), round_trip, &self.store, &view)
     }
 
     pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<BridgedMessage> {

@@ -3,6 +3,7 @@
 //! They use a link to the recipient while there is one. Otherwise they are sealed and appended to
 //! the log, which then decides their outcome. A message stays queued until the recipient
 //! acknowledges it, so a link that fails only delays it. Only one link carries a queue at a time.
+//! Large amounts enter the log only by the rules of [`super::backlog`].
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,8 @@ use super::{
         transport::{Keying, MessageTransport},
         trust::SealPurpose,
     },
-    OutgoingMessages,
+    OutgoingMessages, QueuePermit,
+    backlog::{BacklogState, BacklogStep},
 };
 use crate::{
     base::ids::MemberId,
@@ -24,7 +26,7 @@ use crate::{
             DirectAck, DirectFrame, LogLength, MessageNumber, MessageOrder, encode_withdrawal,
             split_envelope,
         },
-        multicast::{CHUNK_BYTES, MessageKind},
+        multicast::{CHUNK_BYTES, MessageKind, MessageLogId},
     },
 };
 
@@ -32,6 +34,10 @@ use crate::{
 /// chain without waiting. Further messages wait up to [`DETOUR_WAIT`] for the link, so that the
 /// other members need not forward them.
 const IMPATIENT_BYTES: usize = 16 * 1024;
+
+/// After this many links have ended during one message, it takes the chain. Each new link starts
+/// the message again, so links that keep failing would never complete a long message.
+const INTERRUPTIONS_MAX: u8 = 2;
 
 /// The tracing target. It is this module's path in an earlier release, so that users' log filters
 /// still match.
@@ -46,6 +52,9 @@ pub(super) struct AddressedMessage {
     pub(super) follows: LogLength,
     /// The total cost of all broadcasts that were sent before this message.
     pub(super) broadcast_bytes: u64,
+    /// The recipient's latest process that this node knew of at the message's date.
+    pub(super) process: Option<MessageLogId>,
+    pub(super) _permit: QueuePermit,
 }
 
 /// The state of sending to one member.
@@ -71,12 +80,23 @@ pub(super) struct RecipientQueue {
     progress_at: LocalTime,
     /// The serial number of a link that made no progress for too long, and is not used again.
     stalled: Option<u64>,
+    /// How many links have ended while they carried the oldest message.
+    interruptions: u8,
     /// The bytes sent to this recipient through the log since it last had a link.
     chain_bytes: usize,
+    /// The messages below this number have been written to some link, and may have arrived.
+    pub(super) written_until: MessageNumber,
+    /// Which of the recipient's processes has last sent an acknowledgement, and when.
+    pub(super) heard: Option<(MessageLogId, LocalTime)>,
+    pub(super) backlog: BacklogState,
 }
 
 impl RecipientQueue {
-    fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
+    pub(super) fn has_before(&self, end: MessageNumber) -> bool {
+        self.messages.front().is_some_and(|it| it.number < end)
+    }
+
+    pub(super) fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
         let after = queued.follows.max(self.after);
         let after_age = logs.age_of(logs.sent_at(after));
         let AddressedMessage { number, follows, .. } = *queued;
@@ -97,6 +117,7 @@ impl RecipientQueue {
         DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
         if end == bytes.len() {
             self.sent += 1;
+            self.written_until = self.written_until.max(queued.number.next());
             self.offset = 0;
         } else {
             self.offset = end;
@@ -146,8 +167,11 @@ impl OutgoingMessages {
             if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
                 return;
             }
-            queue.chain_bytes = queue.chain_bytes.saturating_add(message.bytes.len());
-            self.send_oldest_by_chain(transport, member, keying);
+            match self.advance_backlog(transport, member, keying, links) {
+                BacklogStep::Send => self.send_oldest_by_chain(transport, member, keying),
+                BacklogStep::Wait => return,
+                BacklogStep::Reroute => return self.route(transport, member, links),
+            }
         }
     }
 
@@ -176,7 +200,10 @@ impl OutgoingMessages {
         // recipient sees its date and skips it if it is not owed.
         let oldest = queue.messages.front().map(|it| it.message.since);
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
-        queue.link = kept.or_else(|| usable().find(|link| started_by(link) <= oldest));
+        queue.interruptions += u8::from(current.is_some() && kept.is_none());
+        let may_restart = queue.interruptions < INTERRUPTIONS_MAX;
+        queue.link =
+            kept.or_else(|| usable().find(|link| may_restart && started_by(link) <= oldest));
         if kept.is_none() {
             queue.sent = 0;
             queue.offset = 0;
@@ -184,6 +211,7 @@ impl OutgoingMessages {
         }
         if queue.link.is_some() {
             queue.chain_bytes = 0;
+            queue.backlog.handle_link();
         }
         queue.link
     }
@@ -194,7 +222,10 @@ impl OutgoingMessages {
         member: MemberId,
         keying: Keying,
     ) {
-        let queue = &self.recipients[&member];
+        let Some(queue) = self.recipients.get_mut(&member) else { return };
+        let oldest = &queue.messages[0].message;
+        queue.chain_bytes = queue.chain_bytes.saturating_add(oldest.bytes.len());
+        queue.backlog.charge(oldest.cost(), &transport.logs);
         let now = transport.now();
         let order = queue.order_of(&queue.messages[0], &transport.logs);
         let is_named = Some(order.number) <= queue.named;
@@ -212,7 +243,7 @@ impl OutgoingMessages {
                     target: LOG_TARGET,
                     %member, "dropped a message, because its addressee has no key"
                 );
-                transport.logs.losses().lost += 1;
+                transport.logs.outcomes().count_lost(member, 1);
                 true
             }
             Keying::Plain => {
@@ -256,14 +287,15 @@ impl OutgoingMessages {
         self.recipients.entry(member).and_modify(|queue| queue.after = count);
     }
 
-    fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
+    pub(super) fn take_oldest(&mut self, member: MemberId) -> Option<AddressedMessage> {
         let queue = self.recipients.get_mut(&member)?;
         let oldest = queue.messages.pop_front()?;
         queue.bytes -= oldest.message.cost();
         queue.sent = queue.sent.saturating_sub(1);
-        self.addressed_bytes -= oldest.message.cost();
+        queue.interruptions = 0;
         if queue.messages.is_empty() {
             queue.messages.shrink_to(4);
+            queue.backlog.handle_empty();
             self.active.remove(&member);
         }
         Some(oldest)
@@ -301,11 +333,12 @@ impl OutgoingMessages {
             return;
         }
         queue.progress_at = now;
+        queue.heard = peer.certificate.as_ref().map(|it| (it.log, now));
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         for _ in 0..settled {
             self.take_oldest(member);
         }
-        transport.logs.losses().lost += ack.lost.min(settled as u64);
+        transport.logs.outcomes().count_lost(member, ack.lost.min(settled as u64));
     }
 }

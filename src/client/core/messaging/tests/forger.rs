@@ -47,6 +47,7 @@ impl Forger {
                 alter(entry, chance)
             }
             (_, EntryStreamFrame::Certificate(certificate)) => certificate.member.0 ^= 1,
+            (_, EntryStreamFrame::FanOut(frame)) => frame.sender.0 ^= 1,
             (_, EntryStreamFrame::Clock(uptime)) => *uptime = chance.between(0, *uptime),
             (2, EntryStreamFrame::Batch(batch)) => batch.time += 1,
             (_, EntryStreamFrame::Batch(batch)) => batch.digests.fill([0; 32]),
@@ -109,7 +110,7 @@ fn talk(world: &mut World, ticks: u64) {
 #[test]
 #[ignore = "slow"]
 fn no_forgery_is_verified_and_strict_mode_delivers_none() {
-    let seeds = super::seeds() / 6;
+    let seeds = super::seeds().count() as u64 / 6;
     let (mut forgeries, mut rejected) = (0, 0);
     for seed in 0..seeds {
         let is_strict = seed % 2 == 1;

@@ -12,6 +12,7 @@ use super::{
         logs::{LogLimits, PlantedFault, ReaderState, SideMode},
         receiving::ReaderEvent,
         reliable::ReliableDelivery,
+        sending::SubmittedMessage,
     },
     forger::Forger,
     ledger::Ledger,
@@ -190,12 +191,8 @@ impl World {
         if is_accepted {
             let bytes = self.ledger.send(node, to, length);
             engine.set_time(now);
-            engine.sending.accept(
-                &mut engine.transport,
-                to.map(|to| MemberId(to as u64)),
-                bytes,
-                links,
-            );
+            let to = to.map(|to| MemberId(to as u64));
+            engine.accept(SubmittedMessage::unbudgeted(to, bytes, now), links);
         }
         is_accepted
     }
@@ -381,6 +378,10 @@ impl World {
         self.open([(node, part.into()), (peer, part.opposite().into())], false);
         self.set_mode(node, part, SideMode::Linked(Some(MemberId(peer as u64))));
         self.set_mode(peer, part.opposite(), SideMode::Linked(Some(MemberId(node as u64))));
+        // A real node tells delivery of a link in the turn in which the link comes up. The peer
+        // must therefore see it now, because `node` may leave before the peer's next turn.
+        let (now, far) = (self.now(peer), &mut self.nodes[peer]);
+        far.engine.drive(far.modes(), now);
         // A newcomer holds up acknowledgements from when it is linked with the rest.
         let ledger = &mut self.ledger.nodes;
         let first = self.service.order[0];
@@ -405,6 +406,7 @@ impl World {
                 self.break_link(node, id);
             }
         }
+        self.nodes[node].links.room_size = self.has_member_links.then_some(self.nodes.len());
         self.nodes[node].links.is_hopeful = self.has_member_links && self.service.is_up();
         for peer in std::mem::take(&mut self.nodes[node].links.wanted) {
             let is_linked = self.nodes[node].links.ends.values().any(|end| end.peer == peer);
