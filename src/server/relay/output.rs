@@ -24,7 +24,8 @@ const QUEUE_TIME: Duration = Duration::from_millis(60);
 /// The least time over which a connection's rate is measured.
 const RATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Room beyond the largest queue for responses, so that a slow receiver can still refresh its allocation.
+/// Room beyond the largest queue for responses, so that a slow receiver can still refresh its
+/// allocation.
 const RESPONSE_BYTES: usize = 4096;
 
 /// Whole messages that wait for a connection's task.
