@@ -11,6 +11,7 @@ mod chat;
 mod counter;
 mod earlier;
 mod fixtures;
+mod game;
 mod legacy;
 mod paths;
 mod rolling;

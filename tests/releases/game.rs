@@ -1,0 +1,70 @@
+//! A node of the last release plays in a small room of today's nodes, whose mesh it does not know.
+
+use std::{collections::BTreeSet, process::Command};
+
+use crate::{
+    Version::{Current, Released},
+    support::{Service, build_example, process::Process},
+};
+
+/// Starts the players in order, and waits until their chain is whole.
+fn players(service: &Service, count: usize, released: usize, has_links: bool) -> Vec<Process> {
+    let old = Released.prepared("target/debug/examples/player").unwrap();
+    let new = build_example("player");
+    let url = format!("emnet://{}/game{released}", service.chain());
+    let players = Vec::from_iter((0..count).map(|place| {
+        let mut command = Command::new(if place == released { &old } else { &new });
+        command.arg(&url).arg(place.to_string()).arg(has_links.to_string());
+        let player = Process::start(&format!("player {place}"), &mut command);
+        player.expect("joined");
+        player
+    }));
+    players[0].type_line("ready");
+    players[1..].iter().for_each(|player| player.expect("ready"));
+    players
+}
+
+/// Returns the frames of a sender that a player has got, in the order of their arrival.
+fn frames(player: &Process, kind: &str, sender: usize) -> Vec<u32> {
+    let prefix = format!("verified {kind} {sender} ");
+    let frame = |line: &str| line.strip_prefix(&prefix)?.strip_suffix(';')?.parse().ok();
+    player.output().lines().filter_map(frame).collect()
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_released_node_plays_in_any_position() {
+    let (service, _dir) = Current.serve_alone();
+    for released in 0..4 {
+        let players = players(&service, 4, released, true);
+        players.iter().for_each(|player| player.type_line("20"));
+        for (place, player) in players.iter().enumerate() {
+            player.expect_times("flushed", if place == 0 { 2 } else { 1 });
+            for sender in (0..4).filter(|sender| *sender != place) {
+                player.expect(&format!(" reliable {sender} 19;"));
+                assert_eq!(frames(player, "reliable", sender), Vec::from_iter(0..20));
+                // A busy machine may drop a few. The mesh has formed by the second half.
+                let unreliable = frames(player, "unreliable", sender);
+                let distinct = BTreeSet::from_iter(&unreliable);
+                assert_eq!(distinct.len(), unreliable.len(), "{unreliable:?}");
+                assert!(distinct.range(&10..).count() >= 5, "{unreliable:?}");
+            }
+            assert!(!player.output().contains("unverified") && !player.output().contains("gap"));
+        }
+    }
+}
+
+/// Without a link, the sender first probes whether the chain reaches the recipient of a backlog.
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_backlog_takes_the_chain_to_a_released_node_and_through_it() {
+    let (service, _dir) = Current.serve_alone();
+    for released in [1, 2] {
+        let players = players(&service, 3, released, false);
+        players[0].type_line("file");
+        players[0].type_line("end");
+        players[0].expect_times("flushed", 3);
+        players[2].expect("end;\n");
+        assert_eq!(players[2].output(), "joined\nverified ready;\nverified file;\nverified end;\n");
+    }
+}
