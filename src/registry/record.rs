@@ -427,6 +427,11 @@ impl Client {
 }
 
 impl Parting {
+    /// The value of `lasted_ms` once the absence of either client has explained the report. It is
+    /// far too long to be short. A flag would be clearer, but a field cannot be added to this
+    /// released type.
+    pub(super) const EXPLAINED_MS: u32 = 1 << 31;
+
     /// Returns when the hold-down (rule 7) that this report causes ends, if it causes one.
     ///
     /// A client that responds to no neighbour still sends a request whenever one reports it. Both

@@ -196,9 +196,15 @@ impl Registry {
             (Past::Parted(parting), PendingRef::Side(serial, _)) => parting.from == serial,
             (Past::New | Past::Lost | Past::Parted(_), _) => false,
         };
+        // A failure that an absence has explained is not the first of two in a row. Otherwise a
+        // member that returns while its neighbour is briefly silent would be held down.
+        let is_explained = self.rules() >= Rules::V11
+            && [&of_a, &of_b].iter().any(|party| {
+                matches!(party.ask.past, Past::Parted(it) if it.lasted_ms == Parting::EXPLAINED_MS)
+            });
         let by = match by {
             _ if is_new => LinkedBy::Join,
-            _ if left(&of_a, b) || left(&of_b, a) => LinkedBy::Again,
+            _ if !is_explained && (left(&of_a, b) || left(&of_b, a)) => LinkedBy::Again,
             LinkedBy::Gather => LinkedBy::Gather,
             LinkedBy::Join | LinkedBy::Repair | LinkedBy::Again => LinkedBy::Repair,
         };

@@ -5,8 +5,8 @@
 use crate::{
     base::ids::{ChainName, Part, RepairId, Timestamp},
     registry::{
-        Cause, Client, CloseReason, EventKind, LinkedBy, Past, PendingRef, PendingRequest, Record,
-        Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
+        Cause, Client, CloseReason, EventKind, LinkedBy, Parting, Past, PendingRef, PendingRequest,
+        Record, Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
         policy::SHORT_MS,
     },
 };
@@ -309,6 +309,7 @@ impl Registry {
         if self.rules() < Rules::V8 || self.account_of(absent).is_none() {
             return;
         }
+        let lasted_ms = if self.rules() >= Rules::V11 { Parting::EXPLAINED_MS } else { u32::MAX };
         for part in [Part::Tail, Part::Head] {
             // A crashed client may be cut off before its membership times out. Its last partner is
             // then not beside it, but is again when the client returns behind the tip.
@@ -325,7 +326,7 @@ impl Registry {
                     if let Past::Parted(parting) = past
                         && parting.from == from
                     {
-                        parting.lasted_ms = u32::MAX;
+                        parting.lasted_ms = lasted_ms;
                     }
                 });
                 self.unsettle(PendingRef::Side(owner, part));

@@ -49,6 +49,9 @@ enum Past {
 }
 
 /// One of two partners said that the other is gone.
+/// The stored duration of a link whose failure an absence has explained (7).
+const EXPLAINED_MS: u64 = 1 << 31;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Parted {
     from: Name,
@@ -762,7 +765,13 @@ impl Model {
             }
             (By::Client(..) | By::Stranger(..), _) => false,
         };
-        let again = repaired && (left(&a, &b) || left(&b, &a));
+        let is_explained = [&a, &b].iter().any(|ask| {
+            matches!(ask.by, By::Client(name, part) if matches!(
+                self.client(name).pasts[at(part)],
+                Past::Parted(Parted { lasted_ms: Some(EXPLAINED_MS), .. })
+            ))
+        });
+        let again = repaired && !is_explained && (left(&a, &b) || left(&b, &a));
         for (one, other) in told {
             let socket = self.socket(&other.by);
             let (now, until) = (self.now, self.now.plus_ms(self.policy.retention_ms));

@@ -123,6 +123,7 @@ impl Model {
     /// The links of a client that has turned out to be absent were not short (7).
     pub(super) fn end_doubts(&mut self, name: Name) {
         let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
+        let explained = (self.rules >= Rules::V11).then_some(super::EXPLAINED_MS);
         for part in PARTS {
             let former = self.clients.iter().map(|it| it.name).find(|other| {
                 let past = self.client(name).pasts[at(part)];
@@ -131,8 +132,10 @@ impl Model {
             let others = self.neighbour(name, part).into_iter().chain(former).filter(|_| applies);
             let ends = others.map(|it| [(name, part, it), (it, part.opposite(), name)]);
             for (owner, part, from) in ends.flatten() {
-                if let Past::Parted(parted) = &mut self.client_mut(owner).pasts[at(part)] {
-                    parted.lasted_ms.take_if(|_| parted.from == from);
+                if let Past::Parted(parted) = &mut self.client_mut(owner).pasts[at(part)]
+                    && parted.from == from
+                {
+                    parted.lasted_ms = explained;
                 }
             }
         }
