@@ -331,6 +331,23 @@ fn a_crash_leaves_no_hold_down_for_the_next_process() {
     }
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_member_that_returns_to_a_paused_neighbour_is_not_held_down() {
+    check("abcd", "13.49 a pause 9.57; 20.32 b pause 5.08; 21.35 c detach");
+}
+
+/// `g` loses its relayed link in an outage, later links only with the newcomer `h`, and crashes.
+#[test]
+#[ignore = "slow"]
+fn a_newcomer_keeps_the_older_messages_of_a_sender_that_is_cut_off() {
+    let steps = "mode strict; seed 30094; 0 a no-udp; 0 a start; 0.02 b start; 0.27 c start; \
+        0.45 d start; 0.6 e start; 0.83 f start; 0.93 g no-udp; 0.93 g start; 0.97 b send f 20; \
+        2.32 * outage 8.02; 2.54 g send all 20; 7.5 h start; 13.91 * outage 5.06; \
+        25.77 g send all 20; 25.93 g kill";
+    assert!(arrival(steps, 0, (6, 0)).is_some());
+}
+
 /// In this history `f` restarts beside a dead member, and goes offline before it has a link.
 #[test]
 #[ignore = "slow"]

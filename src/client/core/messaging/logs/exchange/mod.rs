@@ -503,6 +503,7 @@ impl NeighbourExchange {
             || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
         if cursor.search_at <= view.now || !is_omitted() {
             let since = self.wants_since.unwrap_or(LocalTime::MIN);
+            let since = opposite.stranded_since(id, log, view).map_or(since, |at| at.min(since));
             let wanted = Wanted { span: cursor.sent..log.end, since };
             let entry = opposite.find_or_fetch(id, log, wanted, view)?;
             if entry.cause != HoleCause::NotFound {
@@ -520,6 +521,24 @@ impl NeighbourExchange {
         }
         self.retry_by(view.now + TRANSIT_TIME);
         None
+    }
+
+    /// Returns the date of this node's oldest unacknowledged message, if that message may exist
+    /// nowhere else because this side has lost its link. A newcomer on the other side is sent such
+    /// messages although it is not owed them, provided that they are few.
+    ///
+    /// Otherwise, if this node crashed, the newcomer would hold only its later messages. The older
+    /// members would then wait 15 s for the earlier messages, and finally miss them.
+    fn stranded_since(
+        &self,
+        id: MessageLogId,
+        log: &SenderLog,
+        view: &NodeView,
+    ) -> Option<LocalTime> {
+        let is_stranded = id == view.own_log
+            && self.mode == SideMode::Waiting
+            && log.unstable_bytes <= view.limits.window_min;
+        Some(is_stranded.then(|| log.entry_at(log.stable))??.sent_at)
     }
 
     /// Returns the next entry of the ranges that the neighbour has requested with a fetch.
