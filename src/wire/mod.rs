@@ -51,6 +51,8 @@ pub(crate) mod description;
 #[cfg(feature = "client")]
 pub(crate) mod direct;
 pub mod emnet;
+#[cfg(feature = "client")]
+pub(crate) mod entry_stream;
 #[cfg(feature = "server")]
 pub(crate) mod extensions;
 #[cfg(feature = "client")]

@@ -7,10 +7,9 @@ use bytes::{Buf as _, BufMut as _};
 use ring::digest::{Context, SHA256};
 
 use super::{
-    certificate::{CERTIFICATE_BYTES, MemberCertificate, Signature, signing_context, take_array},
+    certificate::{Signature, signing_context, take_array},
     frames::put_frame,
-    mesh::{FAN_OUT_BYTES_MAX, FanOutFrame},
-    multicast::{EntryFrame, LogOffset, MessageChunk, MessageLogId, put_addressee, take_counter},
+    multicast::{LogOffset, MessageChunk, MessageLogId, put_addressee},
 };
 use crate::base::ids::MemberId;
 
@@ -72,67 +71,12 @@ impl SignedBatch {
         });
     }
 
-    fn parse(body: &mut &[u8]) -> Option<Self> {
+    pub(super) fn parse(body: &mut &[u8]) -> Option<Self> {
         let (signature, log) = (take_array(body)?, MessageLogId(body.try_get_u64().ok()?));
         let (span, time) =
             (LogOffset::take(body)?..LogOffset::take(body)?, body.try_get_u64().ok()?);
         let (digests, []) = body.as_chunks() else { return None };
         Some(Self { log, span, time, digests: digests.to_vec(), signature })
-    }
-}
-
-/// A frame of the entry stream.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum EntryStreamFrame {
-    Entry(EntryFrame),
-    /// A chunk that has taken a shortcut, and the members that have been sent it too.
-    Early(EntryFrame, Vec<MemberId>),
-    FanOut(FanOutFrame),
-    /// Precedes the first batch of its log.
-    Certificate(MemberCertificate),
-    Batch(SignedBatch),
-    /// The writer's uptime in milliseconds, to which the ages of the next entries refer.
-    Clock(u64),
-}
-
-impl EntryStreamFrame {
-    pub(crate) fn length_max(kind: u8) -> Option<usize> {
-        match kind {
-            b'b' => Some(FAN_OUT_BYTES_MAX),
-            b'e' => Some(1 + 8 * SERVED_MAX + EntryFrame::length_max(b'c')?),
-            b'g' => Some(96 + 32 * BATCH_CHUNKS_MAX),
-            b'i' => Some(CERTIFICATE_BYTES),
-            b't' => Some(8),
-            _ => EntryFrame::length_max(kind),
-        }
-    }
-
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Entry(frame) => frame.encode(out),
-            Self::Early(frame, served) => put_frame(out, b'e', |out| {
-                put_served(out, served);
-                frame.encode_body(out);
-            }),
-            Self::Certificate(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
-            Self::FanOut(frame) => frame.encode(out),
-            Self::Batch(batch) => batch.encode(out),
-            Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
-        }
-    }
-
-    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
-        match kind {
-            b'b' => FanOutFrame::parse(&mut body).map(Self::FanOut),
-            b'e' => {
-                let served = take_served(&mut body)?;
-                Some(Self::Early(EntryFrame::parse(b'c', body)?, served))
-            }
-            b'g' => SignedBatch::parse(&mut body).map(Self::Batch),
-            b'i' => MemberCertificate::take(&mut body).map(Self::Certificate),
-            b't' => take_counter(&mut body).map(Self::Clock),
-            _ => EntryFrame::parse(kind, body).map(Self::Entry),
-        }
     }
 }
 

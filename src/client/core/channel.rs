@@ -14,7 +14,7 @@ use crate::{
     client::event::LinkPath,
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
-        signed::EntryStreamFrame,
+        entry_stream::EntryStreamFrame,
     },
 };
 

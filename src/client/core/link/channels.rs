@@ -21,7 +21,7 @@ use crate::{
     },
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
-        signed::EntryStreamFrame,
+        entry_stream::EntryStreamFrame,
     },
 };
 

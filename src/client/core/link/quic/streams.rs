@@ -10,8 +10,8 @@ use crate::{
     client::core::{channel::OutStream, queue::ReliableMessage},
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
+        entry_stream::EntryStreamFrame,
         frames::{FrameDecoder, MalformedFrame, StreamFrame},
-        signed::EntryStreamFrame,
     },
 };
 

@@ -9,8 +9,8 @@ use crate::{
     base::ids::MemberId,
     fuzz::Chance,
     wire::{
+        entry_stream::EntryStreamFrame,
         multicast::{EntryFrame, LogOffset, MessageKind},
-        signed::EntryStreamFrame,
     },
 };
 

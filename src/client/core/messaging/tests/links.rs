@@ -12,9 +12,9 @@ use crate::{
     client::core::channel::{FrameChannel, FrameLinks, LinkId, OpenLink, OutStream},
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
+        entry_stream::EntryStreamFrame,
         frames::FrameDecoder,
         multicast::CHUNK_BYTES,
-        signed::EntryStreamFrame,
     },
 };
 

@@ -26,7 +26,7 @@ use super::{
 use crate::{
     base::ids::MemberId,
     client::core::channel::{FrameChannel, LinkId},
-    wire::{mesh::SMALL_MESSAGE_BYTES_MAX, multicast::EntryFrame, signed::EntryStreamFrame},
+    wire::{entry_stream::EntryStreamFrame, mesh::SMALL_MESSAGE_BYTES_MAX, multicast::EntryFrame},
 };
 
 /// Returns whether an entry is worth sending over shortcuts: it must be small and recent. An older

@@ -28,9 +28,9 @@ use crate::{
     wire::{
         certificate::MemberCertificate,
         direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
+        entry_stream::EntryStreamFrame,
         mesh::NeighbourReport,
         multicast::MessageLogId,
-        signed::EntryStreamFrame,
     },
 };
 

@@ -8,8 +8,9 @@ use crate::{
     base::ids::MemberId,
     wire::{
         certificate::MemberCertificate,
+        entry_stream::EntryStreamFrame,
         multicast::{EntryFrame, LogOffset, MessageLogId},
-        signed::{ChunkDigest, EntryStreamFrame, SignedBatch, chunk_digest},
+        signed::{ChunkDigest, SignedBatch, chunk_digest},
     },
 };
 

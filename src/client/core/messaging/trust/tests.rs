@@ -16,10 +16,11 @@ use crate::{
             ControlStreamFrame, DirectAck, DirectFrame, MessageNumber, MessageOrder,
             encode_barrier, number_in_barrier,
         },
+        entry_stream::EntryStreamFrame,
         frames::FrameDecoder,
         multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
-        signed::{EntryStreamFrame, chunk_digest},
+        signed::chunk_digest,
     },
 };
 

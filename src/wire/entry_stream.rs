@@ -1,0 +1,68 @@
+//! All frames that the entry stream of a link can carry, as specified in
+//! `proto-docs/protocol/delivery.md`.
+
+use bytes::BufMut as _;
+
+use super::{
+    certificate::{CERTIFICATE_BYTES, MemberCertificate},
+    frames::put_frame,
+    mesh::{FAN_OUT_BYTES_MAX, FanOutFrame},
+    multicast::{EntryFrame, take_counter},
+    signed::{BATCH_CHUNKS_MAX, SERVED_MAX, SignedBatch, put_served, take_served},
+};
+use crate::base::ids::MemberId;
+
+/// A frame of the entry stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum EntryStreamFrame {
+    Entry(EntryFrame),
+    /// A chunk that has taken a shortcut, and the members that have been sent it too.
+    Early(EntryFrame, Vec<MemberId>),
+    FanOut(FanOutFrame),
+    /// Precedes the first batch of its log.
+    Certificate(MemberCertificate),
+    Batch(SignedBatch),
+    /// The writer's uptime in milliseconds, to which the ages of the next entries refer.
+    Clock(u64),
+}
+
+impl EntryStreamFrame {
+    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+        match kind {
+            b'b' => Some(FAN_OUT_BYTES_MAX),
+            b'e' => Some(1 + 8 * SERVED_MAX + EntryFrame::length_max(b'c')?),
+            b'g' => Some(96 + 32 * BATCH_CHUNKS_MAX),
+            b'i' => Some(CERTIFICATE_BYTES),
+            b't' => Some(8),
+            _ => EntryFrame::length_max(kind),
+        }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Entry(frame) => frame.encode(out),
+            Self::Early(frame, served) => put_frame(out, b'e', |out| {
+                put_served(out, served);
+                frame.encode_body(out);
+            }),
+            Self::Certificate(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
+            Self::FanOut(frame) => frame.encode(out),
+            Self::Batch(batch) => batch.encode(out),
+            Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
+        }
+    }
+
+    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+        match kind {
+            b'b' => FanOutFrame::parse(&mut body).map(Self::FanOut),
+            b'e' => {
+                let served = take_served(&mut body)?;
+                Some(Self::Early(EntryFrame::parse(b'c', body)?, served))
+            }
+            b'g' => SignedBatch::parse(&mut body).map(Self::Batch),
+            b'i' => MemberCertificate::take(&mut body).map(Self::Certificate),
+            b't' => take_counter(&mut body).map(Self::Clock),
+            _ => EntryFrame::parse(kind, body).map(Self::Entry),
+        }
+    }
+}
