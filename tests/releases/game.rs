@@ -47,7 +47,10 @@ fn a_released_node_plays_in_any_position() {
                 let unreliable = frames(player, "unreliable", sender);
                 let distinct = BTreeSet::from_iter(&unreliable);
                 assert_eq!(distinct.len(), unreliable.len(), "{unreliable:?}");
-                assert!(distinct.range(&10..).count() >= 5, "{unreliable:?}");
+                assert!(
+                    unreliable.iter().filter(|frame| **frame >= 10).count() >= 5,
+                    "{unreliable:?}"
+                );
             }
             assert!(!player.output().contains("unverified") && !player.output().contains("gap"));
         }

@@ -113,15 +113,8 @@ impl LinklessNodes {
                     Action::Connect { connection, to, tried, is_v4, request } => {
                         let (tls, resolver) = (tls.clone(), self.resolver.clone());
                         let handshakes = handshakes.clone();
-                        let to = Destination {
-                            to,
-                            tried,
-                            resolver,
-                            is_v4,
-                            tls,
-                            proxy: None,
-                            handshakes,
-                        };
+                        let proxy = None;
+                        let to = Destination { to, tried, resolver, is_v4, tls, proxy, handshakes };
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }
