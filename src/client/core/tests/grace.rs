@@ -117,9 +117,11 @@ fn an_idle_room_uses_little_data_and_delivers_at_once_after_ten_minutes() {
             let time = latency(&mut area, sender, to, reader);
             assert!(time < SECOND, "{time:?}");
         }
+        // A broadcast opens relayed links to the other members, which close after a minute.
         area.pass(60 * SECOND);
-        let again = daily_megabytes(&mut area, 120 * SECOND);
-        assert!(again < 30.0, "{size} members, {has_direct_path}: {again}");
+        let minutes = [(); 9].map(|()| daily_megabytes(&mut area, 60 * SECOND));
+        let again = minutes.iter().sum::<f64>() / 9.0;
+        assert!(again < 30.0, "{size} members, {has_direct_path}: {minutes:?}");
         assert_eq!(area.links_lost, 0);
     }
 }
