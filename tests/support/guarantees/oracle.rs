@@ -374,8 +374,11 @@ impl<'a> Oracle<'a> {
 
     /// Returns whether a process had only just joined, so that the chain may not have known of it.
     pub(super) fn is_joining(&self, life: usize, at: Millis) -> bool {
+        // A message that a process sends to itself arrives without any link.
+        let is_link = |seen: &Seen| {
+            matches!(seen, Seen::Up(_)) || matches!(seen, Seen::Message { id, .. } if id.0 != life)
+        };
         let life = &self.lives[life];
-        let is_link = |seen: &Seen| matches!(seen, Seen::Up(_) | Seen::Message { .. });
         let was_linked = life.seen.iter().any(|it| it.0 < at && is_link(&it.1));
         let time = if was_linked { TRANSIT } else { REPAIR };
         self.outages.longest_break(life.joined_at..at) < time
