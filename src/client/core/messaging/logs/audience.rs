@@ -72,6 +72,8 @@ pub(super) struct Audience {
     /// When each side last had a neighbour or was an end, or else when this node last resumed or
     /// began a session. A side without a link counts as broken no earlier than 15 s after that.
     whole_at: Sides<LocalTime>,
+    /// When this node last had a neighbour on either side.
+    linked_at: LocalTime,
     /// Messages dated before this time had a possible recipient although no member is present now:
     /// a member that is absent and may return, or that had only just left.
     owed_until: Option<LocalTime>,
@@ -141,10 +143,14 @@ impl Audience {
         // place in the chain, so it is on neither side, and yet it may be present.
         let trusts_ends =
             Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
+        // A side that waits only because the ends are not trusted waits for the same members as the
+        // other side. It gets no time of its own, or a flush could wait for 15 s twice.
+        let shared = self.whole_at[Part::Tail].min(self.whole_at[Part::Head]).max(self.linked_at);
+        let whole_at = if trusts_ends { self.whole_at } else { Sides([shared; 2]) };
         Sides(Part::BOTH.map(|part| match is_end(part) {
             true if trusts_ends => SideMode::End,
             false if self.links[part] != SideMode::Broken => self.links[part],
-            _ if now < self.whole_at[part] + LINK_DELIVERY_TIMEOUT => SideMode::Waiting,
+            _ if now < whole_at[part] + LINK_DELIVERY_TIMEOUT => SideMode::Waiting,
             _ => SideMode::Broken,
         }))
     }
@@ -181,6 +187,9 @@ impl Audience {
             }
             self.had_company |= had_neighbour || has_neighbour;
             self.was_deserted[part] &= !has_neighbour;
+            if had_neighbour {
+                self.linked_at = view.now;
+            }
             if had_neighbour || view.modes[part] == SideMode::End {
                 self.whole_at[part] = self.wanted_at.unwrap_or(view.now);
             }
@@ -258,7 +267,8 @@ impl Audience {
     }
 
     /// Returns when each side will count as broken if it has no link by then.
-    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 2] {
-        self.whole_at.0.map(|at| Some(at + LINK_DELIVERY_TIMEOUT))
+    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 3] {
+        let Sides([tail, head]) = self.whole_at;
+        [tail, head, self.linked_at].map(|at| Some(at + LINK_DELIVERY_TIMEOUT))
     }
 }
