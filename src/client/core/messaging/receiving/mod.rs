@@ -301,7 +301,16 @@ impl IncomingMessages {
                     break;
                 }
                 tracing::debug!(?log, has_ended, "gave up the message before a barrier");
+                // If the whole log is from around this process's start, the message may not have
+                // been owed, since dates err towards later. Its gap could be a false alarm, so it
+                // is reported only if a later message of the sender ever arrives.
+                let may_be_unowed = sender.parked.len() == 1
+                    && !self.gaps.contains_key(&log)
+                    && transport.logs.newest_date(log) < LocalTime::START + TRANSIT_TIME;
                 self.release(log, count);
+                if may_be_unowed {
+                    self.defer_gap(log);
+                }
             }
         }
     }

@@ -96,6 +96,8 @@ pub(super) struct SenderOrder {
     /// Where in the sender's log the latest gap ends that the application has been given, as a
     /// number of messages. An addressed message from before that gap is too late to be delivered.
     gap_at: LogLength,
+    /// The number of missed messages that are reported only before the sender's next message.
+    deferred: u64,
     /// The first part of an envelope that was split over two log messages, with the log length at
     /// which the second part is expected.
     pub(super) envelope: Option<(LogLength, Vec<u8>)>,
@@ -141,6 +143,11 @@ impl IncomingMessages {
 
     /// Queues an event for the application, after any gap that is pending for the same sender.
     pub(super) fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
+        if let Some(sender) = self.senders.get_mut(&log).filter(|it| it.deferred > 0) {
+            let from = sender.member;
+            let messages = std::mem::take(&mut sender.deferred);
+            self.add_gap(log, from, messages);
+        }
         if let Some((from, messages)) = self.gaps.remove(&log) {
             self.ready.push_back(ReaderEvent::Gap { from, messages });
         }
@@ -150,6 +157,15 @@ impl IncomingMessages {
     pub(super) fn add_gap(&mut self, log: MessageLogId, from: Option<MemberId>, messages: u64) {
         let (_, total) = self.gaps.entry(log).or_insert((from, 0));
         *total = total.saturating_add(messages);
+    }
+
+    /// Holds a sender's pending gap back until that sender's next message.
+    pub(super) fn defer_gap(&mut self, log: MessageLogId) {
+        if let Some((sender, (_, messages))) =
+            self.senders.get_mut(&log).zip(self.gaps.remove(&log))
+        {
+            sender.deferred += messages;
+        }
     }
 
     /// Takes a barrier, message or gap from a log. A barrier is parked, and so is everything that

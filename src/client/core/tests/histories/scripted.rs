@@ -348,6 +348,30 @@ fn a_newcomer_keeps_the_older_messages_of_a_sender_that_is_cut_off() {
     assert!(arrival(steps, 0, (6, 0)).is_some());
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_message_from_just_before_a_start_causes_no_gap_when_its_sender_ends() {
+    for steps in [
+        "mode strict; seed 32086; 0 a start; 0.18 b start; 3.91 b kill; 4.27 a send b 20; \
+            4.27 a send all 150000; 4.31 b start; 4.78 a kill; 16.87 a start",
+        "mode chain-only; seed 33491; 0 a trip 0.15; 0 a start; 0 a send all 20; 0.17 b start; \
+            0.22 c no-udp; 0.22 c start; 1.7 b suspend 27.51; 1.89 c suspend 5.2; 3.19 a detach; \
+            4.4 d start",
+    ] {
+        expect_kept(&Script::parse(steps));
+    }
+}
+
+/// `d` waits at its tail, and is then told that it is the first, while the dead `b` seems present.
+#[test]
+#[ignore = "slow"]
+fn a_flush_does_not_wait_for_one_side_after_the_other() {
+    expect_kept(&Script::parse(
+        "seed 34899; 0 a start; 0.32 b start; 0.6 c start; 3.43 * outage 9.93; 3.49 a kill; \
+        11.55 c kill; 12.87 d start; 13.83 * outage 5.17; 14.04 b kill",
+    ));
+}
+
 /// In this history `f` restarts beside a dead member, and goes offline before it has a link.
 #[test]
 #[ignore = "slow"]

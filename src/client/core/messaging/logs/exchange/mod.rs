@@ -434,7 +434,7 @@ impl NeighbourExchange {
                 self.sendable.remove(id);
                 continue;
             }
-            match self.next_owed(id, log, opposite, view) {
+            match self.next_owed(id, log, opposite, store, view) {
                 // A long addressed message goes first to the side where its recipient probably is,
                 // and is withheld from this side until the receipt comes. That guess can be wrong,
                 // and an absent member can stall the guessed side. So after `withhold_until` the
@@ -496,6 +496,7 @@ impl NeighbourExchange {
         id: MessageLogId,
         log: &SenderLog,
         opposite: &mut Self,
+        store: &MessageStore,
         view: &NodeView,
     ) -> Option<StoredEntry> {
         let cursor = self.cursors.entry(id).or_default();
@@ -503,7 +504,7 @@ impl NeighbourExchange {
             || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
         if cursor.search_at <= view.now || !is_omitted() {
             let since = self.wants_since.unwrap_or(LocalTime::MIN);
-            let since = opposite.stranded_since(id, log, view).map_or(since, |at| at.min(since));
+            let since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
             let wanted = Wanted { span: cursor.sent..log.end, since };
             let entry = opposite.find_or_fetch(id, log, wanted, view)?;
             if entry.cause != HoleCause::NotFound {
@@ -523,22 +524,22 @@ impl NeighbourExchange {
         None
     }
 
-    /// Returns the date of this node's oldest unacknowledged message, if that message may exist
-    /// nowhere else because this side has lost its link. A newcomer on the other side is sent such
-    /// messages although it is not owed them, provided that they are few.
+    /// Returns the date of a log's oldest unacknowledged chunk, if this node may hold its only copy
+    /// because this side has no link. A newcomer on the other side is sent such chunks although it
+    /// is not owed them, provided that they are few.
     ///
-    /// Otherwise, if this node crashed, the newcomer would hold only its later messages. The older
-    /// members would then wait 15 s for the earlier messages, and finally miss them.
+    /// Otherwise they would end with this node. The older members would then search for them for
+    /// 15 s, holding back their sender's later messages, and finally miss them.
     fn stranded_since(
         &self,
-        id: MessageLogId,
         log: &SenderLog,
+        store: &MessageStore,
         view: &NodeView,
     ) -> Option<LocalTime> {
-        let is_stranded = id == view.own_log
-            && self.mode == SideMode::Waiting
-            && log.unstable_bytes <= view.limits.window_min;
-        Some(is_stranded.then(|| log.entry_at(log.stable))??.sent_at)
+        if self.mode.has_neighbour() || store.unstable_bytes() > view.limits.window_initial {
+            return None;
+        }
+        log.entry_at(log.stable).filter(|entry| entry.chunk.is_some()).map(|entry| entry.sent_at)
     }
 
     /// Returns the next entry of the ranges that the neighbour has requested with a fetch.
