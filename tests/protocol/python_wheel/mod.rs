@@ -66,3 +66,9 @@ fn programs_exit_cleanly_with_threads_and_tasks_inside_calls() {
 fn refusals_and_lasting_trouble_are_logged() {
     run("test_warnings");
 }
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn a_slow_member_delays_only_itself_and_a_grace_keeps_its_seat() {
+    run("test_slow_members");
+}

@@ -1,8 +1,8 @@
 //! Turns the client's events into the data classes of `emnetchain._events`.
 
 use emnetchain::client::{
-    DepartureReason, Event, Host, LinkInfo, Member, MemberId, Neighbour, NodeEvent, Part, PeerInfo,
-    RoomState, Status, Trouble,
+    DepartureReason, Event, Host, LinkInfo, LinkStats, Member, MemberId, Neighbour, NodeEvent,
+    Part, PeerInfo, RoomState, Status, Trouble,
 };
 use pyo3::{
     call::PyCallArgs,
@@ -57,6 +57,7 @@ convert!(Event, chain_event);
 convert!(ExplainedEvent, node_event);
 convert!(Status, status);
 convert!((Part, LinkInfo), link);
+convert!(LinkStats, link_stats);
 convert!(PeerInfo, peer);
 convert!(Member, member);
 convert!(Host, host);
@@ -92,6 +93,8 @@ fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py
         NodeEvent::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
         NodeEvent::Joined(who) => new!(py, Joined(member(py, who)?)),
         NodeEvent::Left(id) => new!(py, Left(id.to_string(), why.map(DepartureReason::as_str))),
+        NodeEvent::Away(id) => new!(py, Away(id.to_string())),
+        NodeEvent::Back(id) => new!(py, Back(id.to_string())),
         NodeEvent::Host(who) => host(py, who),
         NodeEvent::Updated(who) => new!(py, Updated(member(py, who)?)),
         NodeEvent::State(now) => state(py, now),
@@ -117,7 +120,8 @@ fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
 fn member<'py>(py: Python<'py>, member: &Member) -> Object<'py> {
     let key = member.key.map(|key| key.to_string());
     let grants = new!(py, Grants(member.grants.moderate, member.grants.exclusive))?;
-    new!(py, Member(member.id.to_string(), &member.name, &member.data, key, &member.user, grants))
+    let Member { id, name, data, user, is_away, .. } = member;
+    new!(py, Member(id.to_string(), name, data, key, user, grants, is_away))
 }
 
 fn state<'py>(py: Python<'py>, state: &RoomState) -> Object<'py> {
@@ -130,6 +134,11 @@ fn host<'py>(py: Python<'py>, host: &Host) -> Object<'py> {
 
 fn link<'py>(py: Python<'py>, (part, info): &(Part, LinkInfo)) -> Object<'py> {
     new!(py, Link(side(*part), info.path.to_string(), info.is_encrypted))
+}
+
+fn link_stats<'py>(py: Python<'py>, stats: &LinkStats) -> Object<'py> {
+    let LinkStats { path, round_trip, loss, queued_bytes, .. } = stats;
+    new!(py, LinkStats(path.to_string(), round_trip.as_secs_f64(), loss, queued_bytes))
 }
 
 fn status<'py>(py: Python<'py>, status: &Status) -> Object<'py> {

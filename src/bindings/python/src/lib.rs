@@ -25,6 +25,8 @@ mod _native {
     use emnetchain::limits;
 
     #[pymodule_export]
+    const GRACE_MAX: u64 = emnetchain::client::GRACE_MAX.as_secs();
+    #[pymodule_export]
     const MESSAGE_BYTES_MAX: usize = limits::LINK_MESSAGE_BYTES_MAX;
     #[pymodule_export]
     const RELIABLE_BYTES_MAX: usize = limits::RELIABLE_BYTES_MAX;

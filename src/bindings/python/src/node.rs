@@ -1,7 +1,7 @@
 //! The native half of `Node` and `BlockingNode`.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     future::poll_fn,
     pin::pin,
     sync::{Arc, Mutex},
@@ -10,8 +10,8 @@ use std::{
 };
 
 use emnetchain::client::{
-    ChainBuilder, CloseMode, DeliveryError, LinkInfo, MembersError, Node, NodeEvent, NodeSender,
-    Part, PeerInfo, RoomError, SendError, Status, Trouble,
+    ChainBuilder, CloseMode, DeliveryError, LinkInfo, LinkStats, MembersError, Node, NodeEvent,
+    NodeSender, Part, PeerInfo, RoomError, SendError, Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use pyo3::{exceptions::PyValueError, prelude::*};
@@ -78,6 +78,8 @@ impl NodeHandle {
         direct_links: bool,
         access_token: &str,
         watch_room: bool,
+        grace: f64,
+        watch_away: bool,
     ) -> PyResult<Operation> {
         options.check_secret()?;
         let abandon_mode = options.abandon_mode();
@@ -91,7 +93,9 @@ impl NodeHandle {
             .strict(strict)
             .direct_links(direct_links)
             .access_token(access_token)
-            .watch_room(watch_room);
+            .watch_room(watch_room)
+            .grace(Duration::from_secs_f64(grace))
+            .watch_away(watch_away);
         let builder = event_queue_bytes.into_iter().fold(builder, ChainBuilder::event_queue_bytes);
         Ok(engine::start(async move {
             let node = builder.join().await?;
@@ -172,6 +176,16 @@ impl NodeHandle {
         self.awaiting(Awaited::Confirmation, Operation::new(async move { shared.flush().await }))
     }
 
+    fn flush_to(&self, id: &str) -> PyResult<Operation> {
+        let to = arguments::member_id(id)?;
+        let sender = self.shared()?.sender.clone();
+        let operation = Operation::new(async move {
+            let flushed = sender.flush_to(to).await;
+            flushed.map_err(|error| errors::delivery(error, sender.status().trouble.as_deref()))
+        });
+        self.awaiting(Awaited::Confirmation, operation)
+    }
+
     fn linked(&self) -> PyResult<Operation> {
         let shared = Arc::clone(self.shared()?);
         let operation = Operation::new(async move {
@@ -244,6 +258,11 @@ impl NodeHandle {
 
     fn path_to(&self, id: &str) -> PyResult<String> {
         Ok(self.shared()?.sender.path_to(arguments::member_id(id)?).to_string())
+    }
+
+    fn link_stats(&self) -> PyResult<BTreeMap<String, Converted<LinkStats>>> {
+        let links = self.shared()?.sender.link_stats().into_iter();
+        Ok(links.map(|(id, stats)| (id.to_string(), Converted(stats))).collect())
     }
 
     fn rejected(&self) -> PyResult<u64> {

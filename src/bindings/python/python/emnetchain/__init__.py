@@ -22,6 +22,8 @@ from . import _gate  # noqa: F401 (it must be the first to import the native mod
 from ._chain import Chain, join
 from ._errors import DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
 from ._events import (
+    Away,
+    Back,
     Broadcast,
     Down,
     Event,
@@ -31,6 +33,7 @@ from ._events import (
     Joined,
     Left,
     Link,
+    LinkStats,
     Member,
     Message,
     Missed,
@@ -54,8 +57,8 @@ TAIL = "tail"
 
 __all__ = [
     "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
-    "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap", "Grants", "Host",
-    "Joined", "Left", "Link", "Member", "MembersError", "Message", "Missed", "NoNeighbour", "Node",
-    "NodeEvent", "Peer", "Received", "Refused", "RoomError", "State", "Status", "Undelivered",
-    "Unreached", "Up", "Updated", "WatchFailed", "join", "plain",
+    "Away", "Back", "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap",
+    "Grants", "Host", "Joined", "Left", "Link", "LinkStats", "Member", "MembersError", "Message",
+    "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received", "Refused", "RoomError",
+    "State", "Status", "Undelivered", "Unreached", "Up", "Updated", "WatchFailed", "join", "plain",
 ]  # fmt: skip

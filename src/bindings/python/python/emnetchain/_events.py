@@ -113,6 +113,20 @@ class Link:
 
 
 @dataclass(frozen=True)
+class LinkStats:
+    """The state of the link to one member, which is sampled up to four times a second."""
+
+    #: "direct" or "relayed".
+    path: str
+    #: The smoothed round-trip time, in seconds.
+    round_trip: float
+    #: The fraction of this node's packets that were lost in about the last 5 seconds, from 0 to 1.
+    loss: float
+    #: The bytes of reliable `send_to` messages that the member has not confirmed yet.
+    queued_bytes: int
+
+
+@dataclass(frozen=True)
 class Grants:
     """What a member's access token says in its claim `emnet`."""
 
@@ -136,6 +150,8 @@ class Member:
     user: str | None = field(default=None, compare=False, repr=False)
     #: Ignored likewise.
     grants: Grants = field(default_factory=Grants, compare=False, repr=False)
+    #: Whether it is silent, and remains a member only because of its `grace`. Ignored likewise.
+    is_away: bool = field(default=False, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -158,6 +174,23 @@ class Left:
 
     id: str
     why: str | None = field(default=None, compare=False)
+
+
+@dataclass(frozen=True)
+class Away:
+    """With `watch_away`: a member is silent, and within its `grace`. `Back` or `Left` follows.
+
+    It keeps its membership and the host role meanwhile, but no sender waits for it.
+    """
+
+    id: str
+
+
+@dataclass(frozen=True)
+class Back:
+    """With `watch_away`: a member that was `Away` has returned within its `grace`."""
+
+    id: str
 
 
 @dataclass(frozen=True)
@@ -230,5 +263,5 @@ Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
 NodeEvent = Union[
     Received, Gap, Unreached, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused,
-    Updated, State,
+    Updated, State, Away, Back,
 ]  # fmt: skip

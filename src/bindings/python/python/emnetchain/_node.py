@@ -10,10 +10,10 @@ from time import monotonic
 from typing import Union
 
 from ._errors import DeliveryError
-from ._events import Host, Link, Member, NodeEvent, Peer, State, Status
+from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 from ._exit import note_closed, note_opened
 from ._monitor import LOG, Monitor
-from ._native import NodeHandle, Operation, Options
+from ._native import GRACE_MAX, NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
 
 Data = Union[bytes, bytearray, memoryview]
@@ -43,6 +43,8 @@ class _NodeBase:
         direct_links: bool = True,
         access_token: str = "",
         watch_room: bool = False,
+        grace: float = 0,
+        watch_away: bool = False,
     ) -> None:
         """Describe a node. It joins the chain as its newest member when `with` is entered.
 
@@ -64,7 +66,12 @@ class _NodeBase:
         `direct_links=False` links only to the two neighbours, so no others learn the address.
         `access_token` is a JWT from the application's back end, which admits one user to one chain.
         `watch_room` is `watch_members`, and adds the events `State` and `Updated`.
+        `grace` is for how many seconds, up to 30, this process may be silent and still keep its
+        membership and the host role. It needs server 0.5.0.
+        `watch_away` is `watch_members`, and adds the events `Away` and `Back`.
         """
+        if not 0 <= grace <= GRACE_MAX:
+            raise ValueError(f"grace is 0 to {GRACE_MAX} seconds, not {grace}")
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
         if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
@@ -72,11 +79,20 @@ class _NodeBase:
         self._options = Options.parse(
             url, name, data, token, secret_file, ca, exclude_networks, room
         )
-        self._settings = bool(require_encryption), int(unreliable_rate), bool(watch_members)
-        queue_bytes = None if event_queue_bytes is None else int(event_queue_bytes)
-        self._delivery = bool(watch_delivery), bool(receive), queue_bytes
-        self._privacy = bool(strict), bool(direct_links)
-        self._room = access_token, bool(watch_room)
+        self._settings = (
+            bool(require_encryption),
+            int(unreliable_rate),
+            bool(watch_members),
+            bool(watch_delivery),
+            bool(receive),
+            None if event_queue_bytes is None else int(event_queue_bytes),
+            bool(strict),
+            bool(direct_links),
+            access_token,
+            bool(watch_room),
+            float(grace),
+            bool(watch_away),
+        )
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -92,6 +108,10 @@ class _NodeBase:
     def path_to(self, id: str) -> str:
         """Return how a message to a member would travel now: "direct", "relayed" or "chain"."""
         return self._joined().path_to(str(id))
+
+    def link_stats(self) -> dict[str, LinkStats]:
+        """Return the round trip, loss and queued bytes of each member that has a link, by its id."""
+        return self._joined().link_stats()
 
     def rejected(self) -> int:
         """Return how many frames this node has dropped for a wrong signature or seal."""
@@ -116,9 +136,7 @@ class _NodeBase:
     def _join(self) -> Operation[NodeHandle]:
         if self._handle is not None:
             raise RuntimeError("a node joins only once")
-        return NodeHandle.join(
-            self._options, *self._settings, *self._delivery, *self._privacy, *self._room
-        )
+        return NodeHandle.join(self._options, *self._settings)
 
     def _joined(self) -> NodeHandle:
         if self._handle is None:
@@ -214,7 +232,10 @@ class Node(_NodeBase):
             await complete(waiting)
 
     async def send_to(self, id: str, data: Data, *, reliable: bool = True) -> None:
-        """Like `broadcast`, privately to one member, which may be this node."""
+        """Like `broadcast`, privately to one member, which may be this node.
+
+        Each recipient has its own send buffer, so a slow member delays only the sends to it.
+        """
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
         # `str`, because None would mean all.
@@ -234,6 +255,13 @@ class Node(_NodeBase):
         Each loss is reported once.
         """
         await complete(self._joined().flush())
+
+    async def flush_to(self, id: str) -> None:
+        """Like `flush`, for the `send_to` messages to one member. Other members do not delay it.
+
+        The next `flush`, or leaving, reports the same loss again.
+        """
+        await complete(self._joined().flush_to(str(id)))
 
     async def members(self) -> list[Member]:
         """Return the members in the order in which they joined, or raise `MembersError`.
@@ -351,6 +379,10 @@ class BlockingNode(_NodeBase):
     def flush(self, timeout: float | None = None) -> None:
         """See `Node.flush`."""
         block_on(self._joined().flush(), timeout)
+
+    def flush_to(self, id: str, timeout: float | None = None) -> None:
+        """See `Node.flush_to`."""
+        block_on(self._joined().flush_to(str(id)), timeout)
 
     def members(self, timeout: float | None = None) -> list[Member]:
         """See `Node.members`."""
