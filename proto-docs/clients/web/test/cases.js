@@ -81,6 +81,18 @@ export async function largeAndUnreliableMessagesArrive(url) {
   await Promise.all([ada.leave(), bob.leave()]);
 }
 
+export async function aFlushForOneMemberReportsOnlyItsMessages(url) {
+  const [ada, bob] = await pair(url, { graceMs: 0.5 });
+  await ada.linked();
+  void ada.sendTo("n999999", "lost");
+  void ada.sendTo(bob.id, "a word");
+  await ada.flushTo(bob.id);
+  same([await failure(() => ada.flushTo("n999999")), await failure(() => ada.flush())], ["not_received", "not_received"]);
+  const { path, roundTripMs, loss, queuedBytes } = (await ada.linkStats()).get(bob.id);
+  same([/^(direct|relayed)$/.test(path), roundTripMs > 0, loss < 0.5, queuedBytes <= 6], [true, true, true, true]);
+  await Promise.all([ada.leave(), bob.leave()]);
+}
+
 export async function theHostKeepsTheRoom(url) {
   const [ada, bob] = await pair(url);
   const version = await ada.setState(ada.host.epoch, 0, "round 1");
@@ -209,6 +221,9 @@ export async function badInputGetsAClearError(url) {
     ["invalid", () => join(`${url}/`)],
     ["TypeError", () => join(url, { stict: true })],
     ["TypeError", () => join(url, { name: 7 })],
+    ["TypeError", () => join(url, { graceMs: "30" })],
+    ["invalid", () => join(url, { graceMs: 30_001 })],
+    ["invalid", () => join(url, { graceMs: NaN })],
     ["bad_message", () => join(url, { name: "x".repeat(33) })],
     ["bad_access_token", () => join(url, { accessToken: "a.b.c" })],
     ["TimeoutError", () => join("ws://127.0.0.1:8099", { signal: AbortSignal.timeout(1000) })],
@@ -222,6 +237,7 @@ export async function badInputGetsAClearError(url) {
     ["TypeError", () => node.broadcast({ json: undefined })],
     ["too_large", () => node.broadcastUnreliable(new Blob(["x".repeat(1181)]))],
     ["TypeError", () => node.sendTo(undefined, "private")],
+    ["TypeError", () => node.flushTo()],
     ["invalid", () => node.sendTo("bob", "private")],
     ["too_large", () => node.broadcast(new Uint8Array((16 << 20) + 1))],
     ["too_large", () => node.broadcastUnreliable(new Uint8Array(1181))],

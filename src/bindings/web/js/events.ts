@@ -47,6 +47,17 @@ export type Side = "head" | "tail";
 
 export type Path = "direct" | "relayed";
 
+/** The state of the link to one member, which is sampled up to four times a second. */
+export interface LinkStats {
+  readonly path: Path;
+  /** The smoothed round-trip time. */
+  readonly roundTripMs: number;
+  /** The fraction of this node's packets that were lost in about the last 5 seconds, from 0 to 1. */
+  readonly loss: number;
+  /** The bytes of `sendTo` messages that the member has not confirmed yet. */
+  readonly queuedBytes: number;
+}
+
 interface EventFields {
   /**
    * With `key`, the message is verified: it is from that member, and unaltered. Only a broadcast
@@ -61,6 +72,10 @@ interface EventFields {
   joined: { member: Member };
   updated: { member: Member };
   left: { id: string; why: "left" | "silent" | "removed" | "restarted" | null };
+  /** With `watchAway`: a member is silent, and within its grace. `back` or `left` follows. */
+  away: { id: string };
+  /** With `watchAway`: that member has returned within its grace. */
+  back: { id: string };
   host: Host;
   state: RoomState;
   /** The service does not list members. */

@@ -15,6 +15,8 @@ import { Warnings } from "./warnings.js";
 /** It outlasts the failover from a frozen instance, and an election. */
 const JOIN_TIMEOUT_MS = 15_000;
 
+const GRACE_MAX_MS = 30_000;
+
 export interface JoinOptions extends CallOptions {
   /**
    * Names the chain in place of the URL, which must then have no path or end in a slash. Use it for
@@ -35,6 +37,13 @@ export interface JoinOptions extends CallOptions {
   directLinks?: boolean;
   /** With `false`, the node gets no messages, and the page need not read its events. */
   receive?: boolean;
+  /**
+   * For how long, up to 30,000 ms, this page may be frozen or offline and still keep its membership
+   * and the host role. Needs server 0.5.0.
+   */
+  graceMs?: number;
+  /** Adds the events `away` and `back`, and keeps the node's property `away`. */
+  watchAway?: boolean;
   /** In Node.js, a file that keeps the node's secret and key. It is created if it is missing. */
   identityFile?: string;
 }
@@ -48,6 +57,8 @@ const OPTION_TYPES: Record<string, string | undefined> = {
   strict: "boolean",
   directLinks: "boolean",
   receive: "boolean",
+  graceMs: "number",
+  watchAway: "boolean",
   identityFile: "string",
 } satisfies Record<keyof Omit<JoinOptions, "signal">, string>;
 
@@ -60,6 +71,12 @@ function checkOptions(options: object): void {
       throw new TypeError(`the option ${name} must be a ${type}`);
     }
   }
+}
+
+/** Returns whole milliseconds, as the engine takes them. */
+function checkGrace(graceMs = 0): number {
+  if (graceMs >= 0 && graceMs <= GRACE_MAX_MS) return Math.round(graceMs);
+  throw new EMNetChainError({ code: "invalid", message: `graceMs is 0 to ${String(GRACE_MAX_MS)}, not ${String(graceMs)}` });
 }
 
 /** As for a WebSocket, a path is on the page's own server, and HTTP stands for its scheme. */
@@ -137,6 +154,7 @@ export async function join(
 ): Promise<Node> {
   signal?.throwIfAborted();
   checkOptions(options);
+  const graceMs = checkGrace(options.graceMs);
   const urls = [url].flat().map((it) => withRoom(resolve(it), options.room));
   const store = platform.identityStore(`emnetchain ${[...urls].sort().join(" ")}`, options.identityFile);
   const timeout = new AbortController();
@@ -149,7 +167,7 @@ export async function join(
     // The timeout is for the service, which is to blame for neither of these.
     await Promise.race([ready, Promise.all([engine, predecessorEnded(store)])]);
     timer = setTimeout(() => timeout.abort(new EMNetChainError(unavailable(urls))), JOIN_TIMEOUT_MS);
-    const node = await enter(await ready, { ...options, urls }, limit);
+    const node = await enter(await ready, { ...options, urls, graceMs }, limit);
     // A listener lets the events pass.
     if (options.receive === false) node.addEventListener("close", () => undefined);
     return node;

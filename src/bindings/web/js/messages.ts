@@ -8,17 +8,19 @@ export type EngineCode = WebAssembly.Module | ArrayBuffer;
 export interface JoinRequest {
   engine: EngineCode;
   /** `Options` in ../src/lib.rs. */
-  options: { urls: string[] };
+  options: { urls: string[]; graceMs: number };
   identity: Uint8Array;
 }
 
 /** `Call` in ../src/calls.rs. */
 export type Call =
+  | "broadcast"
   | "flush"
   | "linked"
-  | "paths"
+  | "linkStats"
   | "rejected"
-  | { send: { to?: string } }
+  | { flushTo: string }
+  | { sendTo: { to: string; isAbortable: boolean } }
   | { sendUnreliable: { to?: string } }
   | { setAccessToken: string }
   | { setData: string }

@@ -2,7 +2,7 @@
 
 import { type Report, WorkerConnection } from "./connection.js";
 import { EMNetChainError, type ErrorFields } from "./error.js";
-import type { Host, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
+import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
 import type { Lease } from "./identity.js";
 import type { JoinRequest } from "./messages.js";
 import { type Data, snapshot, withBytes } from "./payload.js";
@@ -42,6 +42,7 @@ export class Node extends EventTarget {
     (cost) => this.#connection.post({ type: "read", cost }),
   );
   readonly #members = new Map<string, Member>();
+  readonly #away = new Set<string>();
   #id = "";
   #key = "";
   #host: Host | null = null;
@@ -87,6 +88,11 @@ export class Node extends EventTarget {
     return this.#members;
   }
 
+  /** With `watchAway`: the ids of the members that are silent, and within their grace. */
+  get away(): ReadonlySet<string> {
+    return this.#away;
+  }
+
   /** It is `null` only if the service does not list members. */
   get host(): Host | null {
     return this.#host;
@@ -102,12 +108,12 @@ export class Node extends EventTarget {
 
   /** Sends up to 16 MiB reliably to every other member. It waits while the send buffer is full. */
   async broadcast(data: Data, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ send: {} }, signal, snapshot(data));
+    await this.#connection.call("broadcast", signal, snapshot(data));
   }
 
-  /** Like `broadcast`, privately to one member. */
+  /** Like `broadcast`, privately to one member. A slow member delays only the sends to it. */
   async sendTo(id: string, data: Data, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ send: { to: checkId(id) } }, signal, snapshot(data));
+    await this.#connection.call({ sendTo: { to: checkId(id), isAbortable: Boolean(signal) } }, signal, snapshot(data));
   }
 
   /** Sends up to 1,180 bytes to every other member, like UDP. */
@@ -124,6 +130,11 @@ export class Node extends EventTarget {
     await this.#connection.call("flush", signal);
   }
 
+  /** Like `flush`, for the `sendTo` messages to one member. Other members do not delay it. */
+  async flushTo(id: string, { signal }: CallOptions = {}): Promise<void> {
+    await this.#connection.call({ flushTo: checkId(id) }, signal);
+  }
+
   /** Waits until a link to a neighbour is up. */
   async linked({ signal }: CallOptions = {}): Promise<void> {
     await this.#connection.call("linked", signal);
@@ -131,7 +142,12 @@ export class Node extends EventTarget {
 
   /** Returns the path of each member that has a link to this node. Others are reached by the chain. */
   async paths(): Promise<Map<string, Path>> {
-    return new Map((await this.#connection.call("paths")) as [string, Path][]);
+    return new Map([...(await this.linkStats())].map(([id, { path }]) => [id, path]));
+  }
+
+  /** Returns the round trip, loss and queued bytes of each member that has a link to this node. */
+  async linkStats(): Promise<Map<string, LinkStats>> {
+    return new Map((await this.#connection.call("linkStats")) as [string, LinkStats][]);
   }
 
   /** Returns how many frames were dropped for a wrong signature or seal. */
@@ -248,6 +264,11 @@ export class Node extends EventTarget {
       this.#members.set(event.member.id, event.member);
     } else if (event.type === "left") {
       this.#members.delete(event.id);
+      this.#away.delete(event.id);
+    } else if (event.type === "away") {
+      this.#away.add(event.id);
+    } else if (event.type === "back") {
+      this.#away.delete(event.id);
     } else if (event.type === "host") {
       this.#host = { id: event.id, epoch: event.epoch };
     } else if (event.type === "state") {

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, time::Duration};
 
-use emnetchain::client::{DeliveryError, MemberId, NodeSender, RoomError, SendError};
+use emnetchain::client::{DeliveryError, LinkStats, MemberId, NodeSender, RoomError, SendError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -10,11 +10,13 @@ use serde_json::{Value, json};
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 enum Call {
-    Send { to: Option<String> },
+    Broadcast,
+    SendTo { to: String, is_abortable: bool },
     SendUnreliable { to: Option<String> },
     Flush,
+    FlushTo(String),
     Linked,
-    Paths,
+    LinkStats,
     Rejected,
     SetAccessToken(String),
     SetData(String),
@@ -75,22 +77,35 @@ fn member(id: &str) -> Result<MemberId, CallError> {
     id.parse().map_err(|error| CallError::new("invalid", error))
 }
 
+/// Returns an entry for a `Map` of `LinkStats`, which is in `events.ts`.
+fn link_entry((id, stats): (MemberId, LinkStats)) -> Value {
+    json!([id.to_string(), {
+        "path": stats.path.to_string(),
+        "roundTripMs": stats.round_trip.as_secs_f64() * 1000.0,
+        "loss": stats.loss,
+        "queuedBytes": stats.queued_bytes,
+    }])
+}
+
 pub(crate) async fn perform(
     node: &NodeSender,
     call: &str,
     bytes: Vec<u8>,
 ) -> Result<Value, CallError> {
     match serde_json::from_str(call).map_err(|error| CallError::new("invalid", error))? {
-        Call::Send { to: Some(to) } => node.send_to(member(&to)?, bytes).await?,
-        Call::Send { to: None } => node.broadcast(bytes).await?,
+        Call::SendTo { to, is_abortable: true } => node.send_to(member(&to)?, bytes).await?,
+        // A page need not await its sends, and relies on their order. So a message that cannot be
+        // taken back is queued at once, and only its promise waits for the recipient.
+        Call::SendTo { to, is_abortable: false } => {
+            node.send_to_in_order(member(&to)?, bytes).await?;
+        }
+        Call::Broadcast => node.broadcast(bytes).await?,
         Call::SendUnreliable { to: Some(to) } => node.send_unreliable_to(member(&to)?, bytes)?,
         Call::SendUnreliable { to: None } => node.broadcast_unreliable(bytes)?,
         Call::Flush => node.flush().await?,
+        Call::FlushTo(to) => node.flush_to(member(&to)?).await?,
         Call::Linked => node.linked().await?,
-        Call::Paths => {
-            let paths = node.paths().into_iter();
-            return Ok(paths.map(|(id, path)| json!([id.to_string(), path.to_string()])).collect());
-        }
+        Call::LinkStats => return Ok(node.link_stats().into_iter().map(link_entry).collect()),
         Call::Rejected => return Ok(node.rejected().into()),
         Call::SetAccessToken(token) => node.set_access_token(token).await?,
         Call::SetData(data) => node.set_data(data).await?,

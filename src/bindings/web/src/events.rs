@@ -81,6 +81,8 @@ fn describe<'a>(event: &'a NodeEvent, node: &Node) -> Option<(Value, &'a [u8])> 
             let why = node.why_left(*id).map(DepartureReason::as_str);
             json!({"type": "left", "id": id.to_string(), "why": why})
         }
+        NodeEvent::Away(id) => json!({"type": "away", "id": id.to_string()}),
+        NodeEvent::Back(id) => json!({"type": "back", "id": id.to_string()}),
         NodeEvent::Host(host) => {
             json!({"type": "host", "id": host.id.to_string(), "epoch": host.epoch})
         }

@@ -7,7 +7,7 @@ mod calls;
 mod events;
 mod shell;
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc};
+use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use emnetchain::client::{
     Node, NodeSender,
@@ -32,6 +32,8 @@ struct Options {
     strict: bool,
     direct_links: Option<bool>,
     receive: Option<bool>,
+    grace_ms: u64,
+    watch_away: bool,
 }
 
 /// One node.
@@ -60,6 +62,8 @@ impl Engine {
             .strict(options.strict)
             .direct_links(options.direct_links.unwrap_or(true))
             .receive(options.receive.unwrap_or(true))
+            .grace(Duration::from_millis(options.grace_ms))
+            .watch_away(options.watch_away)
             .watch_room(true)
             .watch_delivery(true)
             .join_from_page(&options.urls, identity.try_into()?, shell.clone())?;
