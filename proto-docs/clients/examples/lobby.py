@@ -15,6 +15,10 @@ import time
 
 import emnetchain as em
 
+# A player whose network stalls for fewer seconds keeps its seat, and the host stays the host. In
+# return, the game waits this long for a host that has crashed.
+GRACE = 10
+
 
 def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
     me, host, version, points, roll_at = node.joined(), em.Host("", -1), 0, 0, 0.0
@@ -33,6 +37,8 @@ def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
         elif isinstance(event, em.Host):  # the state has come before
             host = event
             print(f"{me}: the host is {host.id}, from {json.dumps(scores)}", flush=True)
+        elif isinstance(event, (em.Away, em.Back)) and host.id:
+            print(event.id, "is away" if isinstance(event, em.Away) else "is back", flush=True)
         elif isinstance(event, em.Gap):
             print(f"missed {event.messages} messages of {event.sender}", flush=True)
         elif isinstance(event, em.Received) and event.sender in players and host.id == me:
@@ -70,7 +76,9 @@ if __name__ == "__main__":
     typed: queue.Queue[str] = queue.Queue()
     threading.Thread(target=read_keys, args=[typed], daemon=True).start()
     try:
-        with em.BlockingNode(url, name=name, access_token=token, watch_room=True) as player:
+        with em.BlockingNode(
+            url, name=name, access_token=token, grace=GRACE, watch_room=True, watch_away=True
+        ) as player:
             print("scores:", json.dumps(play(player, typed), sort_keys=True))
     except em.DeliveryError as error:  # the scores stand, without these moves
         print(error, file=sys.stderr)

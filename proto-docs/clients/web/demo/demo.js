@@ -6,6 +6,8 @@ import { EMNetChainError, join } from "../dist/index.js";
 /** The member data of those that draw cursors. `EMNetChain node` would print them as text. */
 const DRAWS_CURSORS = "cursors";
 const CHAT_LINES_MAX = 500;
+/** A phone that changes its network, or a tab that is frozen, stays a member for this long. */
+const GRACE_MS = 20_000;
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -45,7 +47,7 @@ byId("command").textContent = `EMNetChain node ${url.replace(/^ws/, "emnet")} --
 
 /** @returns {Promise<import("../dist/index.js").Node>} */
 function joinOnceItRuns() {
-  return join(url, { name, data: DRAWS_CURSORS }).catch((error) => {
+  return join(url, { name, data: DRAWS_CURSORS, graceMs: GRACE_MS, watchAway: true }).catch((error) => {
     showError(error);
     if (error instanceof EMNetChainError && error.code === "unavailable") return joinOnceItRuns();
     throw error;
@@ -66,13 +68,23 @@ function nameOf(id) {
   return element;
 }
 
+/**
+ * @param {string} id
+ * @param {import("../dist/index.js").LinkStats} [link]
+ */
+function describeLink(id, link) {
+  if (id === node.id) return "you";
+  if (node.away.has(id)) return "away";
+  return link ? `${link.path}, ${Math.ceil(link.roundTripMs)} ms` : "along the chain";
+}
+
 async function showMembers() {
-  const paths = await node.paths();
+  const links = await node.linkStats();
   const items = [...node.members.keys()].map((id) =>
     item(
       nameOf(id),
       label("note", id === node.host?.id ? "host" : ""),
-      label("note", id === node.id ? "you" : (paths.get(id) ?? "along the chain")),
+      label("note", describeLink(id, links.get(id))),
     ),
   );
   byId("members").replaceChildren(...items);
