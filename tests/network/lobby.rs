@@ -56,6 +56,13 @@ fn play(count: u8) {
     let mut players: Vec<_> = (0..count).map(|number| join(&hosted, number)).collect();
     sleep(Duration::from_secs(2));
 
+    // A stall within the grace changes no host.
+    players[0].0.signal("STOP");
+    players[1].0.expect(&format!("{} is away", players[0].1));
+    players[0].0.signal("CONT");
+    players[1].0.expect(&format!("{} is back", players[0].1));
+    assert_eq!(players[1].0.output().matches("the host is").count(), 1);
+
     players.remove(0).0.signal("KILL");
     let heir = format!("the host is {}", players[0].1);
     players.iter().for_each(|(player, _)| _ = player.expect(&heir));

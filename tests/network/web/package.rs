@@ -89,7 +89,7 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
     bob.expect(&format!("{} === 'cyHello from a tab.adaAnd hello from a terminal.'", text("chat")));
     bob.ask("type", "Every line is signed, and delivered once.\n");
     bob.expect(&format!("{} === 'cy'", text("cursors")));
-    bob.expect(&format!("/^bobhostyoucy(direct|relayed)ada/.test({})", text("members")));
+    bob.expect(&format!("/^bobhostyoucy(direct|relayed), [0-9]+ msada/.test({})", text("members")));
     if let Ok(path) = std::env::var("EMNETCHAIN_TEST_SCREENSHOT") {
         bob.expect(&format!("{}.includes('direct')", text("members")));
         bob.ask("screenshot", path);
