@@ -103,6 +103,7 @@ mod members;
 mod node;
 mod node_event;
 mod options;
+mod send_error;
 mod url;
 
 use std::path::PathBuf;
@@ -114,9 +115,10 @@ pub use self::{
     event::{Event, LinkInfo, LinkPath, Loss, MemberPath, Neighbour, PeerInfo, Status, Trouble},
     link_stats::LinkStats,
     members::{Host, Member, MembersError, RoomState},
-    node::{BlockingNode, DeliveryError, Node, NodeSender, SendError},
+    node::{BlockingNode, DeliveryError, Node, NodeSender},
     node_event::NodeEvent,
     options::NodeOptions,
+    send_error::SendError,
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };
 pub use crate::base::{

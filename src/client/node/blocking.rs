@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{DeliveryError, Node, NodeSender, SendError};
+use super::{DeliveryError, Node, NodeSender};
 use crate::{
     base::ids::MemberId,
     client::{
@@ -16,6 +16,7 @@ use crate::{
         link_stats::LinkStats,
         members::{Host, Member, MembersError},
         node_event::NodeEvent,
+        send_error::SendError,
     },
 };
 

@@ -16,11 +16,7 @@ use std::{
 use futures_core::Stream;
 use tokio::sync::oneshot;
 
-pub use self::{
-    blocking::BlockingNode,
-    error::{DeliveryError, SendError},
-    sender::NodeSender,
-};
+pub use self::{blocking::BlockingNode, error::DeliveryError, sender::NodeSender};
 use super::{core::CloseMode, driver::events::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 

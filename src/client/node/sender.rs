@@ -7,7 +7,7 @@ use std::{
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::error::{DeliveryError, SendError};
+use super::error::DeliveryError;
 use crate::{
     base::{
         clock,
@@ -26,6 +26,7 @@ use crate::{
         event::{LinkInfo, MemberPath, Status},
         link_stats::LinkStats,
         members::{Host, Member, MembersError},
+        send_error::SendError,
     },
 };
 

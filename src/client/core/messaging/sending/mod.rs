@@ -13,6 +13,7 @@
 
 mod backlog;
 mod flush;
+mod probe;
 mod recipient;
 
 use std::{

@@ -16,7 +16,7 @@ use super::{
         trust::SealPurpose,
     },
     OutgoingMessages, QueuePermit,
-    backlog::{BacklogState, BacklogStep},
+    probe::{BacklogState, BacklogStep},
 };
 use crate::{
     base::ids::MemberId,
