@@ -15,7 +15,11 @@ fn a_node_joins_over_a_round_trip_of_three_seconds_and_names_the_cause_meanwhile
     let mut hosted = start_service(&[]);
     hosted.add_client(FIRST_SITE, Access::Home);
     hosted.net.delay(FIRST_SITE, Duration::from_millis(1500));
+    // The slow handshake alone may complete before any dial has failed, and so without trouble.
+    hosted.net.lose(100, FIRST_SITE);
     let mut node = Node::start(hosted.net.host(FIRST_SITE), &[&new_chain()]);
+    node.wait_for(|event| event["trouble"].is_string()).expect("it reports trouble");
+    hosted.net.heal(FIRST_SITE);
     node.wait_joined().expect("it joins");
     let troubles = Vec::from_iter(node.events().iter().filter_map(|it| it.1["trouble"].as_str()));
     assert!(troubles.iter().any(|it| it.contains("congested")), "{troubles:?}");
