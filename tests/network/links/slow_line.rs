@@ -16,7 +16,7 @@ fn a_node_joins_over_a_round_trip_of_three_seconds_and_names_the_cause_meanwhile
     hosted.add_client(FIRST_SITE, Access::Home);
     hosted.net.delay(FIRST_SITE, Duration::from_millis(1500));
     // The slow handshake alone may complete before any dial has failed, and so without trouble.
-    hosted.net.lose(100, FIRST_SITE);
+    (1..=3).for_each(|instance| hosted.net.cut(instance, FIRST_SITE));
     let mut node = Node::start(hosted.net.host(FIRST_SITE), &[&new_chain()]);
     node.wait_for(|event| event["trouble"].is_string()).expect("it reports trouble");
     hosted.net.heal(FIRST_SITE);
