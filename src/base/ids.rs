@@ -362,6 +362,19 @@ impl<T> IndexMut<Part> for Sides<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub(crate) u64);
 
+impl MemberId {
+    /// Returns the id `n17` for 17, and `None` for `u64::MAX`, which stands for all members on the
+    /// wire.
+    pub fn from_number(number: u64) -> Option<Self> {
+        (number < u64::MAX).then_some(Self(number))
+    }
+
+    /// Returns 17 for the id `n17`.
+    pub fn number(self) -> u64 {
+        self.0
+    }
+}
+
 /// The text is not a [`MemberId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a member's id is the letter n and a number, such as n17")]
@@ -373,9 +386,7 @@ impl FromStr for MemberId {
 
     fn from_str(text: &str) -> Result<Self, InvalidMemberId> {
         let digits = text.strip_prefix('n').filter(|rest| !rest.starts_with('+'));
-        // The highest number stands for all members on the wire.
-        let number = digits.and_then(|digits| digits.parse().ok()).filter(|it| *it < u64::MAX);
-        number.map(Self).ok_or(InvalidMemberId)
+        digits.and_then(|digits| Self::from_number(digits.parse().ok()?)).ok_or(InvalidMemberId)
     }
 }
 
