@@ -5,16 +5,17 @@ CARGO ?= cargo
 ADDRS ?= -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
 EXAMPLE = deploy/emnetchain.example.toml
 WEB = proto-docs/clients/web
+HEADER = proto-docs/clients/c/emnetchain.h
 SIM_SECONDS ?= 3600
 
-.PHONY: verify fmt clippy test test-all stages compat dist soak together matrix links messages transfers browsers demo doc deny advisories fix bench performance instructions mutants run help
+.PHONY: verify fmt clippy test test-all stages compat dist soak together matrix links messages transfers browsers demo doc deny advisories fix header bench performance instructions mutants run help
 
 help:
 	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
 	@echo 'make test-all     every stage, also those that CI leaves out (root); STAGES="a b" to choose, WAIVE="c" to tolerate'
 	@echo 'make stages       the names of those stages'
 	@echo 'make compat       API, programs, rolling upgrade and data against the last release (root)'
-	@echo 'make dist         the program, the wheel and the npm package of a release, in target/artifacts'
+	@echo 'make dist         the program, the wheel, the npm package and the C library of a release, in target/artifacts'
 	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
 	@echo 'make together     the longest of them alone: an hour of all clients and faults at once (root)'
 	@echo 'make matrix       which pairs of networks link, and how fast, as Markdown (root)'
@@ -24,6 +25,7 @@ help:
 	@echo 'make browsers     the long forms of the tests of web pages, and their speed (root)'
 	@echo 'make advisories   known faults of dependencies; needs the network'
 	@echo 'make fix          format, apply the lints, write the example configuration'
+	@echo 'make header       regenerate the C header; needs cbindgen 0.29'
 	@echo 'make bench        all benchmarks'
 	@echo 'make performance  the figures of proto-docs/performance.md (root); BASELINE=PROGRAM to compare'
 	@echo 'make instructions what each step of a request costs the processor, beside the last release'
@@ -97,6 +99,9 @@ fix:
 	$(CARGO) fmt --all
 	$(CARGO) run --quiet -- config print -chain-addr '[::]:8081' -dis-addr '[::]:8080' > $(EXAMPLE).new
 	mv $(EXAMPLE).new $(EXAMPLE)
+
+header:
+	cbindgen --quiet --config src/bindings/c/cbindgen.toml --output $(HEADER) src/bindings/c/src/lib.rs
 
 bench:
 	$(CARGO) bench --locked

@@ -1,0 +1,84 @@
+//! What a node knows about its links without asking the network.
+
+use std::{mem::MaybeUninit, ptr};
+
+use emnetchain::client::{MemberPath, NodeSender};
+
+use crate::{
+    arguments::required,
+    error::{Failure, emnet_result, guard},
+    member::emnet_id,
+    node::emnet_node,
+};
+
+/// The state of the link to one member, which is sampled up to four times a second.
+#[derive(Debug)]
+#[repr(C)]
+pub struct emnet_link_stats {
+    /// The smoothed round-trip time.
+    round_trip_ms: f64,
+    /// The fraction of this node's packets that were lost in about the last 5 seconds, from 0 to 1.
+    loss: f64,
+    /// The bytes of emnet_send_to() that the member has not confirmed yet.
+    queued_bytes: u64,
+    /// 1 if the link runs through the service's relay, or else 0.
+    // Wide, so that the structure ends without padding, and any later field changes its size.
+    is_relayed: u64,
+}
+
+/// The size of the structure in its first release, which must stay valid when the structure grows.
+const FIRST_STATS_BYTES: usize = 32;
+
+/// Fills `*stats` for the link to a member. Pass `sizeof *stats` as `size`: a later library then
+/// writes only the fields that your program knows, and an earlier library zeroes the rest.
+///
+/// It returns EMNET_NO_LINK if messages to that member travel along the chain. A message to the
+/// member opens a link.
+///
+/// Ownership: `*stats` is yours. Threads: any.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn emnet_get_link_stats(
+    node: Option<&emnet_node>,
+    member: emnet_id,
+    stats: *mut emnet_link_stats,
+    size: usize,
+) -> emnet_result {
+    guard(|| {
+        let sender = required("node", node)?.life().sender_now();
+        let output = required("stats", ptr::NonNull::new(stats))?.cast::<u8>();
+        if size < FIRST_STATS_BYTES {
+            return Err(Failure::invalid(format!("`size` must be `sizeof *stats`, not {size}")));
+        }
+        let member = member.member()?;
+        let Some(link) = sender.and_then(|sender| sender.link_stats().remove(&member)) else {
+            return Err(Failure::new(emnet_result::EMNET_NO_LINK, "that member has no link here"));
+        };
+        let stats = emnet_link_stats {
+            round_trip_ms: link.round_trip.as_secs_f64() * 1000.0,
+            loss: link.loss,
+            queued_bytes: link.queued_bytes,
+            is_relayed: (link.path == MemberPath::Relayed).into(),
+        };
+        // SAFETY: the header demands `size` writable bytes.
+        unsafe {
+            output.write_bytes(0, size);
+            output.as_ptr().copy_from((&raw const stats).cast(), size.min(size_of_val(&stats)));
+        }
+        Ok(())
+    })
+}
+
+/// Sets `*count` to the number of frames that the node has dropped for a wrong signature or seal.
+///
+/// Ownership: `*count` is yours. Threads: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn emnet_get_rejected(
+    node: Option<&emnet_node>,
+    count: Option<&mut MaybeUninit<u64>>,
+) -> emnet_result {
+    guard(|| {
+        let sender = required("node", node)?.life().sender_now();
+        required("count", count)?.write(sender.map_or(0, NodeSender::rejected));
+        Ok(())
+    })
+}
