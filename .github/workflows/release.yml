@@ -19,7 +19,7 @@ jobs:
       fail-fast: false
       matrix:
         os: [ubuntu-24.04, ubuntu-24.04-arm, macos-15, macos-15-intel, windows-2025]
-        parts: [program wheel]
+        parts: [program wheel c]
         include:
           - { os: ubuntu-24.04, parts: npm }
     runs-on: ${{ matrix.os }}

@@ -14,7 +14,7 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc web test slow multi-thread dist ignored-lib)
+STAGES=(fmt python deny clippy doc web c test slow multi-thread dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
@@ -71,6 +71,15 @@ stage_doc() {
 
 # Builds the npm package, and lints its TypeScript and JavaScript.
 stage_web() { proto-docs/clients/web/build check; }
+
+# The C header must be up to date, and the library must build and pass its unit tests.
+stage_c() {
+    local work=${CARGO_TARGET_DIR:-target}/c
+    proto-docs/clients/c/build
+    make --silent header HEADER="$work/emnetchain.h"
+    diff proto-docs/clients/c/emnetchain.h "$work/emnetchain.h"
+    bounded cargo test --locked --package emnetchain-c --lib --target-dir "$work"
+}
 
 # The tests of pages, which otherwise run in Chromium.
 stage_firefox() {
@@ -209,5 +218,5 @@ stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }
 
-# A type check for macOS, and the Windows build under Wine.
+# A type check for macOS, and the Windows builds of the program and the C library under Wine.
 stage_platforms() { tests/platforms/run; }
