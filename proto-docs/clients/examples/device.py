@@ -1,0 +1,71 @@
+"""A device that offers a file to pages: device.py emnet://127.0.0.1/device FILE (needs the wheel)
+
+Its page is web/examples/download.html. A page sends "get", "cancel" or "uptime". The device answers
+"size N" and then "data BYTES" for each chunk, or "uptime SECONDS", or "error TEXT". Every member of
+the room may ask, so give a real device's room a token.
+"""
+
+import asyncio
+import sys
+import time
+from pathlib import Path
+
+import emnetchain as em
+
+# Messages to one member stay in order, so an answer waits behind the chunks that are queued for the
+# same page. With one chunk at a time, that takes a quarter of a second at 1 Mbit/s. The price is at
+# most one chunk for each round trip: 6 Mbit/s at 40 ms.
+CHUNK_BYTES = 32 * 1024
+
+
+async def upload(node: em.Node, page: str, path: Path) -> None:
+    try:
+        size, confirmed = path.stat().st_size, 0
+        with path.open("rb") as file:
+            await node.send_to(page, b"size %d" % size)
+            while confirmed < size:
+                chunk = file.read(min(CHUNK_BYTES, size - confirmed))
+                if not chunk:
+                    raise OSError("the file has shrunk")
+                await node.send_to(page, b"data " + chunk)
+                await node.flush_to(page)  # waits for this page alone
+                confirmed += len(chunk)
+                print(f"{page} has {confirmed} of {size} bytes", flush=True)
+    except OSError as error:  # this includes DeliveryError
+        print(f"{page}: {error}", file=sys.stderr)
+        await node.send_to(page, f"error {error}".encode())
+
+
+async def serve(url: str, path: Path) -> None:
+    started_at = time.monotonic()
+    uploads: dict[str, asyncio.Task[None]] = {}
+
+    def cancel(page: str) -> None:
+        if page in uploads and uploads.pop(page).cancel():
+            print(f"{page}: cancelled", flush=True)
+
+    # The grace keeps the device a member through short outages, and lowers its idle traffic.
+    async with em.Node(url, name="device", grace=30, watch_members=True) as node:
+        async for event in node:
+            if isinstance(event, em.Received) and event.sender:
+                if event.data in (b"get", b"cancel"):
+                    cancel(event.sender)
+                if event.data == b"get":
+                    uploads[event.sender] = asyncio.create_task(upload(node, event.sender, path))
+                elif event.data == b"uptime":
+                    await node.send_to(event.sender, b"uptime %d" % (time.monotonic() - started_at))
+            elif isinstance(event, em.Left):
+                cancel(event.id)
+            elif isinstance(event, em.Refused):
+                sys.exit(f"refused: {event.text}")
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 3:
+        sys.exit("usage: device.py URL FILE")
+    try:
+        asyncio.run(serve(sys.argv[1], Path(sys.argv[2])))
+    except (OSError, ValueError) as error:
+        sys.exit(str(error))
+    except KeyboardInterrupt:
+        sys.exit(130)

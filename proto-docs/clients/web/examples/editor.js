@@ -1,0 +1,56 @@
+// A text that all members edit at once. `?url=` chooses the room, and `?name=` the name.
+// The text lasts as long as any member has it open.
+
+import { simpleDiffStringWithCursor } from "lib0/diff";
+import { Awareness } from "y-protocols/awareness";
+import * as Y from "yjs";
+
+import { join } from "../dist/index.js";
+import { synchronise } from "./yjs-provider.js";
+
+const area = /** @type {HTMLTextAreaElement} */ (document.querySelector("textarea"));
+const output = /** @type {HTMLOutputElement} */ (document.querySelector("output"));
+const show = (/** @type {unknown} */ text) => document.getElementById("status")?.replaceChildren(String(text));
+
+const query = new URLSearchParams(location.search);
+const name = query.get("name") ?? "guest";
+const doc = new Y.Doc();
+const text = doc.getText();
+const awareness = new Awareness(doc);
+
+// A relative position stays with its character while other members edit the text before it.
+const relative = (/** @type {number} */ index) => Y.createRelativePositionFromTypeIndex(text, index, -1);
+const absolute = (/** @type {Y.RelativePosition} */ at) => Y.createAbsolutePositionFromRelativePosition(at, doc)?.index ?? 0;
+
+function shareCursor() {
+  awareness.setLocalState({ name, start: relative(area.selectionStart), end: relative(area.selectionEnd) });
+}
+
+function showCursors() {
+  const cursors = [...awareness.getStates().values()].map((state) => `${state.name} at ${absolute(state.end)}`);
+  output.value = cursors.sort().join(", ");
+}
+
+area.addEventListener("input", () => {
+  const { index, remove, insert } = simpleDiffStringWithCursor(text.toString(), area.value, area.selectionEnd);
+  text.applyDelta([{ retain: index }, { delete: remove }, { insert }]);
+  shareCursor();
+});
+text.observe(({ transaction }) => {
+  if (transaction.local) return;
+  const { start, end } = awareness.getLocalState() ?? {};
+  area.value = text.toString();
+  area.setSelectionRange(absolute(start), absolute(end));
+  showCursors();
+});
+document.addEventListener("selectionchange", shareCursor);
+awareness.on("change", showCursors);
+shareCursor();
+
+try {
+  const node = await join(query.get("url") ?? `ws://${location.hostname}:8081/editor`, { name, data: String(doc.clientID) });
+  node.addEventListener("status", ({ trouble }) => show(trouble?.text ?? "Online"));
+  await synchronise(node, awareness, show);
+} catch (error) {
+  show(error);
+}
