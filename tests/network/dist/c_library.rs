@@ -1,0 +1,134 @@
+//! The released C library. To build and test it alone:
+//! `EMNETCHAIN_TEST_DIST=c cargo test --test network dist::c_library -- --ignored`.
+
+use serde_json::Value;
+
+use super::artifact;
+use crate::{
+    c_library::CProject,
+    exclusive,
+    hosted::Hosted,
+    links::node::Node,
+    manual::{blocks, page},
+    support::{eventually, net::Access, privileged::require, python::wheel_python},
+    terminal::Terminal,
+    web::{
+        Desk,
+        browser::{Browser, build_package},
+        new_urls,
+    },
+};
+
+/// A player of `game.c` that only runs laps.
+const PYTHON_PLAYER: &str = r#"
+import sys, time, emnetchain as em
+with em.BlockingNode(sys.argv[1]) as node:
+    print(node.joined(), "has joined")
+    for lap in range(1, 128):
+        node.broadcast(b"L%c" % lap)
+        time.sleep(1)
+        while event := node.poll():
+            if isinstance(event, em.Received) and event.data[:1] == b"L":
+                print(event.sender, "has run lap", event.data[1])
+"#;
+
+const PAGE_PLAYER: &str = "let lap = 0;
+window.laps = '';
+setInterval(() => node.broadcast(Uint8Array.of(76, ++lap)), 1000);
+node.addEventListener('message', ({ from, bytes }) => {
+    if (bytes[0] === 76) laps += `${from} has run lap ${bytes[1]}\\n`;
+});
+node.id";
+
+fn released_project() -> CProject {
+    let [unpack, _, _] = blocks(&page("proto-docs/clients/c/README.md"), "shell");
+    CProject::new(&format!("cp '{}' .\n{unpack}", artifact("libemnetchain-").display()))
+}
+
+/// Returns the last lap of a player that another has heard of, and checks that none is missing.
+fn last_lap(output: &str, id: &str) -> Option<u8> {
+    let prefix = format!("{id} has run lap ");
+    let lines = output.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+    let laps: Vec<u8> = lines.filter_map(|line| line.strip_prefix(&prefix)?.parse().ok()).collect();
+    assert!(laps.windows(2).all(|pair| pair[1] == pair[0] + 1), "{id}: {laps:?}");
+    laps.last().copied()
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, g++, cmake, the tools of `make dist`"]
+fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader() {
+    let _alone = exclusive();
+    let project = released_project();
+    project.build_games();
+    wheel_python();
+    build_package();
+    let mut hosted = Hosted::with(40, &[], None);
+    let kinds = [Access::Home, Access::Symmetric, Access::Carrier, Access::Masquerade];
+    (10..).zip(kinds).for_each(|(site, kind)| hosted.add_client(site, kind));
+    let [url, page_url] = new_urls();
+    let browser = Browser::start(hosted.net.host(13));
+    let (c, c_id) = project.play(hosted.net.host(10), "./game", &url, "ada");
+    let (cpp, cpp_id) = project.play(hosted.net.host(11), "build/game", &url, "bob");
+    let mut python = hosted.net.host(12).command(wheel_python());
+    python.args(["-IBuc", PYTHON_PLAYER, &url]);
+    let python = Terminal::start(python);
+    python.expect("has joined");
+    let python_id = python.output().split(' ').next().unwrap().to_owned();
+    let tab = browser.join(page_url);
+    let from_page = |script| tab.run(script).as_str().unwrap().to_owned();
+    let ids = [c_id, cpp_id, python_id, from_page(PAGE_PLAYER)];
+
+    // For each listener and each other player.
+    let last_laps = || {
+        let outputs = [c.output(), cpp.output(), python.output(), from_page("laps")];
+        let laps = outputs.iter().zip(&ids).flat_map(|(output, own_id)| {
+            ids.iter().filter(move |id| *id != own_id).map(|id| last_lap(output, id))
+        });
+        laps.collect::<Option<Vec<u8>>>()
+    };
+    let before = eventually("all hear each other", last_laps);
+    let status: Value = hosted.at(1, |instance| instance.get("/status").1).parse().unwrap();
+    hosted.kill(status["leader"].as_u64().unwrap().try_into().unwrap());
+    // This outlasts the 12 s in which the members of the lost instance must return.
+    eventually("all hear 15 more laps", || {
+        last_laps()?.iter().zip(&before).all(|(now, before)| *now >= before + 15).then_some(())
+    });
+    for output in [c.output(), cpp.output()] {
+        assert!(!output.contains("has left") && !output.contains("missed"), "{output}");
+        assert_eq!(output.matches("the host is").count(), 1, "{output}");
+    }
+
+    // The new leader serves a leave and a join.
+    c.signal("INT");
+    c.succeed();
+    cpp.expect(&format!("the host is {}", ids[1]));
+    let (late, _) = project.play(hosted.net.host(10), "./game", &url, "cy");
+    ids[1..].iter().for_each(|id| _ = late.expect(&format!("{id} has run lap")));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, valgrind, the tools of `make dist`"]
+fn two_hundred_joins_and_leaves_show_no_error_and_no_growth() {
+    require(&["valgrind"]);
+    let _alone = exclusive();
+    let project = released_project();
+    project.build_test("cycles", "");
+    let desk = Desk::new("");
+    let mut host = Node::start(desk.net.host(1), &["127.0.0.1"]);
+    host.wait_joined().unwrap();
+    let valgrind = "valgrind --quiet --error-exitcode=3 --leak-check=full --fair-sched=yes";
+    let program = project.start(desk.net.host(1), &format!("{valgrind} ./cycles"));
+    (1..=200).for_each(|count| _ = program.expect_times("left\n", count));
+    host.terminal.expect_times("to you", 200);
+    eprint!("{}", program.succeed().output().replace("left\n", ""));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, strace, the tools of `make dist`"]
+fn the_released_library_passes_the_tests_of_the_debug_build() {
+    let _alone = exclusive();
+    let project = released_project();
+    project.check_interface();
+    project.check_empty_polls();
+    project.check_exits(3);
+}
