@@ -15,6 +15,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod c_library;
 mod calibration;
 mod churn;
 mod crowds;

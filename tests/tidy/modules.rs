@@ -317,7 +317,8 @@ fn the_modules_of_the_bindings_and_benchmarks_form_no_circle() {
         Source { path, code: code.collect::<Vec<_>>().join("\n") }
     };
     let benchmarks = ["benches/links", "benches/service/rooms", "benches/service/throughput"];
-    for folder in ["src/bindings/python/src", "src/bindings/web/src"].iter().chain(&benchmarks) {
+    let bindings = ["src/bindings/c/src", "src/bindings/python/src", "src/bindings/web/src"];
+    for folder in bindings.iter().chain(&benchmarks) {
         let all = Vec::from_iter(files(folder, &[".rs"]).into_iter().map(source));
         let uses = Modules::new(&all).folders().remove("").unwrap_or_default();
         assert_eq!(circles(&uses), BTreeSet::new(), "{folder}");

@@ -38,7 +38,7 @@ impl InstalledWheel {
         run_build_command(Command::new(python).args(["-m", "venv"]).arg(venv.path()));
         let mut pip = Command::new(venv.path().join("bin/pip"));
         run_build_command(pip.args(["install", "--no-index"]).arg(artifact(".whl")));
-        Self { venv, archive: unpack(".tar.gz") }
+        Self { venv, archive: unpack("EMNetChain-") }
     }
 
     fn pass(&self, tests: &str, variables: &[(&str, &str)]) {
@@ -84,7 +84,7 @@ fn a_thousand_programs_exit_cleanly_on_each_python() {
 #[ignore = "needs root, nft, dnsmasq, chromium, the tools of `make dist`"]
 fn the_npm_package_passes_its_tests_in_nodejs_and_in_a_page() {
     let _alone = exclusive();
-    let (archive, project) = (unpack(".tar.gz"), Project::with_package(&artifact(".tgz"), ""));
+    let (archive, project) = (unpack("EMNetChain-"), Project::with_package(&artifact(".tgz"), ""));
     let start_service = || Desk::with_program(&archive.path().join("EMNetChain"), "");
     run_cases_in_nodejs(&project, start_service().net.host(1));
 

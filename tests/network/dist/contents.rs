@@ -25,7 +25,11 @@ fn read(directory: impl AsRef<Path>, file: &str) -> String {
 #[ignore = "needs the tools of `make dist`"]
 fn each_file_has_the_licence_notices_of_its_dependencies() {
     for (package, notices) in [
-        ("EMNetChain", read(unpack(".tar.gz"), "LICENSE-THIRD-PARTY")),
+        ("EMNetChain", read(unpack("EMNetChain-"), "LICENSE-THIRD-PARTY")),
+        (
+            "emnetchain-c",
+            read(unpack("libemnetchain-"), "share/doc/emnetchain/LICENSE-THIRD-PARTY"),
+        ),
         ("emnetchain-python", read_from_wheel(".dist-info/licenses/LICENSE-THIRD-PARTY")),
         ("emnetchain-web", read(unpack(".tgz"), "dist/LICENSE-THIRD-PARTY")),
     ] {

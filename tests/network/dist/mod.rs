@@ -1,6 +1,7 @@
 //! The files of `make dist`, as users get them. The tutorial runs outside the checkout, and without
 //! Rust.
 
+mod c_library;
 mod clients;
 mod contents;
 
@@ -18,7 +19,7 @@ use crate::{
     manual::{ROOT, blocks, page},
     support::{
         net::{Access, Net},
-        python::{run_build, run_build_command},
+        python::run_build_command,
     },
     terminal::Terminal,
     web::tutorial::follow_after_install,
@@ -32,19 +33,25 @@ ln -s /bin/false /usr/local/bin/rustc
 ";
 
 /// Returns the files, which are built on first use. That also installs the browser's driver.
+/// `EMNETCHAIN_TEST_DIST` may name the parts that the selected tests need.
 fn artifacts() -> impl Iterator<Item = PathBuf> {
-    static BUILT: LazyLock<String> = LazyLock::new(|| run_build(&Path::new(ROOT).join(".ci/dist")));
+    static BUILT: LazyLock<String> = LazyLock::new(|| {
+        let parts = std::env::var("EMNETCHAIN_TEST_DIST").unwrap_or_default();
+        let mut dist = Command::new(Path::new(ROOT).join(".ci/dist"));
+        run_build_command(dist.args(parts.split_whitespace()))
+    });
     fs::read_dir(&*BUILT).unwrap().map(|file| file.unwrap().path())
 }
 
-fn artifact(ending: &str) -> PathBuf {
-    artifacts().find(|file| file.to_str().unwrap().ends_with(ending)).expect(ending)
+/// Returns the file that has this text in its name.
+fn artifact(text: &str) -> PathBuf {
+    artifacts().find(|file| file.file_name().unwrap().to_str().unwrap().contains(text)).expect(text)
 }
 
-/// Unpacks the archive or the npm package, without its top directory.
-fn unpack(ending: &str) -> TempDir {
+/// Unpacks an archive or the npm package, without its top directory.
+fn unpack(text: &str) -> TempDir {
     let (dir, mut tar) = (TempDir::new().unwrap(), Command::new("tar"));
-    tar.args(["--strip-components=1", "-xzf"]).arg(artifact(ending)).current_dir(&dir);
+    tar.args(["--strip-components=1", "-xzf"]).arg(artifact(text)).current_dir(&dir);
     run_build_command(&mut tar);
     dir
 }

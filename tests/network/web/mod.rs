@@ -2,6 +2,7 @@
 //! with `EMNETCHAIN_TEST_BROWSER=firefox`. `make browsers` runs the long forms, for the manual.
 
 pub(crate) mod browser;
+mod examples;
 mod figures;
 mod hosting;
 mod identity;
@@ -11,6 +12,7 @@ pub(crate) mod nodejs;
 mod package;
 mod paths;
 pub(crate) mod project;
+mod slow_members;
 pub(crate) mod tutorial;
 
 use std::path::Path;
