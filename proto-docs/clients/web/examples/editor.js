@@ -33,7 +33,10 @@ function showCursors() {
 
 area.addEventListener("input", () => {
   const { index, remove, insert } = simpleDiffStringWithCursor(text.toString(), area.value, area.selectionEnd);
-  text.applyDelta([{ retain: index }, { delete: remove }, { insert }]);
+  doc.transact(() => {
+    text.delete(index, remove);
+    text.insert(index, insert);
+  });
   shareCursor();
 });
 text.observe(({ transaction }) => {
