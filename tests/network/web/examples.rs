@@ -73,6 +73,7 @@ fn the_editor_merges_edits_and_shows_a_late_joiner_the_text_and_the_cursors() {
 const PROGRESS_DURING_COMMAND: &str = "new Promise((resolve) => {
     const [bar, output] = ['progress', 'output'].map((name) => document.querySelector(name));
     const before = bar.value;
+    output.value = ''; // The same uptime again would be no mutation.
     new MutationObserver(() => resolve(bar.value - before)).observe(output, { childList: true });
     document.getElementById('uptime').click();
 })";
