@@ -1,4 +1,4 @@
-/* Joins and leaves a room that has another member 200 times, under valgrind. */
+/* Joins and leaves a room that has another member 200 times, under valgrind or AddressSanitizer. */
 #include "support.h"
 
 #include <dirent.h>
@@ -14,13 +14,23 @@ static unsigned long entries(const char *path) {
     return count;
 }
 
-static usage measure(int cycles) {
-    /* The kernel lists a thread for a moment after it has been joined. */
-    for (int i = 0; i < 100 && entries("/proc/self/task") > 1; i++) pause_ms(10);
+static unsigned long heap_bytes(void) {
+#ifdef __SANITIZE_ADDRESS__
+    extern size_t __sanitizer_get_current_allocated_bytes(void);
+    return __sanitizer_get_current_allocated_bytes();
+#else
+    CHECK(RUNNING_ON_VALGRIND);
     unsigned long lost, dubious, reachable, suppressed;
     VALGRIND_DO_QUICK_LEAK_CHECK;
     VALGRIND_COUNT_LEAKS(lost, dubious, reachable, suppressed);
-    const usage now = {lost + dubious + reachable + suppressed, entries("/proc/self/task"), entries("/proc/self/fd")};
+    return lost + dubious + reachable + suppressed;
+#endif
+}
+
+static usage measure(int cycles) {
+    /* The kernel lists a thread for a moment after it has been joined. */
+    for (int i = 0; i < 100 && entries("/proc/self/task") > 1; i++) pause_ms(10);
+    const usage now = {heap_bytes(), entries("/proc/self/task"), entries("/proc/self/fd")};
     printf("after %d cycles: %lu bytes, %lu threads, %lu descriptors\n", cycles, now.heap_bytes, now.threads, now.descriptors);
     return now;
 }
@@ -48,7 +58,6 @@ static void cycle(int number, const emnet_options *options) {
 }
 
 int main(void) {
-    CHECK(RUNNING_ON_VALGRIND);
     setbuf(stdout, NULL);
     emnet_options *options;
     OK(emnet_options_new(&options));

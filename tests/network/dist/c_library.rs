@@ -9,7 +9,7 @@ use crate::{
     exclusive,
     hosted::Hosted,
     links::node::Node,
-    manual::{blocks, page},
+    manual::{ROOT, blocks, page},
     support::{eventually, net::Access, privileged::require, python::wheel_python},
     terminal::Terminal,
     web::{
@@ -108,19 +108,32 @@ fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader(
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, valgrind, the tools of `make dist`"]
-fn two_hundred_joins_and_leaves_show_no_error_and_no_growth() {
+fn two_hundred_joins_and_leaves_show_no_error_and_no_growth_under_valgrind() {
+    let options = "--quiet --error-exitcode=3 --leak-check=full --fair-sched=yes";
+    let suppressions = format!("{ROOT}/tests/network/c_library/valgrind.supp");
+    check_cycles("", &format!("valgrind {options} --suppressions='{suppressions}'"));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, valgrind, the tools of `make dist`"]
+fn two_hundred_joins_and_leaves_show_no_error_and_no_growth_under_the_sanitizer() {
+    check_cycles("-fsanitize=address", "");
+}
+
+fn check_cycles(flags: &str, wrapper: &str) {
     require(&["valgrind"]);
     let _alone = exclusive();
     let project = released_project();
-    project.build_test("cycles", "");
+    project.build_test("cycles", flags);
     let desk = Desk::new("");
     let mut host = Node::start(desk.net.host(1), &["127.0.0.1"]);
     host.wait_joined().unwrap();
-    let valgrind = "valgrind --quiet --error-exitcode=3 --leak-check=full --fair-sched=yes";
-    let program = project.start(desk.net.host(1), &format!("{valgrind} ./cycles"));
+    let mut program = project.start(desk.net.host(1), &format!("{wrapper} ./cycles"));
     (1..=200).for_each(|count| _ = program.expect_times("left\n", count));
     host.terminal.expect_times("to you", 200);
-    eprint!("{}", program.succeed().output().replace("left\n", ""));
+    let status = program.close();
+    eprint!("{}", program.output().replace("left\n", ""));
+    assert!(status.success());
 }
 
 #[test]
