@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     base::{ids::MemberId, mutex},
-    client::SendError,
+    client::{SendError, core::messaging::BudgetShare},
 };
 
 const KIB: usize = 1 << 10;
@@ -255,6 +255,13 @@ impl Drop for LanePlace<'_> {
 pub(crate) struct SendPermit {
     budget: SendBudget,
     claim: BudgetClaim,
+}
+
+impl BudgetShare for SendPermit {
+    fn is_queue_full(&self) -> bool {
+        let state = mutex::lock(&self.budget.0);
+        matches!(self.claim.lane, BudgetLane::Send(to) if !state.has_room(to, 0))
+    }
 }
 
 impl Drop for SendPermit {

@@ -86,3 +86,26 @@ async fn a_message_that_waited_for_room_does_not_reach_a_restarted_recipient() {
     );
     assert_eq!(sender.flush_to(to).await, Ok(()));
 }
+
+#[tokio::test]
+async fn neither_a_send_nor_a_flush_waits_for_an_absent_recipient() {
+    let stage = Stage::new();
+    let [_third, sender] = stage.chain().await;
+    let mut absent = stage.join_with(|it| it.event_queue_bytes(1)).await;
+    let to = absent.id().unwrap();
+    fill(&sender, to).await;
+    absent.close(CloseMode::Detach, Duration::ZERO);
+
+    // Waiting for each backlog to expire would take two minutes.
+    let calls = async {
+        for _ in 0..30 {
+            sender.send_to(to, vec![0; MIB]).await.unwrap();
+        }
+        sender.flush_to(to).await
+    };
+    let flushed = timeout(PATIENCE, calls).await.expect("no call waits");
+    assert!(
+        matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 40, .. })),
+        "{flushed:?}"
+    );
+}

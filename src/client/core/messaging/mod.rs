@@ -91,7 +91,7 @@ pub(crate) use self::{
     hop_by_hop::FlushMark,
     logs::{LossTally, RecipientLosses},
     reader::ReaderSpace,
-    sending::{RecipientFlush, SubmittedMessage},
+    sending::{BudgetShare, RecipientFlush, SubmittedMessage},
 };
 use self::{
     reliable::ReliableDelivery,

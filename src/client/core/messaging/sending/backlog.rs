@@ -4,7 +4,8 @@
 //! broadcasts only afterwards. So a backlog takes the chain only while *probes* find its recipient
 //! there. A probe is a small addressed entry without content, for which the recipient sends a
 //! receipt. Otherwise the backlog stays here until its recipient returns, leaves or restarts, or
-//! until it is as old as the history's oldest entries.
+//! until it is as old as the history's oldest entries. Like the history, a full backlog gives up
+//! its oldest messages, because no call may wait for an absent member.
 //!
 //! # Invariants
 //!
@@ -54,6 +55,20 @@ impl RecipientQueue {
                 && Some(queued.message.since + TRANSIT_TIME) < started_by.max(heard_at)
         };
         self.messages.iter().take_while(is_outdated).count()
+    }
+
+    /// Counts the oldest messages that a full queue drops. They are an eighth of its bytes, so that
+    /// a stream of small messages does not log an empty envelope for each message.
+    fn count_overflow(&self) -> usize {
+        if !self.messages.front().is_some_and(|it| it.permit.is_queue_full()) {
+            return 0;
+        }
+        let mut freed = 0;
+        let before_last = self.messages.iter().take_while(|it| {
+            freed += it.message.cost();
+            freed < self.bytes / 8
+        });
+        before_last.count() + 1
     }
 
     /// Counts the oldest messages that are handed over, but that the later messages which are
@@ -119,6 +134,9 @@ impl OutgoingMessages {
                 0 => BacklogStep::Send,
                 excess => self.drop_oldest(transport, member, excess, DropCause::Unkept),
             };
+        }
+        if let overflow @ 1.. = queue.count_overflow() {
+            return self.drop_oldest(transport, member, overflow, DropCause::Unkept);
         }
         // The rest happens once for each probe that has found nobody, and so in batches.
         if !is_probing {

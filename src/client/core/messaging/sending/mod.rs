@@ -51,7 +51,19 @@ const OVERTAKING_BYTES_MAX: usize = 4 * MIB;
 const RECIPIENTS_MAX: usize = 4096;
 
 /// A message's share of the caller's send budget. Dropping it makes room for another message.
-type QueuePermit = Box<dyn fmt::Debug + Send + Sync>;
+pub(crate) trait BudgetShare: fmt::Debug + Send + Sync {
+    /// Returns whether another call for this message's recipient would have to wait.
+    fn is_queue_full(&self) -> bool;
+}
+
+#[cfg(test)]
+impl BudgetShare for () {
+    fn is_queue_full(&self) -> bool {
+        false
+    }
+}
+
+type QueuePermit = Box<dyn BudgetShare>;
 
 /// A reliable message as the application has sent it.
 #[derive(Debug)]
@@ -125,7 +137,7 @@ impl OutgoingMessages {
             follows: self.broadcast_count,
             broadcast_bytes: self.broadcast_bytes,
             process,
-            _permit: permit,
+            permit,
         });
         queue.bytes += cost;
         self.active.insert(to);

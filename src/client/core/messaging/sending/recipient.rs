@@ -54,7 +54,7 @@ pub(super) struct AddressedMessage {
     pub(super) broadcast_bytes: u64,
     /// The recipient's latest process that this node knew of at the message's date.
     pub(super) process: Option<MessageLogId>,
-    pub(super) _permit: QueuePermit,
+    pub(super) permit: QueuePermit,
 }
 
 /// The state of sending to one member.
