@@ -536,7 +536,7 @@ emnet_result emnet_send_to_neighbour(const struct emnet_node *node,
 // Starts a call that finishes when every recipient has the reliable messages sent so far. Messages
 // travel without a flush; it only confirms them. It fails with EMNET_LOST, EMNET_NOT_RECEIVED,
 // EMNET_ALONE or EMNET_UNCONFIRMED, and its answer then has `messages` and `is_expected`. Each
-// loss is reported once.
+// loss is reported once, even if emnet_flush_to() has reported it too.
 //
 // Ownership: free `*call` with emnet_call_free(). Threads: any.
 emnet_result emnet_flush(const struct emnet_node *node, struct emnet_call **call);

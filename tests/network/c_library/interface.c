@@ -147,6 +147,12 @@ static void tokens_admit(void) {
 static void a_secret_file_keeps_the_id_until_the_node_leaves(void) {
     set_text(EMNET_OPTION_SECRET_FILE, "secret");
     const emnet_id first = join(&ada, "ada");
+    /* An unread message is gone as soon as the call returns. */
+    OK(emnet_send_to(ada, first, "unread", 6, 0));
+    OK(FINISH(emnet_flush(ada, &call)));
+    OK(emnet_detach(ada, NULL));
+    emnet_event_free(event);
+    CHECK(emnet_next_event(ada, PATIENCE_MS, &event) == EMNET_OK && event->kind == EMNET_EVENT_ENDED);
     OK(FINISH(emnet_detach(ada, &call)));
     CHECK(join(&ada, "detached") == first);
     CHECK(join(&ada, "freed") == first);

@@ -59,6 +59,7 @@ impl NodeLife {
 
     /// Orders the node to end. Only the first order counts.
     pub(crate) fn close(&self, mode: CloseMode) {
+        self.inbox.close();
         let _ = self.closing.set(mode);
     }
 

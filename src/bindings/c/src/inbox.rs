@@ -53,12 +53,19 @@ struct InboxState {
     node: Option<Node>,
     ending: Option<Ending>,
     is_ending_read: bool,
+    /// Whether the program has ordered the node to end. Its thread may not have taken it back yet.
+    is_closing: bool,
     reader: Option<Waker>,
 }
 
 impl Inbox {
     pub(crate) fn open(&self, node: Node) {
         self.change(|state| state.node = Some(node));
+    }
+
+    /// Hides all further events but the last.
+    pub(crate) fn close(&self) {
+        self.change(|state| state.is_closing = true);
     }
 
     pub(crate) fn take_node(&self) -> Option<Node> {
@@ -92,7 +99,9 @@ impl InboxState {
         }
         if self.ending.is_none() {
             self.reader = Some(context.waker().clone());
-            let Some(node) = &mut self.node else { return Poll::Pending };
+            let Some(node) = self.node.as_mut().filter(|_| !self.is_closing) else {
+                return Poll::Pending;
+            };
             // This future has no state: the waker stays with the node.
             self.ending = Some(match ready!(pin!(node.next()).poll(context)) {
                 Some(NodeEvent::Refused(trouble)) => Ending::refused(&trouble),

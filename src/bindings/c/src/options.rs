@@ -143,7 +143,9 @@ impl emnet_options {
 
 fn unknown(option: i32, kind: &str) -> Failure {
     let version = env!("CARGO_PKG_VERSION");
-    Failure::invalid(format!("version {version} has no option {option} that takes {kind}"))
+    Failure::invalid(format!(
+        "option {option} does not take {kind}, or is newer than version {version}"
+    ))
 }
 
 /// Creates a set of options, all at their defaults.

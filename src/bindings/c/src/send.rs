@@ -136,7 +136,7 @@ pub unsafe extern "C" fn emnet_send_to_neighbour(
 /// Starts a call that finishes when every recipient has the reliable messages sent so far. Messages
 /// travel without a flush; it only confirms them. It fails with EMNET_LOST, EMNET_NOT_RECEIVED,
 /// EMNET_ALONE or EMNET_UNCONFIRMED, and its answer then has `messages` and `is_expected`. Each
-/// loss is reported once.
+/// loss is reported once, even if emnet_flush_to() has reported it too.
 ///
 /// Ownership: free `*call` with emnet_call_free(). Threads: any.
 #[unsafe(no_mangle)]

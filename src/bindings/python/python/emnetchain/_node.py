@@ -70,6 +70,8 @@ class _NodeBase:
         membership and the host role. It needs server 0.5.0.
         `watch_away` is `watch_members`, and adds the events `Away` and `Back`.
         """
+        if not isinstance(grace, (int, float)):
+            raise TypeError(f"grace is a number of seconds, not {grace!r}")
         if not 0 <= grace <= GRACE_MAX:
             raise ValueError(f"grace is 0 to {GRACE_MAX} seconds, not {grace}")
         if not 0 <= unreliable_rate < 2**64:
