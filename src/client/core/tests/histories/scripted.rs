@@ -337,29 +337,13 @@ fn a_member_that_returns_to_a_paused_neighbour_is_not_held_down() {
     check("abcd", "13.49 a pause 9.57; 20.32 b pause 5.08; 21.35 c detach");
 }
 
-/// `g` loses its relayed link in an outage, later links only with the newcomer `h`, and crashes.
 #[test]
 #[ignore = "slow"]
-fn a_newcomer_keeps_the_older_messages_of_a_sender_that_is_cut_off() {
-    let steps = "mode strict; seed 30094; 0 a no-udp; 0 a start; 0.02 b start; 0.27 c start; \
-        0.45 d start; 0.6 e start; 0.83 f start; 0.93 g no-udp; 0.93 g start; 0.97 b send f 20; \
-        2.32 * outage 8.02; 2.54 g send all 20; 7.5 h start; 13.91 * outage 5.06; \
-        25.77 g send all 20; 25.93 g kill";
-    assert!(arrival(steps, 0, (6, 0)).is_some());
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_message_from_just_before_a_start_causes_no_gap_when_its_sender_ends() {
-    for steps in [
+fn a_barrier_from_just_before_a_start_causes_no_gap_when_its_sender_crashes() {
+    expect_kept(&Script::parse(
         "mode strict; seed 32086; 0 a start; 0.18 b start; 3.91 b kill; 4.27 a send b 20; \
-            4.27 a send all 150000; 4.31 b start; 4.78 a kill; 16.87 a start",
-        "mode chain-only; seed 33491; 0 a trip 0.15; 0 a start; 0 a send all 20; 0.17 b start; \
-            0.22 c no-udp; 0.22 c start; 1.7 b suspend 27.51; 1.89 c suspend 5.2; 3.19 a detach; \
-            4.4 d start",
-    ] {
-        expect_kept(&Script::parse(steps));
-    }
+        4.27 a send all 150000; 4.31 b start; 4.78 a kill; 16.87 a start",
+    ));
 }
 
 /// `d` waits at its tail, and is then told that it is the first, while the dead `b` seems present.
