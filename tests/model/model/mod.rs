@@ -747,6 +747,13 @@ impl Model {
         }
     }
 
+    /// Whether an absence has explained why the socket of an ask lost its partner (7).
+    fn is_explained(&self, ask: &Ask) -> bool {
+        let By::Client(name, part) = ask.by else { return false };
+        let past = self.client(name).pasts[at(part)];
+        matches!(past, Past::Parted(Parted { lasted_ms: Some(EXPLAINED_MS), .. }))
+    }
+
     fn conclude(&mut self, a: Name, b: Name, offered: Option<Name>) {
         let (a, b) = (self.found(a), self.found(b));
         self.asks.retain(|ask| ask.name != a.name && ask.name != b.name);
@@ -765,12 +772,7 @@ impl Model {
             }
             (By::Client(..) | By::Stranger(..), _) => false,
         };
-        let is_explained = [&a, &b].iter().any(|ask| {
-            matches!(ask.by, By::Client(name, part) if matches!(
-                self.client(name).pasts[at(part)],
-                Past::Parted(Parted { lasted_ms: Some(EXPLAINED_MS), .. })
-            ))
-        });
+        let is_explained = self.is_explained(&a) || self.is_explained(&b);
         let again = repaired && !is_explained && (left(&a, &b) || left(&b, &a));
         for (one, other) in told {
             let socket = self.socket(&other.by);
