@@ -19,8 +19,8 @@ pub(crate) struct RoomMember {
     pub(crate) key: Option<String>,
     /// What else its access token says.
     pub(crate) grants: MemberGrants,
-    /// True while it is silent and within its grace; otherwise absent.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    /// Whether it is silent, and within its grace.
+    #[serde(default)]
     pub(crate) away: bool,
 }
 
