@@ -1,4 +1,4 @@
-"""A node of a peer-to-peer chain, on the Rust client's engine.
+"""The EMNetChain client: join a room, and exchange messages with its other members.
 
     import asyncio, emnetchain
 
@@ -12,10 +12,12 @@
 
     asyncio.run(main())
 
-`BlockingNode` has the same calls without asyncio. `join` is the API of the one-file client.
+`BlockingNode` has the same calls without asyncio. `join` is the earlier API, which exists for
+programs that were written for the one-file client, `emnetchain.py`.
 
-Each node runs on a thread of its own that needs no GIL, so its links stay up while Python is busy.
-Messages are signed, and addressed ones are private, except with older nodes: see `strict`.
+Each node runs the Rust client on its own thread, which does not need the GIL. So its links stay up
+while Python is busy. Messages are signed, and only its recipient can read a message that is sent
+with `send_to`. Older nodes lack this protection; the option `strict` refuses their messages.
 """
 
 from . import _gate  # noqa: F401 (it must be the first to import the native module)

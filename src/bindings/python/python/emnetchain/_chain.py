@@ -1,4 +1,4 @@
-"""`join` and `Chain`: the API of the one-file client."""
+"""`join` and `Chain`: the earlier API, as in the one-file client `emnetchain.py`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,8 @@ def join(
 ) -> Chain:
     """Return a `Chain` for `async with`. The arguments are those of `Node`.
 
-    Its messages have at most 1,200 bytes, and are acknowledged hop by hop. Prefer `Node`.
+    Its messages hold at most 1,200 bytes. They are acknowledged by the next neighbour (hop by hop),
+    and not by their final recipients. New programs should use `Node`.
     """
     return Chain(url, {"token": token, "name": name, "data": data}, secret_file, ca)
 
@@ -61,7 +62,7 @@ class Chain:
         return self
 
     async def __anext__(self) -> Event:
-        """Wait for the next event. Cancelling this loses none."""
+        """Wait for the next event. Cancelling the wait loses no event."""
         handle = self._joined()
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
@@ -87,8 +88,9 @@ class Chain:
     async def flush(self) -> None:
         """Wait until the neighbours have acknowledged all broadcasts and reliable messages so far.
 
-        Raise `Undelivered` if any were dropped since the last call. A message waits 15 seconds at
-        most for a neighbour, and as long as it takes for one that keeps acknowledging.
+        Raise `Undelivered` if any were dropped since the last call. A message waits at most 15
+        seconds for a missing neighbour. It waits without a limit for a slow neighbour that keeps
+        acknowledging messages.
         """
         if self._handle:
             await complete(self._handle.flush())
@@ -101,7 +103,7 @@ class Chain:
         await self._close(detach=False)
 
     async def detach(self) -> None:
-        """Close like `leave`, but stay known to the service: `secret_file` resumes this node."""
+        """Close like `leave`, but a later node with the same `secret_file` resumes this one."""
         await self._close(detach=True)
 
     def _joined(self) -> ChainHandle:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class NoNeighbour(ConnectionError):
-    """This side has no neighbour now: wait for `Up`, or send reliably."""
+    """An unreliable send found no neighbour on that side. Wait for `Up`, or send reliably."""
 
 
 class Undelivered(ConnectionError):
@@ -18,15 +18,22 @@ class Undelivered(ConnectionError):
 class DeliveryError(Undelivered):
     """A `Node` cannot confirm that `count` messages were delivered. `reason` is one of:
 
-    - "lost": an addressee has missed them.
-    - "not_received": their addressee has left, or never was in the chain.
+    - "lost": a recipient has missed them.
+    - "not_received": their recipient has left, or never was in the chain.
     - "alone": there was no other node.
-    - "unconfirmed": they may still arrive, because their addressee is absent or a gap has stayed
-      open. With a `count` of 0, no loss is known, but nothing is confirmed beyond an older client.
-    - "aborted": the engine has failed.
+    - "unconfirmed": the outcome is unknown, and they may still arrive. Their recipient is absent,
+      or the chain has stayed broken. If `count` is 0, no loss is known, but the chain has an older
+      client that confirms nothing.
+    - "aborted": the thread that runs the node has failed, so the outcome is unknown.
 
-    `is_expected` is true if the node was alone, the count is 0, or each addressee had just left or
-    the program had read its `Left`. The end of `with` then only logs a warning.
+    `is_expected` marks errors that are normal when a program ends, such as when all players say
+    goodbye and quit together. The end of `with` only logs such an error, instead of raising it.
+    It is true in these cases:
+
+    - The node was alone.
+    - The reason is "unconfirmed" with a `count` of 0.
+    - Each recipient concerned is gone, and either the program had read its `Left`, or it left so
+      recently that the program could not have known.
     """
 
     def __init__(
@@ -53,13 +60,18 @@ class RoomError(Exception):
     """A call about the room has failed. `reason` is one of:
 
     - "not_host": this node is not the host, or not in that epoch.
-    - "forbidden": a grant or the back end overrules the host.
-    - "conflict": the state has another version by now.
-    - "no_such_member", "too_large": an argument is wrong.
-    - "full", "busy": the service holds, or is asked for, as much as it may.
-    - "disabled", "unsupported": its operator has switched this off, or it is too old.
-    - "unavailable": it could not be reached for 15 seconds.
-    - "unconfirmed": the answer was lost. Only after this may the room have changed.
+    - "forbidden": an access token's grant or a decision of the back end forbids the call.
+    - "conflict": the state has changed since this node read it. Read it again.
+    - "no_such_member": no other node in the chain has that id.
+    - "too_large": an argument exceeds its limit.
+    - "full": the service has reached its limit on the stored data of rooms.
+    - "busy": changes are arriving faster than the service's rate limit allows.
+    - "disabled": the service's operator has switched this feature off.
+    - "unsupported": the service is too old.
+    - "unavailable": the service could not be reached for 15 seconds.
+    - "unconfirmed": the service has not confirmed the change, which may have taken effect.
+
+    Every reason except "unconfirmed" means that the room is unchanged.
     """
 
     def __init__(self, text: str, reason: str = "unavailable") -> None:

@@ -6,16 +6,16 @@ import ipaddress
 from dataclasses import dataclass, field
 from typing import Union
 
-#: The service names an address in this network if it could not verify the neighbour's.
+#: If the service cannot verify a neighbour's address, it gives a placeholder from this network.
 _PLACEHOLDERS = ipaddress.ip_network("100::/64")
 
 
 @dataclass(frozen=True)
 class Peer:
-    """A neighbour, as it describes itself. Of a legacy one only the address is known."""
+    """A neighbour, as it describes itself. For a legacy client, only the address is known."""
 
     address: tuple[str, int]
-    #: It stays the same if the neighbour moves, or restarts with its secret.
+    #: The id stays the same if the neighbour changes its address, or restarts with its secret.
     id: str = ""
     name: str = ""
     data: str = ""
@@ -48,7 +48,9 @@ class Down:
 class Status:
     """The service has accepted the node, or there is a temporary problem. Links are not affected.
 
-    A trouble that ends in `(UNREACHABLE)` or `(UNDELIVERED)` is about a neighbour or messages.
+    `trouble` describes the problem, and is None if there is none. It is usually about the service.
+    If it ends in `(UNREACHABLE)` it is about a neighbour, and if it ends in `(UNDELIVERED)`, about
+    dropped messages.
     """
 
     trouble: str | None
@@ -67,9 +69,10 @@ class Refused:
 
 @dataclass(frozen=True)
 class Received:
-    """A message for this `Node`, or for all."""
+    """A message that was addressed to this `Node`, or broadcast to all members."""
 
-    #: None for a broadcast that has passed an older client. Without `key`, it may be forged.
+    #: The sender's id, or None if an older client sent or forwarded the broadcast. If `key` is
+    #: None, the sender may be forged.
     sender: str | None
     data: bytes
     is_broadcast: bool
@@ -86,25 +89,27 @@ class Received:
 class Gap:
     """This `Node` has missed reliable messages, because it was cut off or did not read."""
 
-    #: None stands for messages of older clients, and for other events.
+    #: The sender's id. It is None if the node has missed messages of older clients, or events that
+    #: are not messages.
     sender: str | None
-    #: An upper bound, which includes messages that were meant for others.
+    #: An upper bound on the number missed. It may count messages for other members too.
     messages: int
 
 
 @dataclass(frozen=True)
 class Unreached:
-    """With `watch_delivery`: this many messages for one member have not met it."""
+    """With `watch_delivery`: messages that this node sent have not reached the member `to`."""
 
     to: str
     messages: int
-    #: It has left. Otherwise it is absent, and still gets them if it returns within 30 seconds.
+    #: True if that member has left or never was in the chain. If false, the member is absent, and
+    #: still gets the messages if it returns within 30 seconds.
     is_final: bool
 
 
 @dataclass(frozen=True)
 class Link:
-    """How a link of a `Node` runs. It follows each `Up`, and each change of path."""
+    """The path of the link to a neighbour. It comes after each `Up`, and when the path changes."""
 
     part: str
     #: "direct" or "relayed".
@@ -128,11 +133,11 @@ class LinkStats:
 
 @dataclass(frozen=True)
 class Grants:
-    """What a member's access token says in its claim `emnet`."""
+    """A member's permissions, from the claim `emnet` of its access token."""
 
     #: Whether it may remove members and close the room. With None, it may while it is the host.
     moderate: bool | None = None
-    #: Whether its user has one seat in the chain, which a newer node takes over.
+    #: Whether its user may have only one node in the chain, so that a newer node replaces it.
     exclusive: bool = False
 
 
@@ -141,22 +146,26 @@ class Member:
     """A node that the service counts as present in the chain. Legacy clients are not members."""
 
     id: str
-    #: Neither unique nor verified.
+    #: The name that the member chose. It is neither unique nor verified.
     name: str
     data: str
-    #: None for an older client. Comparisons and `repr` ignore it.
+    #: Its public key, or None for an older client. Comparisons and `repr` ignore this field and all
+    #: the following fields.
     key: str | None = field(default=None, compare=False, repr=False)
-    #: The user that its access token names, as the service has verified it. Ignored likewise.
+    #: The user that its access token names, as the service has verified it.
     user: str | None = field(default=None, compare=False, repr=False)
-    #: Ignored likewise.
+    #: The permissions in its access token.
     grants: Grants = field(default_factory=Grants, compare=False, repr=False)
-    #: Whether it is silent, and remains a member only because of its `grace`. Ignored likewise.
+    #: Whether it is silent, and remains a member only because of its `grace`.
     is_away: bool = field(default=False, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
 class Joined:
-    """A node has become a member. It comes for each existing member first, including this node."""
+    """A node has become a member.
+
+    After joining, a node first gets this event for each existing member, including itself.
+    """
 
     member: Member
 
@@ -168,8 +177,8 @@ class Left:
     Its last messages may still follow, and it may join again with the same id.
 
     `why` is "left", "silent" (crashed, asleep or offline), "removed" (by the host, an operator or
-    the service) or "restarted". It is None if the service is too old, or if this node found the
-    departure after a reconnect. Comparisons ignore it.
+    the service) or "restarted". It is None if the service is too old, or if this node was
+    disconnected when the member left. Comparisons ignore it.
     """
 
     id: str
@@ -197,18 +206,21 @@ class Back:
 class Host:
     """The member that has been present the longest. All nodes get the same host for one epoch.
 
-    A host that was cut off learns of its successor last. So put the epoch into the host's messages,
-    and ignore those of a lower one than you have seen.
+    A host that has lost its connection is the last to learn that it was replaced. So put the epoch
+    into the host's messages, and ignore a message whose epoch is lower than one you have seen.
     """
 
     id: str
-    #: Rises with each change of host, by any amount.
+    #: The number of this host's term. It rises whenever the host changes, not necessarily by one.
     epoch: int
 
 
 @dataclass(frozen=True)
 class Updated:
-    """With `watch_room`: a member's data, user or grants have changed. Quick changes merge."""
+    """With `watch_room`: a member's data, user or grants have changed.
+
+    Changes in quick succession are merged into one event.
+    """
 
     member: Member
 
@@ -217,17 +229,21 @@ class Updated:
 class State:
     """The document that the host keeps for its chain. With `watch_room` it is also an event.
 
-    Quick changes are merged. A `Host` follows all that earlier hosts have written.
+    Changes in quick succession are merged into one event. Before a `Host` event, the node gets a
+    `State` with everything that earlier hosts have written.
     """
 
-    #: Rises with each write, by any amount. It is 0 before the first.
+    #: It is 0 before the first write, and rises with each write, not necessarily by one.
     version: int
     data: bytes
 
 
 @dataclass(frozen=True)
 class WatchFailed:
-    """The members cannot be watched. The node keeps trying; if it succeeds, a `Host` follows."""
+    """The service does not provide the member list.
+
+    The node keeps trying. If it succeeds, it reports that with a `Host` event.
+    """
 
     #: As in `MembersError`.
     reason: str

@@ -11,10 +11,10 @@ from ._monitor import LOG, Monitor
 from ._native import ChainHandle, NodeHandle
 from ._waiting import block_on
 
-#: A hurried node flushes for two seconds, and waits one for the service.
+#: At exit, a node flushes for up to two seconds, and then waits one second for the service.
 _EXIT_TIMEOUT = 4.0
 
-#: The nodes whose end nobody has waited for. A node that is garbage ends by itself.
+#: The nodes that the program has not yet closed. A garbage-collected node ends by itself.
 #: A `WeakKeyDictionary` would run its Python callback inside a handle's native destructor, which
 #: `_gate` cannot cover.
 _OPEN: dict[weakref.ref[ChainHandle | NodeHandle], Monitor | None] = {}

@@ -1,4 +1,4 @@
-"""Logs a node's refusal and its lasting trouble, for programs that ignore those events."""
+"""Logs when a node is refused or has a lasting error, for programs that ignore those events."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from ._native import NodeHandle
 
 LOG = logging.getLogger("emnetchain")
 
-#: Shorter trouble, such as a failover, is routine. The Rust and JavaScript clients wait as long.
+#: A shorter error, such as a failover, is routine and not logged. The Rust and JavaScript clients
+#: use the same threshold.
 _LASTING_SECONDS = 5.0
 
 _CHECK_INTERVAL = 0.5
@@ -24,7 +25,8 @@ _STOP_TIMEOUT = 1.0
 class Monitor:
     """Watches one node, without keeping it alive.
 
-    It needs a thread, because the engine never calls Python and the program may make no call.
+    It polls from its own thread, because the Rust client never calls into Python, and the program
+    itself may not call the node for a long time.
     """
 
     def __init__(self, handle: NodeHandle) -> None:

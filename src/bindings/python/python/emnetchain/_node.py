@@ -20,7 +20,7 @@ Data = Union[bytes, bytearray, memoryview]
 
 
 class _NodeBase:
-    """What both forms share: the options, and the calls that never wait."""
+    """What `Node` and `BlockingNode` share: the options, and the calls that never wait."""
 
     def __init__(
         self,
@@ -46,29 +46,39 @@ class _NodeBase:
         grace: float = 0,
         watch_away: bool = False,
     ) -> None:
-        """Describe a node. It joins the chain as its newest member when `with` is entered.
+        """Set the node's options. It joins the chain when its `with` block is entered.
 
-        `url` is `emnet://HOST[:PORT][/CHAIN]`, or `emnets://` for TLS to the service.
-        `room` names the chain in place of the URL: 1 to 64 ASCII letters, digits, `-`, `.` and `_`.
-        Use it for a name that comes from a user, because any other text raises `ValueError`.
-        `name` (32 bytes of UTF-8) and `data` (256) are shown to other members.
-        `token` (128 bytes) admits the node to a private chain.
-        `ca` is a PEM file of CAs for `emnets://`, in place of the system's.
-        `secret_file` keeps the node's id across restarts, and is created if missing. Only `leave`,
-        or the end of `with` without an exception, gives the id up. The node's key always stays.
-        `require_encryption` refuses links to older clients.
-        `unreliable_rate`, in bits per second, exempts unreliable messages from congestion control.
-        `watch_members` adds the events `Joined`, `Left` and `Host`; `watch_delivery`, `Unreached`.
-        `receive=False` is for a node that only sends: it gets no messages, and need not read.
-        `event_queue_bytes` are the unread bytes at which senders wait; 32 MiB by default.
-        `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links out of a VPN's own network.
-        `strict` refuses messages that are unverified, or addressed and unsealed.
-        `direct_links=False` links only to the two neighbours, so no others learn the address.
-        `access_token` is a JWT from the application's back end, which admits one user to one chain.
-        `watch_room` is `watch_members`, and adds the events `State` and `Updated`.
-        `grace` is for how many seconds, up to 30, this process may be silent and still keep its
-        membership and the host role. It needs server 0.5.0.
-        `watch_away` is `watch_members`, and adds the events `Away` and `Back`.
+        - `url` is `emnet://HOST[:PORT][/CHAIN]`. Use `emnets://` to reach the service over TLS.
+        - `room` names the chain, as an alternative to naming it in the URL. It takes 1 to 64 ASCII
+          letters, digits, `-`, `.` and `_`, and any other text raises `ValueError`. So use it for
+          a name that comes from a user.
+        - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
+        - `token` is the shared token of a private chain, of up to 128 bytes.
+        - `access_token` is a JWT from your back end, which admits one user to one chain.
+        - `ca` is a PEM file of certificate authorities to trust for `emnets://`, instead of the
+          system's.
+        - `secret_file` keeps the node's id and key across restarts, and is created if missing.
+          The node gives up its id only on `leave`, or when `with` ends without an exception. It
+          keeps its key even then.
+        - `require_encryption` refuses links to older clients, which cannot encrypt.
+        - `strict` refuses every message whose sender is not verified, and every addressed message
+          that a forwarding member could read.
+        - `direct_links=False` links only to the two neighbours, so that no other member learns
+          this node's address.
+        - `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links from using those networks.
+          A VPN that runs over the chain must exclude its own network.
+        - `unreliable_rate` is a rate in bits per second, up to which unreliable messages are sent
+          even if congestion control would drop them.
+        - `receive=False` is for a node that only sends. It gets no messages, and need not read its
+          events.
+        - `event_queue_bytes` is how many bytes of events may be unread before senders have to
+          wait. The default is 32 MiB.
+        - `grace` is how many seconds, up to 30, this process may be silent and still keep its
+          membership and the host role. It needs server 0.5.0.
+        - `watch_members` adds the events `Joined`, `Left` and `Host`.
+        - `watch_room` implies `watch_members`, and adds the events `State` and `Updated`.
+        - `watch_away` implies `watch_members`, and adds the events `Away` and `Back`.
+        - `watch_delivery` adds the event `Unreached`.
         """
         if not isinstance(grace, (int, float)):
             raise TypeError(f"grace is a number of seconds, not {grace!r}")
@@ -104,7 +114,7 @@ class _NodeBase:
         return self._handle.id() if self._handle else None
 
     def key(self) -> str:
-        """Return this node's key, which others see in `Received.key` and `Member.key`."""
+        """Return this node's public key, which other members see in `Member` and `Received`."""
         return self._joined().key()
 
     def path_to(self, id: str) -> str:
@@ -116,7 +126,7 @@ class _NodeBase:
         return self._joined().link_stats()
 
     def rejected(self) -> int:
-        """Return how many frames this node has dropped for a wrong signature or seal."""
+        """Return how many frames this node has dropped because of an invalid signature or seal."""
         return self._joined().rejected()
 
     def status(self) -> Status:
@@ -124,15 +134,18 @@ class _NodeBase:
         return self._joined().status()
 
     def neighbour(self, part: str) -> Peer | None:
-        """Return the neighbour on one side, if its link is up."""
+        """Return the neighbour on the side `part` (`HEAD` or `TAIL`), or None if it has no link."""
         return self._joined().neighbour(part)
 
     def link(self, part: str) -> Link | None:
-        """Return how the link on one side runs, if it is up."""
+        """Return the path and encryption of the link on one side, or None if it is down."""
         return self._joined().link(part)
 
     def poll(self) -> NodeEvent | None:
-        """Return the next event if there is one now. Raise `ConnectionError` after the last."""
+        """Return the next event, or None if no event is waiting.
+
+        Raise `ConnectionError` once the node has ended and all its events have been read.
+        """
         return self._joined().try_next()
 
     def _join(self) -> Operation[NodeHandle]:
@@ -155,14 +168,18 @@ class _NodeBase:
             note_closed(handle)
             raise
         except BaseException:
-            # The caller was interrupted. The engine goes on leaving, and the exit waits for it.
+            # The caller was interrupted. The node continues to leave in the background, and the
+            # interpreter's exit handler waits for it.
             handle.abandon()
             raise
         note_closed(handle)
 
     @contextlib.contextmanager
     def _exiting(self, error: object) -> Iterator[Operation[object]]:
-        """Raise a loss, unless that would hide the block's own exception. Log all else."""
+        """Leave at the end of a `with` block, and report any `DeliveryError`.
+
+        The error is only logged if it is expected, or if it would hide the block's own exception.
+        """
         if error is not None:
             self._joined().abandon()
         try:
@@ -177,13 +194,20 @@ class _NodeBase:
 class Node(_NodeBase):
     """A member of a chain: an async context manager, and an async iterator of events.
 
-    A member is owed the reliable messages sent since it started, until it leaves, is removed, or
-    has been absent for 30 seconds. It gets each once, in its sender's order. Otherwise `flush`
-    raises, and the member gets a `Gap`.
+    A member receives the reliable messages that are sent after its node was created, until it
+    leaves, is removed, or has been out of reach for 30 seconds. It gets each message once, in the
+    order in which the sender sent it. If a member does miss a message, it gets a `Gap`, and the
+    sender's first `flush` after learning of the loss raises. There is no `Gap` if a sender crashes
+    before its last messages reach anyone, or if all members that held them leave before the member
+    returns.
 
-    Keep reading events: a node that leaves 32 MiB unread slows the senders, and after 8 seconds
-    misses messages. Every call may be cancelled, without losing an event or sending its message;
-    only a change of the room may still take effect. Those changes raise `RoomError`.
+    Keep reading events. A node with 32 MiB of unread events slows the senders down, and if it then
+    reads nothing for 8 seconds, it misses messages.
+
+    You can cancel any call. A cancelled read loses no event, and a cancelled send sends nothing,
+    but a cancelled change of the room may still take effect. A change of the room that fails raises
+    `RoomError`.
+
     The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
     """
 
@@ -210,7 +234,10 @@ class Node(_NodeBase):
             raise StopAsyncIteration from None
 
     async def recv(self) -> NodeEvent:
-        """Wait for the next event. Raise `ConnectionError` after the last."""
+        """Wait for the next event.
+
+        Raise `ConnectionError` once the node has ended and all its events have been read.
+        """
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
         return self.poll() or await complete(self._joined().next())
@@ -220,13 +247,14 @@ class Node(_NodeBase):
         return await complete(self._joined().joined())
 
     async def linked(self) -> None:
-        """Wait until a link to a neighbour is up. The first node waits for a second one."""
+        """Wait until a link to a neighbour is up. A node that is alone waits for a second node."""
         await complete(self._joined().linked())
 
     async def broadcast(self, data: Data, *, reliable: bool = True) -> None:
         """Send up to 16 MiB to every other member. Wait while the send buffer is full.
 
-        An unreliable message has at most 1,180 bytes, never waits, and may be lost or reordered.
+        With `reliable=False` the call never waits, and the message holds at most 1,180 bytes and
+        may be lost or reordered.
         """
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
@@ -234,27 +262,31 @@ class Node(_NodeBase):
             await complete(waiting)
 
     async def send_to(self, id: str, data: Data, *, reliable: bool = True) -> None:
-        """Like `broadcast`, privately to one member, which may be this node.
+        """Like `broadcast`, but send privately to one member, which may be this node.
 
         Each recipient has its own send buffer, so a slow member delays only the sends to it.
         """
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
-        # `str`, because None would mean all.
+        # Convert to `str`, because the native call treats None as a broadcast.
         if waiting := (self._handle or self._joined()).send(str(id), data, reliable):
             await complete(waiting)
 
     async def send_to_neighbour(self, part: str, data: Data) -> None:
-        """Send up to 1,200 bytes reliably to the neighbour on one side, even one without an id."""
+        """Send up to 1,200 bytes reliably to the neighbour on one side.
+
+        Unlike `send_to`, this also reaches a legacy client, which has no id.
+        """
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
         if waiting := self._joined().send_to_neighbour(part, data):
             await complete(waiting)
 
     async def flush(self) -> None:
-        """Wait until every addressee has the reliable messages so far, or raise `DeliveryError`.
+        """Wait until every recipient that is present has the reliable messages sent so far.
 
-        Each loss is reported once.
+        Raise `DeliveryError` if that cannot be confirmed. Each loss is reported once, so the next
+        flush can succeed.
         """
         await complete(self._joined().flush())
 
@@ -268,13 +300,14 @@ class Node(_NodeBase):
     async def members(self) -> list[Member]:
         """Return the members in the order in which they joined, or raise `MembersError`.
 
-        With `watch_members` the node's own copy answers, which may be ahead of unread events.
+        With `watch_members`, the result comes from the node's own copy of the list, which may
+        already reflect events that you have not read.
         Otherwise each call asks the service.
         """
         return await complete(self._joined().members())
 
     async def host(self) -> Host:
-        """Return the first of `members`, and its epoch."""
+        """Return the host, which is the oldest member, and its epoch."""
         return await complete(self._joined().host())
 
     async def set_access_token(self, token: str) -> None:
@@ -282,7 +315,7 @@ class Node(_NodeBase):
         await complete(self._joined().set_access_token(token))
 
     async def set_data(self, data: str) -> None:
-        """Replace this node's `Member.data` (256 bytes). It keeps its membership and its links."""
+        """Replace this node's `Member.data` (up to 256 bytes), without rejoining the chain."""
         await complete(self._joined().set_data(data))
 
     async def state(self) -> State:
@@ -290,30 +323,38 @@ class Node(_NodeBase):
         return await complete(self._joined().state())
 
     async def set_state(self, data: Data, *, epoch: int, version: int) -> int:
-        """As the host, replace the room's state (16 KiB), and return its new version.
+        """As the host, replace the room's state (up to 16 KiB), and return its new version.
 
-        `epoch` is this node's as the `Host`, and `version` that of the `State` it has read.
+        `epoch` comes from the `Host` event that named this node, and `version` from the last
+        `State` that it has read. The call raises `RoomError` if either is out of date.
         """
         return await complete(self._joined().set_state(data, epoch, version))
 
     async def remove_member(self, id: str, reason: str = "", *, ban: float = 600) -> None:
-        """As the host or a moderator, remove a member and all of its user's, for `ban` seconds.
+        """As the host or a moderator, remove a member and ban it for `ban` seconds.
 
-        It is `Refused` with the `reason`. Without access tokens, a new secret evades the ban.
+        All other nodes of the same user are removed too. Each gets `Refused`, with the `reason`.
+        Without access tokens, a node can evade the ban by joining with a new secret.
         """
         await complete(self._joined().remove_member(str(id), reason, ban))
 
     async def set_closed(self, is_closed: bool = True) -> None:
-        """As the host, close the room to newcomers, or open it. Members may still return."""
+        """As the host or a moderator, close the room to newcomers, or open it.
+
+        A member that has lost its connection can still return to a closed room.
+        """
         await complete(self._joined().set_closed(bool(is_closed)))
 
     async def leave(self) -> None:
-        """Flush and leave; unread events are discarded. Raise as `flush` does, after leaving."""
+        """Flush, and leave the chain. Unread events are discarded.
+
+        If the flush fails, the node still leaves, and then `DeliveryError` is raised.
+        """
         with self._closing(detach=False) as closed:
             await complete(closed)
 
     async def detach(self) -> None:
-        """Like `leave`, but a node with the same `secret_file` resumes with this id."""
+        """Like `leave`, but a later node with the same `secret_file` resumes with this id."""
         with self._closing(detach=True) as closed:
             await complete(closed)
 
@@ -347,7 +388,10 @@ class BlockingNode(_NodeBase):
             raise StopIteration from None
 
     def recv(self, timeout: float | None = None) -> NodeEvent | None:
-        """Wait for an event; return None on timeout. Raise `ConnectionError` after the last."""
+        """Wait for the next event, and return None if the timeout expires.
+
+        Raise `ConnectionError` once the node has ended and all its events have been read.
+        """
         try:
             return self.poll() or block_on(self._joined().next(), timeout)
         except TimeoutError:

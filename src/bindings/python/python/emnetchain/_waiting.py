@@ -21,12 +21,12 @@ T = TypeVar("T")
 #: Python handles signals such as Ctrl-C only between native calls, so each waits at most this long.
 _WAIT_SLICE = 0.05
 
-#: How long calls that need not wait may keep the event loop from its other tasks.
+#: How long a series of calls that complete at once may run before it yields to the event loop.
 _TIME_SLICE = 0.002
 
 
 class _LoopSocket(socket.socket):
-    """Lasts as long as its event loop, which has no hook for closing it."""
+    """A socket that closes when it is garbage collected, as an event loop has no close hook."""
 
     def __del__(self) -> None:
         self.close()
@@ -50,7 +50,7 @@ class _Waiters:
 
     def _read(self) -> None:
         if os.getpid() != self._process:
-            return  # a forked child that winds up the loop would take its parent's wake-up
+            return  # a forked child that shuts down the loop must not consume its parent's wake-up
         with contextlib.suppress(BlockingIOError):
             self._socket.recv(64)
         self._wake()
@@ -108,7 +108,10 @@ def block_on(operation: Operation[T], timeout: float | None = None) -> T:
 
 
 class TimeSlice:
-    """Makes a loop of calls that never have to wait yield to other tasks, and to cancellation."""
+    """Yields to the event loop regularly while calls keep completing without waiting.
+
+    Otherwise a loop of such calls would starve other tasks, and could not be cancelled.
+    """
 
     def __init__(self) -> None:
         self.ends_at = 0.0
