@@ -45,7 +45,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.write("input[name=token]", "a word; that operators know");
     browser.click("#sign-in button");
     browser.until_text("#state", &["Serving", "single instance"]);
-    browser.until_text("#chain", &["No chain", "Clients that connect appear here"]);
+    browser.until_text("#chain", &["No chain", "Members appear here when they join"]);
     browser.assert_readable_everywhere("empty");
 
     let members: Vec<Member> = (1..=5).map(Member).collect();
@@ -54,10 +54,13 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until(KINDS, &json!(["link", "link", "tip"]));
     browser.until_text(
         "#path",
-        &["linked for", "by join", "instance 1", "ago", "The newest: waiting for the next client"],
+        &["linked for", "by join", "instance 1", "ago", "Newest member: waiting for the next"],
     );
     browser.until_text(".client:first-child .transport", &["direct", "unencrypted"]);
-    browser.until_text("#begin", &["The oldest"]);
+    browser.until_text("#begin", &["Oldest member"]);
+    browser.until_text("#cluster-title", &["Instances"]);
+    browser.until_text("#summary", &["3 members"]);
+    browser.until_text(".standing", &["legacy client"]);
     browser.assert_readable_everywhere("three");
 
     // From here on nothing may be drawn again: what a hand holds stays there.
@@ -95,7 +98,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_names_come_first_and_placeholders_read_as_no_udp() {
+fn privileged_names_come_first_and_placeholders_read_as_not_verified() {
     require_browser();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -113,7 +116,10 @@ fn privileged_names_come_first_and_placeholders_read_as_no_udp() {
     let first_words = "return [...document.querySelectorAll('.card')]
         .map((card) => card.innerText.split('\\n')[0])";
     browser.until(first_words, &json!(["ada", "bob"]));
-    browser.until_text(".client:last-child", &["tail no UDP", "head no UDP"]);
+    browser.until_text(
+        ".client:last-child",
+        &["tail address not verified", "head address not verified"],
+    );
     assert!(!browser.text("#path").contains("100::"));
     browser.assert_readable_everywhere("names");
     browser.click(".client:last-child button.head");
@@ -180,7 +186,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     eprintln!("{count} clients joined in {:?}", emnetchain::clock::now() - began);
 
     let browser = look_at(&service);
-    browser.until_text("#summary", &[&format!("{} clients", with_commas(count))]);
+    browser.until_text("#summary", &[&format!("{} members", with_commas(count))]);
     assert!(nodes(&browser) < 2000, "{} nodes", nodes(&browser));
     let sought = sockets(count / 2).0;
     // The best of several, so that a busy machine passes. The last one stays on the page.
@@ -206,11 +212,11 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     let newest = "return document.querySelector('.client:last-child .head').value";
     browser.until(newest, &json!(sockets(count).0));
     browser.click("[data-go=oldest]");
-    browser.until_text("#begin", &["The oldest"]);
+    browser.until_text("#begin", &["Oldest member"]);
     let first = "return Number(document.querySelector('.client .serial').innerText.slice(1))";
     let oldest = browser.run(first).as_u64().unwrap();
     browser.click("[data-go=later]");
-    browser.until_text("#begin", &["earlier clients"]);
+    browser.until_text("#begin", &["earlier members"]);
     browser.click("[data-go=earlier]");
     browser.until(first, &json!(oldest));
     browser.run(
@@ -218,7 +224,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
          strip.value = (Number(strip.min) + Number(strip.max)) / 2;
          strip.dispatchEvent(new Event('input', { bubbles: true }))",
     );
-    browser.until_text("#begin", &["earlier clients"]);
+    browser.until_text("#begin", &["earlier members"]);
 
     // Two gaps, far from each other.
     let mut waiting = Vec::new();
@@ -233,7 +239,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     }
     browser.click("#close");
     browser.click("[data-go=oldest]");
-    browser.until_text("#begin", &["The oldest"]);
+    browser.until_text("#begin", &["Oldest member"]);
     for _ in 0..2 {
         browser.click("[data-go=gap]");
         browser.until_text(".client[data-kind=gap]", &["under repair"]);

@@ -94,11 +94,11 @@ fn privileged_each_state_of_a_gap_has_its_words() {
             "Tail has been waiting",
             "connected",
         ],
-        &["no client has requested a repair", "Head is silent", "Tail is silent"],
+        &["neither side has requested a repair", "Head is silent", "Tail is silent"],
         &["Head is paired with 10.9.9.9:9 (not a neighbour) for 1 min 1 s"],
-        &["no client has requested a repair"],
-        &["linked for 7 s, bypassing unresponsive clients"],
-        &["The newest: not waiting for a client"],
+        &["neither side has requested a repair"],
+        &["linked for 7 s, bypassing unresponsive members"],
+        &["Newest member: not waiting for another member"],
     ];
     for (number, words) in (1..).zip(words) {
         browser.until_text(&format!(".client:nth-child({number}) .join"), words);
@@ -149,6 +149,28 @@ fn privileged_links_are_labelled_with_their_transports() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
+fn privileged_a_web_page_has_its_member_id_and_shows_no_fault() {
+    require_browser();
+    let (_dir, _service, stage) = begin();
+    stage.play("api/v1/chains", 200, chains(&[""], 1));
+    let mut page = client(14, open(), open());
+    page["head"] = json!("[100::1]:1");
+    page["tail"] = json!("[100::1]:2");
+    page["account"] = json!({
+        "name": "ada", "session": 1, "tail": { "link": 7, "why": "first" },
+        "head": { "link": 9, "why": "tip" },
+    });
+    let mut chain = chain_of(vec![page]);
+    chain["pages"] = json!([14]);
+    stage.play("api/v1/chain", 200, chain);
+    let browser = Browser::open(&stage.url());
+    browser.until_text(".card", &["n14", "tail in browser", "head in browser"]);
+    assert_eq!(browser.text(".standing").trim(), "web page");
+    assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs chromium, chromedriver"]
 fn privileged_each_state_of_a_cluster_has_its_words() {
     require_browser();
     let (_dir, _service, stage) = begin();
@@ -162,7 +184,7 @@ fn privileged_each_state_of_a_cluster_has_its_words() {
     let browser = Browser::open(&stage.url());
     browser.until_text(
         "#state",
-        &["▲", "Serving · leader is this instance · 3 of 4 members reachable"],
+        &["▲", "Serving · leader is this instance · 3 of 4 instances reachable"],
     );
     browser.until_text("#members", &["leader", "this instance", "77", "1 min 5 s ago", "learner"]);
     browser.assert_readable_everywhere("silent-member");

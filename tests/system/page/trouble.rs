@@ -25,8 +25,10 @@ fn privileged_a_cluster_without_a_leader_is_told() {
     let tip = chain_through(&members, || cluster.at(turn.next().unwrap()));
 
     let of_leader = look_at(cluster.at(leader));
-    of_leader
-        .until_text("#state", &["Serving", "leader is this instance", "3 of 3 members reachable"]);
+    of_leader.until_text(
+        "#state",
+        &["Serving", "leader is this instance", "3 of 3 instances reachable"],
+    );
     let rows = "return document.querySelectorAll('#members tr').length";
     of_leader.until(rows, &json!(3));
     drop(of_leader);

@@ -76,9 +76,10 @@ function figures(status) {
   const { chains, applied_index: applied } = status;
   const isKnown = words.outageWords(status) === null;
   const all = [
-    ["chains", chains.count], ["clients", chains.clients], ["links", chains.links],
-    ["waiting", chains.asks], ["gaps", chains.broken_links], ["legacy repairs", chains.repairs_pending],
-  ].map(([name, number]) => [name, isKnown ? number : null]).concat([["entries applied", applied]]);
+    ["chains", chains.count], ["members", chains.clients], ["links", chains.links],
+    ["waiting sockets", chains.asks], ["gaps", chains.broken_links],
+    ["legacy repairs", chains.repairs_pending],
+  ].map(([name, number]) => [name, isKnown ? number : null]).concat([["log entries applied", applied]]);
   each(byId("figures"), all, ([name]) => name, "figure", (node, [name, number]) => {
     say(node.querySelector("dt"), name);
     say(node.querySelector("dd"), number === null ? "?" : words.count(number));
@@ -118,7 +119,7 @@ export function list(answer, view, hrefOf) {
     if (chain.name === view.chain) set(link, "aria-current", "true");
     else link.removeAttribute("aria-current");
     say(row.querySelector("bdi"), words.chainName(chain.name));
-    say(row.querySelector(".size"), words.counted(chain.clients, "client"));
+    say(row.querySelector(".size"), words.counted(chain.clients, "member"));
     sayOrHide(row.querySelector(".terms"), terms.has(chain.name) && words.termsWords(terms.get(chain.name)));
     sayOrHide(row.querySelector(".gaps"), chain.broken_links ? words.counted(chain.broken_links, "gap") : "");
   });
@@ -154,9 +155,9 @@ export function noChain(chain, why) {
 export function chain(chain, known) {
   chainTitle(chain.name);
   say(byId("summary"), [
-    words.counted(chain.clients, "client"), words.counted(chain.links, "link"),
+    words.counted(chain.clients, "member"), words.counted(chain.links, "link"),
     chain.broken_links === 0 ? "no gaps" : words.counted(chain.broken_links, "gap"),
-    ...(chain.cut_off === 0 ? [] : [`${words.counted(chain.cut_off, "client")} cut off`]),
+    ...(chain.cut_off === 0 ? [] : [`${words.counted(chain.cut_off, "member")} cut off`]),
   ].join(" · "));
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
   room(chain.room);
@@ -164,8 +165,9 @@ export function chain(chain, known) {
   const rows = chain.window.map((client, at) => ({ client, next: chain.window[at + 1] ?? null }));
   const transports = new Map((chain.transports ?? []).map((link) => [link.head_serial, link]));
   each(byId("path"), rows, ({ client }) => client.serial, "client-row", (row, { client, next }) => {
-    clientCard(row, client, known?.client?.serial === client.serial ? known.part : null);
-    standing(row.querySelector(".standing"), client.serial, chain);
+    const isPage = chain.pages?.includes(client.serial) ?? false;
+    clientCard(row, client, isPage, known?.client?.serial === client.serial ? known.part : null);
+    standing(row.querySelector(".standing"), client, chain);
     join(row, client, next, chain.later);
     transport(row.querySelector(".transport"), transports.get(client.serial));
   });
@@ -188,24 +190,24 @@ function room(room) {
 }
 
 /** What a client is in its room. Its user comes last, apart from our own words. */
-function standing(node, serial, { host, users = [], pages = [], absent = [] }) {
+function standing(node, { serial, account }, { host, users = [], pages = [], absent = [] }) {
   const token = users.find((user) => user.serial === serial);
   const labels = [
     serial === host && "host", token?.moderator && "moderator", absent.includes(serial) && "absent",
-    pages.includes(serial) && "web page", token && "user",
+    pages.includes(serial) && "web page", !account && "legacy client", token && "user",
   ].filter(Boolean);
   show(node, labels.length > 0);
   say(node.querySelector("span"), labels.join(" · "));
   say(node.querySelector("bdi"), token?.user ?? "");
 }
 
-function clientCard(row, client, foundPart) {
-  say(row.querySelector(".serial"), `#${client.serial}`);
+function clientCard(row, client, isPage, foundPart) {
+  say(row.querySelector(".serial"), words.memberId(client.serial));
   for (const part of ["tail", "head"]) {
     const button = row.querySelector(`button.${part}`);
-    say(button.querySelector("bdi"), words.socketWords(client[part]));
+    say(button.querySelector("bdi"), words.socketWords(client[part], isPage));
     set(button, "value", client[part]);
-    set(button, "title", words.socketHint(client[part]));
+    set(button, "title", words.socketHint(client[part], isPage));
     button.classList.toggle("found", part === foundPart);
   }
   row.classList.toggle("found", foundPart !== null);
@@ -265,14 +267,14 @@ function side(node, side) {
 }
 
 function beginWords(chain) {
-  if (chain.earlier) return "… earlier clients";
+  if (chain.earlier) return "… earlier members";
   const [oldest] = chain.window;
   if (!oldest) return "";
   const tail = oldest.tail_side;
-  return tail.state === "open" ? "The oldest" : `The oldest; its tail ${words.sideWords(tail)}`;
+  return tail.state === "open" ? "Oldest member" : `Oldest member; its tail ${words.sideWords(tail)}`;
 }
 
-const endWords = (chain) => (chain.later ? "… later clients" : "");
+const endWords = (chain) => (chain.later ? "… later members" : "");
 
 /** The strip: where the gaps are, and which part of the chain is drawn below. */
 function map(chain) {
@@ -291,7 +293,7 @@ function map(chain) {
   set(strip, "max", chain.last);
   // A hand that drags it is not to be disturbed.
   if (!strip.matches(":active")) strip.value = first;
-  set(strip, "aria-valuetext", `client #${first}`);
+  set(strip, "aria-valuetext", `member ${words.memberId(first)}`);
   const { earlier, later } = chain;
   const possible = { oldest: earlier, earlier, later, newest: later, gap: chain.gaps.length > 0 };
   for (const button of byId("steps").children) {

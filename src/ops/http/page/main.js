@@ -130,7 +130,7 @@ async function look() {
   if (name === null) {
     shown = null;
     draw.noChain(null, status.chains.count > 0 ? "Select a chain from the list."
-      : "Clients that connect appear here, each linked to the previous one.");
+      : "Members appear here when they join, each linked to the previous member.");
     return;
   }
   const part = found ? { at: asked.address } : windowOf(asked);

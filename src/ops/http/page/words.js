@@ -27,15 +27,25 @@ export const plain = (text) => text.replace(CONTROLS, "\ufffd");
 
 export const chainName = (name) => (name === "" ? "default" : name);
 
+/** The id by which the client libraries, the command line and the room API know a member. */
+export const memberId = (serial) => `n${serial}`;
+
 const isPlaceholder = (address) => address.startsWith("[100::");
 
-export const socketWords = (address) => (isPlaceholder(address) ? "no UDP" : address);
+/** A web page always has placeholders, so for a page they must not read like a fault. */
+export function socketWords(address, isPage) {
+  if (!isPlaceholder(address)) return address;
+  return isPage ? "in browser" : "address not verified";
+}
 
-export const socketHint = (address) => (isPlaceholder(address)
-  ? `The service could not verify this node's UDP address, usually because UDP is blocked. Explain its placeholder ${address}`
-  : `Explain ${address}`);
+export function socketHint(address, isPage) {
+  if (!isPlaceholder(address)) return `Explain ${address}`;
+  const why = isPage ? "A web page announces no UDP address: the browser manages its sockets."
+    : "The service could not verify this node's UDP address, usually because UDP is blocked.";
+  return `${why} Explain its placeholder ${address}`;
+}
 
-const partnerWords = (address) => (isPlaceholder(address) ? "a node without UDP" : address);
+const partnerWords = (address) => (isPlaceholder(address) ? "a member without a verified address" : address);
 
 const LINES = {
   "open": "connected",
@@ -47,7 +57,7 @@ const LINES = {
 const WAYS = {
   join: "by join",
   repair: "by repair",
-  gather: "bypassing unresponsive clients",
+  gather: "bypassing unresponsive members",
 };
 
 /** On which terms clients join a chain that an operator has made. */
@@ -61,7 +71,8 @@ export const termsWords = ({ token, legacy, max, connected, require_encryption: 
 
 /** A run that is cut off from the path. */
 export const runCutOff = (run) =>
-  `${counted(run.clients, "client")} starting at #${run.first} cut off for ${duration(run.since_ms)}: ${run.why}.`;
+  `${counted(run.clients, "member")} starting at ${memberId(run.first)} ` +
+  `cut off for ${duration(run.since_ms)}: ${run.why}.`;
 
 /** What one side of a gap, or of an end of the chain, is doing. */
 export function sideWords(side) {
@@ -87,7 +98,7 @@ export function sideWords(side) {
 const LACKS = {
   first: "no partner: first in the chain",
   lost: "no partner: the previous one was lost",
-  tip: "no partner: waiting for the next client to join",
+  tip: "no partner: waiting for the next member to join",
   unreachable: "no partner: its neighbour is unreachable",
   waiting: "no partner: its neighbour has no pending request",
 };
@@ -107,14 +118,14 @@ export const transportWords = ({ path, encrypted }) => [
   ["encryption", encrypted ? "encrypted" : "unencrypted"],
 ];
 
-export const tipWords = (head) => (head.state === "asking" ? "The newest: waiting for the next client"
-  : "The newest: not waiting for a client");
+export const tipWords = (head) => (head.state === "asking" ? "Newest member: waiting for the next member"
+  : "Newest member: not waiting for another member");
 
 /** What a gap is about, in a few words. */
 export function gapWords(head, tail) {
   const asking = [head, tail].filter((side) => side?.state === "asking");
   if (asking.length === 2) return "Gap: both sides are waiting and are about to be linked";
-  if (asking.length === 0) return "Gap: broken, and no client has requested a repair";
+  if (asking.length === 0) return "Gap: broken, and neither side has requested a repair";
   const what = asking[0].by === "RECONNECT" ? "under repair" : "one side waiting";
   return `Gap, ${what}: the other side has sent no request yet`;
 }
@@ -171,5 +182,5 @@ export function stateWords(status) {
   }
   const heard = members.filter(isHeard).length;
   const tone = heard === members.length ? "good" : "warn";
-  return { tone, line: `Serving · leader is this instance · ${heard} of ${members.length} members reachable` };
+  return { tone, line: `Serving · leader is this instance · ${heard} of ${members.length} instances reachable` };
 }
