@@ -19,11 +19,11 @@ use crate::{
     support::{Chance, Member, crowd::Crowd, dashboards::Prometheus, eventually, history::History},
 };
 
-const AWAITED: &str = "overview: Members awaited";
+const AWAITED: &str = "overview: Disconnected members";
 const READY: &str = "overview: Ready instances";
 const RESTARTS: &str = "overview: Restarts";
 const SESSIONS: &str = "overview: Sessions by instance";
-const SHED: &str = "overview: Handshakes shed";
+const SHED: &str = "overview: Handshakes dropped";
 
 /// The new answers that legacy clients get before, between and after the faults.
 const LEGACY_ANSWERS: u64 = 30;

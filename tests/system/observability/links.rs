@@ -122,7 +122,8 @@ fn the_overview_shows_symmetric_nats_without_a_relay_and_a_restart_between_two_s
     let prometheus = Prometheus::start_on(net.host(2), &[at(9180)]);
 
     // Longer than one attempt, which nodes give up after 4 s, or 8 s with a relay.
-    prometheus.expect_panel("overview: Longest without a path", |s| matches!(s, [s] if *s > 9.0));
+    prometheus
+        .expect_panel("overview: Longest time without a path", |s| matches!(s, [s] if *s > 9.0));
     // In the order of the legend: direct, none, relayed.
     prometheus.expect_panel("overview: Links by path", |links| links == [0.0, 1.0, 0.0]);
     assert_eq!(prometheus.panel("relay: Allocations in use"), [-1.0], "shown as `relay off`");

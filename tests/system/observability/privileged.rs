@@ -62,7 +62,7 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     let mut known = [None; 3];
     prometheus.watch(&cluster, &mut known);
     prometheus.expect("sum(up)", |up| up == [3.0]);
-    assert_eq!(prometheus.panel("raft: Age of the snapshot"), [0.0; 0], "there is none yet");
+    assert_eq!(prometheus.panel("raft: Snapshot age"), [0.0; 0], "there is none yet");
     // A backup builds one.
     let backup = "GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n";
     let _download = Client::say(cluster.at(1).address("HTTP"), backup);
@@ -152,7 +152,7 @@ fn the_registry_is_unknown(prometheus: &Prometheus) {
     for tile in tiles.filter(|tile| !known.contains(&tile.place.as_str())) {
         prometheus.expect_panel(&tile.place, <[f64]>::is_empty);
     }
-    for graph in ["overview: Links by path", "chains: Cut off and abandoned"] {
+    for graph in ["overview: Links by path", "chains: Cut-off and abandoned clients"] {
         prometheus.expect_panel(graph, <[f64]>::is_empty);
     }
     let (no_leader, down) = (-2.0, -1.0);
