@@ -1,19 +1,23 @@
-# Alerts. Each names what a person should look at, and where the runbook says what to do.
+# Prometheus alert rules. Each alert has a summary of the problem and a reference to the runbook.
 #
-# critical: clients are not answered, or will not be soon. warning: an operator should look today.
-# A cluster is one scrape job: all expressions are per job. The job may have any name and may
-# scrape other programs too, as `kubernetes-pods` does.
-# The replica of an instance that is not ready may be stale, so alerts on the registry leave it out.
+# critical: clients are not being served, or soon will not be.
+# warning: an operator should investigate today.
+#
+# Scrape each cluster as one job: all expressions are per job. The job may have any name
+# and may scrape other programs too, as `kubernetes-pods` does.
+# Alerts on the registry ignore instances that are not ready, because their copy may be stale.
 # `runbook` is a path in the repository; "Alerts" in that file shows how to turn it into a link.
 
 groups:
   - name: emnetchain-cluster
     rules:
-      # Remembers the jobs that are clusters: targets that leave service discovery have no `up`.
+      # Records which jobs are EMNetChain clusters. `up` is not enough for that, because it
+      # disappears when a target leaves service discovery.
       - record: job:emnetchain_ready:count
         expr: count by (job) (emnetchain_ready)
 
-      # Ready instances; 0, not absent, for a cluster that no longer reports.
+      # The number of ready instances. A cluster that has stopped reporting gets 0 instead of no
+      # series, for seven days.
       - record: job:emnetchain_ready:sum
         expr: |
           sum by (job) (emnetchain_ready)
@@ -21,7 +25,7 @@ groups:
           or 0 * last_over_time(job:emnetchain_ready:count[7d])
 
       - alert: EMNetChainDown
-        # `absent` covers a cluster that was never scraped, or not within those seven days.
+        # `absent` covers a cluster that was never scraped, or not within the last seven days.
         expr: job:emnetchain_ready:sum == 0 or absent(job:emnetchain_ready:sum)
         for: 30s
         labels: {severity: critical}
@@ -34,11 +38,12 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no instance hears a leader; clients wait"
+          summary: "{{ $labels.job }}: the cluster has no leader, so client requests are waiting"
           runbook: deploy/RUNBOOK.md#no-leader
 
       - alert: EMNetChainInstanceDown
-        # In a shared job, our targets are known by the pod's label or by what they exported.
+        # In a job that also scrapes other programs, an EMNetChain target is recognised by its pod
+        # label, or by the metrics that it exported within the last day.
         expr: |
           up == 0 and (
             up{job=~"emnetchain.*"}
@@ -48,7 +53,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer Prometheus"
+          summary: "{{ $labels.instance }} is down, or Prometheus cannot scrape it"
           runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainMembersDown
@@ -60,7 +65,7 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the leader does not hear {{ $value }} of the members"
+          summary: "{{ $labels.job }}: the leader has lost contact with {{ $value }} of the instances"
           runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainFailureToleranceZero
@@ -71,7 +76,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: one more failure stops the service"
+          summary: "{{ $labels.job }}: if one more instance fails, the cluster loses its quorum and stops serving"
           runbook: deploy/RUNBOOK.md#no-failure-may-follow
 
       - alert: EMNetChainNotReady
@@ -79,18 +84,19 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} runs and cannot answer clients; /readyz says why"
+          summary: "{{ $labels.instance }} is running but cannot serve clients; see /readyz for the reason"
           runbook: deploy/RUNBOOK.md#not-ready
 
       - alert: EMNetChainReplicasDiffer
         expr: emnetchain_replicas_differ == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: its registry differs from the others'; it has left service"
+          summary: "{{ $labels.instance }}: its copy of the registry has diverged from the other instances, so it has stopped serving"
           runbook: deploy/RUNBOOK.md#replicas-differ
 
       - alert: EMNetChainLeaderFlapping
-        # An instance that starts counts the first leader that it finds.
+        # Restarts are subtracted, because an instance counts the first leader that it finds after
+        # a start as a change.
         expr: |
           max by (job) (
             increase(emnetchain_raft_leader_changes_total[15m])
@@ -106,7 +112,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} proposes the same requests again and again"
+          summary: "{{ $labels.instance }} keeps retrying Raft proposals"
           runbook: deploy/RUNBOOK.md#proposals-fail
 
       - alert: EMNetChainMemberLagging
@@ -114,7 +120,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: node {{ $labels.peer }} lags {{ $value }} entries behind"
+          summary: "{{ $labels.job }}: instance {{ $labels.peer }} is {{ $value }} log entries behind the leader"
           runbook: deploy/RUNBOOK.md#a-member-lags
 
       - alert: EMNetChainVersionsDiffer
@@ -122,30 +128,32 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: an upgrade was started and not finished"
+          summary: "{{ $labels.job }}: the instances have run different versions for an hour; an upgrade may be unfinished"
           runbook: deploy/RUNBOOK.md#versions-differ
 
       - alert: EMNetChainAnswersStuck
-        # The instance is out of service by then. Requests that are only slow do not add up to this.
+        # By then the instance already reports that it is not ready. The metric is the age of a single
+        # request, so many requests that are merely slow do not trigger this alert.
         expr: emnetchain_oldest_proposal_seconds > 5
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: a request has waited for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: a request has been waiting to be committed for {{ $value | humanizeDuration }}"
           runbook: deploy/RUNBOOK.md#answers-are-stuck
 
   - name: emnetchain-disk
     rules:
       - alert: EMNetChainDiskHangs
-        # The instance ends after 30 s: there is no time for a `for`, and one evaluation may miss it.
+        # The instance exits when a write has hung for 30 s, which leaves no time for a `for` clause.
+        # A single evaluation could miss the hang, so this looks back two minutes.
         expr: max by (job, instance, what) (max_over_time(emnetchain_disk_pending_seconds[2m])) > 5
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: a write ({{ $labels.what }}) has hung for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: a disk write ({{ $labels.what }}) has hung for {{ $value | humanizeDuration }}"
           runbook: deploy/RUNBOOK.md#the-disk-hangs
 
       - alert: EMNetChainFsyncSlow
-        # An election takes half a dozen syncs, one after the other, and until then no instance leads.
+        # An election needs about six fsyncs in sequence, so a slow disk prolongs every failover.
         expr: |
           histogram_quantile(0.99,
             sum by (job, instance, le) (rate(emnetchain_raft_log_fsync_seconds_bucket[5m]))
@@ -153,34 +161,34 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: syncs of the raft log take {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the p99 fsync latency of the Raft log is {{ $value | humanizeDuration }}"
           runbook: deploy/RUNBOOK.md#the-disk-is-slow
 
       - alert: EMNetChainStoreGrowth
-        # Of the first hours nothing can be concluded.
+        # The `offset` requires three hours of data, because a shorter trend is unreliable.
         expr: |
           predict_linear(emnetchain_disk_free_bytes[6h], 4 * 86400) < 0
           and emnetchain_disk_free_bytes offset 3h
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: at this rate the disk is full within four days"
+          summary: "{{ $labels.instance }}: at the current rate, the disk will be full within four days"
           runbook: deploy/RUNBOOK.md#the-disk-fills
 
       - alert: EMNetChainDiskAlmostFull
-        # Both are 0 if the disk cannot be measured.
+        # Both metrics are 0 if the disk cannot be measured.
         expr: |
           emnetchain_disk_free_bytes / emnetchain_disk_size_bytes < 0.05
           or emnetchain_disk_free_bytes < 512 * 1024 * 1024 and emnetchain_disk_size_bytes > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is almost full; a full disk ends the instance"
+          summary: "{{ $labels.instance }}: the disk is almost full; the instance exits if it fills up"
           runbook: deploy/RUNBOOK.md#the-disk-fills
 
       - alert: EMNetChainNoBackup
-        # `EMNetChain backup` tells the instance that it asked; one that was started again forgets.
-        # So nothing is known until the cluster has been watched for two days.
+        # Only the instance that served a backup records its time, and a restart resets that to 0.
+        # So this relies on Prometheus's history, and waits until that covers two days.
         expr: |
           time() - max by (job) (
             max_over_time(emnetchain_backup_timestamp_seconds[3d])
@@ -189,27 +197,27 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: no backup of the registry within two days"
+          summary: "{{ $labels.job }}: the registry has not been backed up for two days"
           runbook: deploy/RUNBOOK.md#no-backup
 
       - alert: EMNetChainCertificateEnds
-        # 0: the instance has no TLS.
+        # The metric is 0 if there is no TLS between instances.
         expr: |
           floor((emnetchain_raft_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400) < 21
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its certificate or its CA expires in {{ $value }} days"
+          summary: "{{ $labels.instance }}: its Raft certificate or the cluster's CA expires in {{ $value }} days"
           runbook: deploy/RUNBOOK.md#a-certificate-ends
 
       - alert: EMNetChainClientCertificateEnds
-        # 0: the instance has no TLS for clients.
+        # The metric is 0 if the instance has no TLS for clients.
         expr: |
           floor((emnetchain_client_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400) < 21
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its certificate for clients expires in {{ $value }} days"
+          summary: "{{ $labels.instance }}: its TLS certificate for clients expires in {{ $value }} days"
           runbook: deploy/RUNBOOK.md#a-certificate-ends
 
       - alert: EMNetChainAccessKeysDiffer
@@ -220,7 +228,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its keys or settings for access tokens differ from the others'"
+          summary: "{{ $labels.instance }}: its keys or settings for access tokens differ from those of the other instances"
           runbook: deploy/RUNBOOK.md#settings-differ
 
       - alert: EMNetChainReloadFailed
@@ -228,7 +236,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: its last reload failed, so earlier settings are in force"
+          summary: "{{ $labels.instance }}: its last configuration reload failed, so it still uses the previous settings"
           runbook: deploy/RUNBOOK.md#settings-differ
 
   - name: emnetchain-clients
@@ -246,11 +254,12 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: repairs wait, and none has finished for 15 minutes"
+          summary: "{{ $labels.job }}: legacy repairs are pending, and no repair has completed for 15 minutes"
           runbook: deploy/RUNBOOK.md#repairs-wait
 
       - alert: EMNetChainChainBroken
-        # `_other` sums many chains, so in a busy service one of them is always under repair.
+        # `_other` sums many chains, and in a busy service some chain is always under repair. So
+        # `_other` counts only if a single chain has been broken for at least 60 s.
         expr: |
           max by (job, chain) (
             emnetchain_chain_broken_links
@@ -267,12 +276,12 @@ groups:
           runbook: deploy/RUNBOOK.md#a-chain-is-broken
 
       - alert: EMNetChainLinksWithoutPath
-        # Not `emnetchain_links_by_path{path="none"}`, which includes every link that is starting.
+        # `emnetchain_links_by_path{path="none"}` would not do: it includes links that are starting.
         expr: max by (job) (emnetchain_longest_without_path_seconds unless emnetchain_ready == 0) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: a node has had no path to its neighbour for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: a node has had no network path to its neighbour for {{ $value | humanizeDuration }}"
           runbook: deploy/RUNBOOK.md#links-without-a-path
 
       - alert: EMNetChainAnswersSlow
@@ -283,7 +292,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: commits take {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the p99 commit latency is {{ $value | humanizeDuration }}"
           runbook: deploy/RUNBOOK.md#answers-are-slow
 
       - alert: EMNetChainManyTurnedAway
@@ -291,11 +300,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanize }} a second turned away: {{ $labels.reason }}"
+          summary: "{{ $labels.job }}: {{ $value | humanize }} requests or connections a second are being rejected, with the reason {{ $labels.reason }}"
           runbook: deploy/RUNBOOK.md#many-are-turned-away
 
       - alert: EMNetChainAddressesRefused
-        # Relative to the clients that are welcomed, so that it also works for a small service.
+        # The threshold is relative to successful joins and resumes, so it suits a small service too.
         expr: |
           sum by (job) (increase(emnetchain_v2_errors_total{code="BAD_ADDRESS"}[15m]))
           > 5 + sum by (job) (
@@ -323,18 +332,18 @@ groups:
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
       - alert: EMNetChainConnectionsNearBound
-        # Instances before 0.5.0 do not export how many sessions fit.
+        # Instances before 0.5.0 do not export their session limit; `connections_max` is used then.
         expr: |
           sum by (job, instance) (emnetchain_connections{listener!="http"})
           / max by (job, instance) (emnetchain_sessions_max > 0 or emnetchain_connections_max > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the sessions that fit are in use"
+          summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of its session limit is in use"
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
       - alert: EMNetChainNoRoomForFailover
-        # The divisor is the room that is left without the largest instance. It is 0 for a single
+        # The divisor is the session capacity without the largest instance. It is 0 for a single
         # instance, which has no failover.
         expr: |
           sum by (job) (emnetchain_sessions_admitted)
@@ -342,11 +351,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: after the loss of an instance, the others would be {{ $value | humanizePercentage }} full"
+          summary: "{{ $labels.job }}: if the largest instance failed, the remaining instances would be {{ $value | humanizePercentage }} full"
           runbook: deploy/RUNBOOK.md#no-room-for-a-failover
 
       - alert: EMNetChainRelayNearBound
-        # Both bounds are 0 at an instance without the built-in relay.
+        # Both limits are 0 at an instance without the built-in relay.
         expr: |
           label_replace(
             sum by (job, instance) (emnetchain_relay_allocations)

@@ -1,4 +1,4 @@
-# What makes each alert fire, and what does not: `promtool test rules deploy/prometheus/tests.yml`.
+# Tests of when each alert fires and when it does not: `promtool test rules deploy/prometheus/tests.yml`.
 # A series `a+bxN` begins at a and grows by b in each of N steps of `interval`.
 
 rule_files:
@@ -62,21 +62,21 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: critical}
             exp_annotations:
-              summary: "emnetchain: no instance hears a leader; clients wait"
+              summary: "emnetchain: the cluster has no leader, so client requests are waiting"
               runbook: deploy/RUNBOOK.md#no-leader
       - eval_time: 3m
         alertname: EMNetChainNotReady
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a runs and cannot answer clients; /readyz says why"
+              summary: "a is running but cannot serve clients; see /readyz for the reason"
               runbook: deploy/RUNBOOK.md#not-ready
       - eval_time: 3m
         alertname: EMNetChainInstanceDown
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: b, severity: warning}
             exp_annotations:
-              summary: "b does not answer Prometheus"
+              summary: "b is down, or Prometheus cannot scrape it"
               runbook: deploy/RUNBOOK.md#members-down
       - eval_time: 8m
         alertname: EMNetChainNoLeader
@@ -96,14 +96,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: the leader does not hear 1 of the members"
+              summary: "emnetchain: the leader has lost contact with 1 of the instances"
               runbook: deploy/RUNBOOK.md#members-down
       - eval_time: 4m
         alertname: EMNetChainFailureToleranceZero
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: critical}
             exp_annotations:
-              summary: "emnetchain: one more failure stops the service"
+              summary: "emnetchain: if one more instance fails, the cluster loses its quorum and stops serving"
               runbook: deploy/RUNBOOK.md#no-failure-may-follow
       - eval_time: 8m
         alertname: EMNetChainMembersDown
@@ -132,7 +132,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: b, severity: critical}
             exp_annotations:
-              summary: "b: its registry differs from the others'; it has left service"
+              summary: "b: its copy of the registry has diverged from the other instances, so it has stopped serving"
               runbook: deploy/RUNBOOK.md#replicas-differ
       - eval_time: 8m
         alertname: EMNetChainReplicasDiffer
@@ -156,14 +156,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a proposes the same requests again and again"
+              summary: "a keeps retrying Raft proposals"
               runbook: deploy/RUNBOOK.md#proposals-fail
       - eval_time: 20m
         alertname: EMNetChainMemberLagging
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, peer: "2", severity: warning}
             exp_annotations:
-              summary: "emnetchain: node 2 lags 20000 entries behind"
+              summary: "emnetchain: instance 2 is 20000 log entries behind the leader"
               runbook: deploy/RUNBOOK.md#a-member-lags
 
   - name: an upgrade is left half done
@@ -179,7 +179,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: an upgrade was started and not finished"
+              summary: "emnetchain: the instances have run different versions for an hour; an upgrade may be unfinished"
               runbook: deploy/RUNBOOK.md#versions-differ
 
   - name: the disk hangs
@@ -195,7 +195,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, what: log, severity: critical}
             exp_annotations:
-              summary: "a: a write (log) has hung for 25s"
+              summary: "a: a disk write (log) has hung for 25s"
               runbook: deploy/RUNBOOK.md#the-disk-hangs
       - eval_time: 6m
         alertname: EMNetChainDiskHangs
@@ -212,7 +212,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: critical}
             exp_annotations:
-              summary: "a: a request has waited for 1m 50s"
+              summary: "a: a request has been waiting to be committed for 1m 50s"
               runbook: deploy/RUNBOOK.md#answers-are-stuck
 
   - name: the disk is slow
@@ -230,20 +230,20 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: syncs of the raft log take 995ms"
+              summary: "a: the p99 fsync latency of the Raft log is 995ms"
               runbook: deploy/RUNBOOK.md#the-disk-is-slow
       - eval_time: 15m
         alertname: EMNetChainAnswersSlow
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: commits take 1.99s"
+              summary: "a: the p99 commit latency is 1.99s"
               runbook: deploy/RUNBOOK.md#answers-are-slow
 
   - name: the disk fills
     interval: 5m
     input_series:
-      # 100 GB, of which 20 GB are left and 1 GB goes in an hour; and one with 4 GB left.
+      # Two disks of 100 GB: the first has 20 GB free and loses 1 GB an hour; the second has 4 GB free.
       - {series: 'emnetchain_disk_free_bytes{job="emnetchain",instance="a"}', values: '20000000000-83333333x120'}
       - {series: 'emnetchain_disk_size_bytes{job="emnetchain",instance="a"}', values: '100000000000x120'}
       - {series: 'emnetchain_disk_free_bytes{job="emnetchain",instance="b"}', values: '4000000000x120'}
@@ -256,14 +256,14 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: at this rate the disk is full within four days"
+              summary: "a: at the current rate, the disk will be full within four days"
               runbook: deploy/RUNBOOK.md#the-disk-fills
       - eval_time: 8h
         alertname: EMNetChainDiskAlmostFull
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: b, severity: critical}
             exp_annotations:
-              summary: "b: the disk is almost full; a full disk ends the instance"
+              summary: "b: the disk is almost full; the instance exits if it fills up"
               runbook: deploy/RUNBOOK.md#the-disk-fills
 
   - name: no backups are made
@@ -271,7 +271,7 @@ tests:
     input_series:
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="a"}', values: '0x60'}
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x60'}
-      # Of this cluster's first two days nothing is known.
+      # The alert waits until Prometheus has two days of data on this cluster.
       - {series: 'emnetchain_backup_timestamp_seconds{job="new",instance="a"}', values: '_x47 0x13'}
     alert_rule_test:
       - eval_time: 48h
@@ -281,13 +281,13 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: no backup of the registry within two days"
+              summary: "emnetchain: the registry has not been backed up for two days"
               runbook: deploy/RUNBOOK.md#no-backup
 
   - name: backups were made, and then no more
     interval: 1h
     input_series:
-      # The instance that made them was started again, and the others never made one.
+      # The instance that served the backups has restarted, and no other instance has served a backup.
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="a"}', values: '86400x40 0x100'}
       - {series: 'emnetchain_backup_timestamp_seconds{job="emnetchain",instance="b"}', values: '0x140'}
     alert_rule_test:
@@ -298,7 +298,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: no backup of the registry within two days"
+              summary: "emnetchain: the registry has not been backed up for two days"
               runbook: deploy/RUNBOOK.md#no-backup
 
   - name: a certificate ends, and one without TLS
@@ -315,7 +315,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: its certificate or its CA expires in 20 days"
+              summary: "a: its Raft certificate or the cluster's CA expires in 20 days"
               runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: a certificate for clients ends
@@ -331,7 +331,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: its certificate for clients expires in 20 days"
+              summary: "a: its TLS certificate for clients expires in 20 days"
               runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: a repair waits and a chain stays broken, as every instance sees it
@@ -360,7 +360,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: repairs wait, and none has finished for 15 minutes"
+              summary: "emnetchain: legacy repairs are pending, and no repair has completed for 15 minutes"
               runbook: deploy/RUNBOOK.md#repairs-wait
 
   - name: an attack, and the end of the descriptors
@@ -376,7 +376,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, reason: junk, severity: warning}
             exp_annotations:
-              summary: "emnetchain: 100 a second turned away: junk"
+              summary: "emnetchain: 100 requests or connections a second are being rejected, with the reason junk"
               runbook: deploy/RUNBOOK.md#many-are-turned-away
       - eval_time: 20m
         alertname: EMNetChainFilesRunOut
@@ -484,11 +484,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: kubernetes-pods, instance: a, severity: warning}
             exp_annotations:
-              summary: "a does not answer Prometheus"
+              summary: "a is down, or Prometheus cannot scrape it"
               runbook: deploy/RUNBOOK.md#members-down
           - exp_labels: {job: kubernetes-pods, instance: b, app_kubernetes_io_name: emnetchain, severity: warning}
             exp_annotations:
-              summary: "b does not answer Prometheus"
+              summary: "b is down, or Prometheus cannot scrape it"
               runbook: deploy/RUNBOOK.md#members-down
       - eval_time: 9m
         alertname: EMNetChainFilesRunOut
@@ -563,7 +563,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: 85% of the sessions that fit are in use"
+              summary: "a: 85% of its session limit is in use"
               runbook: deploy/RUNBOOK.md#a-bound-is-near
 
   - name: the bound of an instance is the number of sessions that fit
@@ -578,7 +578,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
-              summary: "a: 84% of the sessions that fit are in use"
+              summary: "a: 84% of its session limit is in use"
               runbook: deploy/RUNBOOK.md#a-bound-is-near
 
   - name: three instances alert above two thirds of their sessions, and a single instance never does
@@ -598,7 +598,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: after the loss of an instance, the others would be 120% full"
+              summary: "emnetchain: if the largest instance failed, the remaining instances would be 120% full"
               runbook: deploy/RUNBOOK.md#no-room-for-a-failover
       - eval_time: 17m
         alertname: EMNetChainNoRoomForFailover
@@ -652,7 +652,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: a node has had no path to its neighbour for 7m 0s"
+              summary: "emnetchain: a node has had no network path to its neighbour for 7m 0s"
               runbook: deploy/RUNBOOK.md#links-without-a-path
       - eval_time: 11m
         alertname: EMNetChainLinksWithoutPath
@@ -736,12 +736,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: emnetchain, instance: c}
             exp_annotations:
-              summary: "c: its keys or settings for access tokens differ from the others'"
+              summary: "c: its keys or settings for access tokens differ from those of the other instances"
               runbook: deploy/RUNBOOK.md#settings-differ
       - eval_time: 20m
         alertname: EMNetChainReloadFailed
         exp_alerts:
           - exp_labels: {severity: warning, job: emnetchain, instance: c}
             exp_annotations:
-              summary: "c: its last reload failed, so earlier settings are in force"
+              summary: "c: its last configuration reload failed, so it still uses the previous settings"
               runbook: deploy/RUNBOOK.md#settings-differ
