@@ -260,14 +260,13 @@ fn every_module_opens_with_prose() {
 
 #[test]
 fn the_page_of_metrics_is_the_code() {
-    let mut page = String::from(
-        "# Metrics\n\nEvery metric of `/metrics`, as `src/telemetry/metrics/` declares it; the \
-         process's own (`process_*`) come on top.\nLinks, repairs and expiries are counted when \
-         entries are applied: every instance counts the same, so take\n`max` over instances. \
-         Entries that were in the log at a start are not counted again. All other metrics are\n\
-         the instance's own.\n\n\
-         | name | type | labels | meaning |\n|---|---|---|---|\n",
-    );
+    const HEADER: &str = "| name | type | labels | meaning |\n|---|---|---|---|\n";
+
+    // Only the table is generated; the text before and after it is edited in the page.
+    let kept = fs::read_to_string(root().join("deploy/metrics.md")).unwrap();
+    let (before, rest) = kept.split_once(HEADER).unwrap();
+    let (_, after) = rest.split_once("\n\n").unwrap();
+    let mut page = format!("{before}{HEADER}");
     for Declaration { name, kind, labels, help } in Metrics::TABLE {
         let kind = match *kind {
             "Histogram" => "histogram",
@@ -276,7 +275,14 @@ fn the_page_of_metrics_is_the_code() {
         };
         let _ = writeln!(page, "| `{name}` | {kind} | {} | {} |", labels.join(", "), help.trim());
     }
-    expect_page("deploy/metrics.md", &page);
+    expect_page("deploy/metrics.md", &format!("{page}\n{after}"));
+
+    for line in Metrics::new().render().lines() {
+        if let Some(rest) = line.strip_prefix("emnetchain_rejected_total{reason=\"") {
+            let (reason, _) = rest.split_once('"').unwrap();
+            assert!(after.contains(&format!("`{reason}`")), "the page does not explain {reason}");
+        }
+    }
 }
 
 /// Compares a generated page with the one that is kept.

@@ -1,5 +1,5 @@
-//! Declares every Prometheus metric. The doc comment of each is its HELP text, and
-//! `deploy/metrics.md` is generated from them.
+//! Declares every Prometheus metric. The doc comment of a metric is its HELP text, and
+//! the table in `deploy/metrics.md` is generated from these comments.
 //!
 //! Names follow the Prometheus conventions: base units, `_total` for counters, and no client
 //! address as a label. Counters that are updated when log entries are applied have the same value
@@ -85,85 +85,95 @@ macro_rules! metrics {
 metrics! {
     /// Always 1; the labels identify the running build.
     build_info: IntGaugeVec = "emnetchain_build_info" ["version", "profile", "platform"];
-    /// Unix time at which this process started. It shows a restart between two scrapes.
+    /// Unix time at which this process started. A change reveals a restart, even if no scrape
+    /// failed.
     start_time: Gauge = "emnetchain_start_time_seconds";
     /// 1 while this instance can serve clients, as reported by /readyz.
     ready: IntGauge = "emnetchain_ready";
-    /// Clients in the registry, over all chains.
+    /// Clients in the registry, summed over all chains.
     clients: IntGauge = "emnetchain_clients";
     /// Chains with at least one client.
     chains: IntGauge = "emnetchain_chains";
     /// Sockets waiting for a partner (pending requests).
     asks: IntGauge = "emnetchain_asks";
-    /// Links between neighbours in the paths of chains.
+    /// Links between neighbours, summed over all chains. Links between clients that are cut off are
+    /// not counted.
     links_now: IntGauge = "emnetchain_links";
-    /// Pairs of neighbours in paths that should be linked and are not.
+    /// Pairs of neighbours that should be linked but are not, summed over all chains. Clients that
+    /// are cut off are not counted.
     broken_links: IntGauge = "emnetchain_broken_links";
-    /// Encrypted links of connected nodes, by their reported path: direct, relayed, or none (the
-    /// link is starting, or cannot connect). Unencrypted links report no path, and are not counted.
+    /// Encrypted links of connected nodes, by the network path that the nodes report: direct,
+    /// relayed, or none (the link is starting, or cannot connect). Unencrypted links report no
+    /// path, and are not counted.
     links_by_path: IntGaugeVec = "emnetchain_links_by_path" ["path"];
-    /// The longest that one connected node has been without a path to a neighbour, across relinks,
-    /// from the first scrape that saw it to the latest; 0 if there is none.
+    /// The longest time for which any connected node has had no network path to a neighbour; 0 if
+    /// there is no such node. It is measured from the first scrape that saw the failure to the
+    /// latest, and does not reset when the service assigns the node a new link.
     longest_without_path: Gauge = "emnetchain_longest_without_path_seconds";
-    /// The longest that one chain has had a broken link at every scrape; 0 if there is none.
+    /// The longest time for which any chain has had a broken link at every scrape; 0 if no chain is
+    /// broken.
     longest_broken: Gauge = "emnetchain_longest_broken_seconds";
-    /// Clients that are cut off from the paths of their chains.
+    /// Clients that are cut off: they are still registered, but their chain bypasses them.
     cut_off: IntGauge = "emnetchain_cut_off";
     /// Protocol 2 clients with neither a session nor a live neighbour. They expire after
-    /// `abandoned_retention`, and are evicted first.
+    /// `abandoned_retention`, and are the first to be evicted when the registry is full.
     abandoned: IntGauge = "emnetchain_abandoned_clients";
     /// Members that have no session and may still resume. After an outage, the recovery is complete
     /// when this is back near zero.
     members_awaited: IntGauge = "emnetchain_members_awaited";
-    /// Members that are silent, and keep their seats for the grace that they have asked for, which
-    /// is at most 30 s.
+    /// Members that have gone silent, but stay in their rooms for the grace period that they asked
+    /// for (at most 30 s).
     members_away: IntGauge = "emnetchain_members_away";
-    /// Requests of this instance to extend a recovery, because it was behind with handshakes while
-    /// members were returning. It makes up to two a second.
+    /// Times that this instance asked the cluster to give disconnected members more time to resume,
+    /// because it had a backlog of handshakes. It asks up to twice a second.
     recovery_extensions: IntCounter = "emnetchain_recovery_extensions_total";
-    /// Chains that have a state or recent removals, or are closed.
+    /// Chains for which room data is stored: they have a state, have recently removed a member, or
+    /// are closed.
     rooms: IntGauge = "emnetchain_rooms";
-    /// What those rooms count against their limit of 256 MiB.
+    /// The total size of all room data, as counted against its limit of 256 MiB.
     room_bytes: IntGauge = "emnetchain_room_bytes";
     /// Sockets of legacy clients waiting for a partner after a RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
-    /// EMNet entries in the registry.
+    /// EMNet entries in the registry: addresses that are stored under a six-digit id.
     peers: IntGauge = "emnetchain_peers";
-    /// The cluster's effective `clients_max`; at this limit, each new client evicts another.
+    /// The `clients_max` that is in effect in the cluster. At this limit, each new client evicts
+    /// another client.
     clients_max: IntGauge = "emnetchain_clients_max";
-    /// The cluster's effective `repairs_max`.
+    /// The `repairs_max` that is in effect in the cluster.
     repairs_max: IntGauge = "emnetchain_repairs_max";
-    /// The cluster's effective `peers_max`.
+    /// The `peers_max` (the limit on EMNet entries) that is in effect in the cluster.
     peers_max: IntGauge = "emnetchain_peers_max";
-    /// Clients of a chain, including those that are cut off. The largest chains are labelled by
-    /// name, the unnamed chain is `default`, and `_other` is the sum of the rest.
+    /// Clients of a chain, including clients that are cut off. The largest chains are labelled by
+    /// name, the unnamed chain is `default`, and `_other` is the sum of the remaining chains.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
-    /// Clients of a chain that are cut off from its path.
+    /// Clients of a chain that are cut off: they are still registered, but the chain bypasses them.
     chain_cut_off: IntGaugeVec = "emnetchain_chain_cut_off" ["chain"];
     /// Sockets of a chain that are waiting for a partner.
     chain_waiting: IntGaugeVec = "emnetchain_chain_waiting" ["chain"];
-    /// Links between neighbours in the path of a chain.
+    /// Links between neighbours in a chain, without those between clients that are cut off.
     chain_links: IntGaugeVec = "emnetchain_chain_links" ["chain"];
-    /// Pairs of neighbours in the path of a chain that should be linked and are not.
+    /// Pairs of neighbours in a chain that should be linked but are not.
     chain_broken_links: IntGaugeVec = "emnetchain_chain_broken_links" ["chain"];
-    /// Links created, by cause: again (same neighbours), gather (unresponsive clients bypassed),
-    /// join or repair.
+    /// Links created, by cause: join (a client joined), repair (a gap was closed), gather
+    /// (unresponsive clients were bypassed) or again (the same neighbours were linked again).
     links: IntCounterVec = "emnetchain_links_total" ["by"];
-    /// Seconds that the earlier socket of a new link waited, in log time.
+    /// For each new link, the seconds that the earlier of its two sockets waited for a partner.
+    /// Time without a leader is not counted.
     link_seconds: Histogram = "emnetchain_link_seconds";
-    /// Repairs by outcome: linked, paired (by id alone), expired.
+    /// Repairs, by outcome: linked (neighbours were linked after a loss), paired (two legacy
+    /// sockets were matched only by their repair id) or expired (a legacy request timed out).
     repairs: IntCounterVec = "emnetchain_repairs_total" ["outcome"];
-    /// Seconds that the first request of a completed repair waited, in log time. The time that
-    /// the node took to detect the failure is not included.
+    /// Seconds from the first request for a repair until the repair completed. Neither time without
+    /// a leader nor the time that the node took to detect the failure is counted.
     repair_seconds: Histogram = "emnetchain_repair_seconds";
-    /// Legacy requests that were ignored or cancelled because their client had sent a newer one.
+    /// Legacy requests that were ignored or cancelled because their client had sent a newer
+    /// request.
     superseded: IntCounter = "emnetchain_requests_superseded_total";
     /// Clients removed from their chains: they left, expired, or were replaced or dropped.
     taken_out: IntCounter = "emnetchain_clients_taken_out_total";
-    /// Clients cut off from their runs, because a neighbour reported them or they were
-    /// unresponsive.
+    /// Clients that were cut off, because a neighbour reported them lost or they were unresponsive.
     clients_cut_off: IntCounter = "emnetchain_clients_cut_off_total";
-    /// Clients that were cut off and have rejoined the path.
+    /// Clients that have rejoined their chain after being cut off.
     clients_returned: IntCounter = "emnetchain_clients_returned_total";
     /// Registry records that expired, by kind: ask (pending CONNECT), repair (pending RECONNECT),
     /// answer (result cached for retries), client, peer (EMNet entry).
@@ -172,31 +182,35 @@ metrics! {
     /// kind: client, wait (pending RECONNECT), answer (result cached for retries), peer (EMNet
     /// entry).
     made_room: IntCounterVec = "emnetchain_made_room_total" ["what"];
-    /// Requests and connections rejected, in any protocol, by reason.
+    /// Requests and connections rejected, in any protocol, by reason. deploy/metrics.md explains
+    /// each reason.
     rejected: IntCounterVec = "emnetchain_rejected_total" ["reason"];
-    /// EMNet id lookups, by outcome: found, missed (no such id). The outcome limited counts lookups
-    /// that were delayed after too many misses from their source or its /48.
+    /// EMNet id lookups, by outcome: found or missed (no such id). The outcome limited counts
+    /// lookups that were delayed because their source address, or its IPv6 /48, had missed too
+    /// often.
     emnet_asks: IntCounterVec = "emnetchain_emnet_asks_total" ["outcome"];
-    /// Admin HTTP requests with a rejected token, by reason: wrong (invalid token), rate (not
-    /// checked, after too many invalid tokens from the source or its /48).
+    /// Admin HTTP requests with a rejected token, by reason: wrong (invalid token) or rate (not
+    /// checked, because the source address or its IPv6 /48 had sent too many invalid tokens).
     http_tokens_refused: IntCounterVec = "emnetchain_http_tokens_refused_total" ["reason"];
     /// Open client connections by listener: chain, repair, emnet, http.
     connections: IntGaugeVec = "emnetchain_connections" ["listener"];
-    /// The `connections_max` of this instance: the limit for all listeners together, except http.
+    /// The `connections_max` of this instance: the limit on the connections of all listeners
+    /// together, except http.
     connections_max: IntGauge = "emnetchain_connections_max";
-    /// The sessions that fit into this instance: `connections_max`, less the connections that are
-    /// reserved for handshakes. Further clients are sent to another instance.
+    /// The session limit of this instance: `connections_max` minus the connections that are
+    /// reserved for handshakes. Clients beyond the limit are sent to another instance.
     sessions_max: IntGauge = "emnetchain_sessions_max";
     /// Connections that count against `emnetchain_sessions_max`: the sessions of nodes, relay
     /// connections over TCP, and pending legacy and EMNet requests.
     sessions_admitted: IntGauge = "emnetchain_sessions_admitted";
-    /// Sessions that were asked to move because other instances have fewer.
+    /// Sessions that this instance asked to reconnect elsewhere, because other instances have fewer
+    /// sessions.
     sessions_rebalanced: IntCounter = "emnetchain_sessions_rebalanced_total";
     /// New connections whose handshakes are waiting for CPU time.
     handshakes_waiting: IntGauge = "emnetchain_handshakes_waiting";
-    /// New connections that were closed without completing their handshakes, by reason: gone (the
-    /// client had given up), overload (the queue was full, and their source had more than its
-    /// share). Their clients retry.
+    /// New connections that were closed before their handshake completed, by reason: gone (the
+    /// client had given up) or overload (the queue was full, and the source address had more than
+    /// its share of it). The clients retry.
     handshakes_shed: IntCounterVec = "emnetchain_handshakes_shed_total" ["reason"];
     /// Connections accepted, by listener.
     accepted: IntCounterVec = "emnetchain_accepted_total" ["listener"];
@@ -205,7 +219,8 @@ metrics! {
     sessions: IntGaugeVec = "emnetchain_sessions" ["protocol", "tls"];
     /// Client connections that sent a request, by protocol and TLS.
     sessions_started: IntCounterVec = "emnetchain_sessions_started_total" ["protocol", "tls"];
-    /// Open WebSocket connections: one for each page's session, and one for each relayed path.
+    /// Open WebSocket connections. A web page has one for its session, and another for each relayed
+    /// path.
     websockets: IntGauge = "emnetchain_websockets";
     /// Protocol 2 clients that joined as new nodes.
     v2_joins: IntCounter = "emnetchain_v2_joins_total";
@@ -215,95 +230,122 @@ metrics! {
     v2_leaves: IntCounter = "emnetchain_v2_leaves_total";
     /// LOST messages received: a node cannot reach its neighbour.
     v2_lost: IntCounter = "emnetchain_v2_lost_total";
-    /// SUSPECT messages sent: the session of a node's neighbour has ended.
+    /// SUSPECT messages sent: they tell a node that its neighbour's session has ended.
     v2_suspects: IntCounter = "emnetchain_v2_suspects_total";
-    /// PROBE messages sent: a neighbour has reported the node.
+    /// PROBE messages sent: they check whether a node is running after a neighbour has reported it
+    /// lost.
     v2_probes: IntCounter = "emnetchain_v2_probes_total";
     /// Probes answered: the node was running, or has woken up.
     v2_probes_answered: IntCounter = "emnetchain_v2_probes_answered_total";
-    /// SIGNAL messages by outcome. At the sender's instance: accepted, or dropped by the rate limit
-    /// (rate). At the recipient's: delivered, or dropped because it does not read (slow_reader).
-    /// At either: dropped because an instance is unreachable or lags behind (congested).
+    /// SIGNAL messages, which neighbours exchange to set up a link, by outcome. The sender's
+    /// instance counts accepted, or rate (dropped by the rate limit). The recipient's instance
+    /// counts delivered, or slow_reader (dropped because the recipient is not reading). Either
+    /// instance counts congested (dropped because an instance is unreachable or lags behind).
     v2_signals: IntCounterVec = "emnetchain_v2_signals_total" ["outcome"];
     /// PATH messages received: a node reports its link as direct or relayed.
     v2_paths: IntCounterVec = "emnetchain_v2_paths_total" ["path"];
-    /// CONNECTs of `ice` clients in which a placeholder replaced a refused address.
+    /// CONNECTs in which the service replaced an address that it could not verify with a
+    /// placeholder, usually because UDP is blocked or the node is a web page. Only clients that
+    /// encrypt their links (the capability `ice`) get placeholders.
     v2_unverified: IntCounter = "emnetchain_v2_unverified_total";
-    /// Pages of member lists, by outcome: answered or pushed; shortened (also counted as one of
-    /// those) by the instance's limit on long pages; or refused: off, not_joined, old_rules,
-    /// unavailable, or lagged for a subscriber that fell behind.
+    /// Pages of member lists, by outcome. A page is either answered (requested by the client) or
+    /// pushed (sent to a subscriber). It also counts as shortened if the instance's limit on long
+    /// pages made it smaller. Refusals are off (`--member-list off`), not_joined, old_rules (the
+    /// cluster is not upgraded yet), unavailable (a temporary failure) and lagged (a subscriber
+    /// fell behind).
     member_pages: IntCounterVec = "emnetchain_member_pages_total" ["outcome"];
     /// Sessions that watch the member list of their chain.
     member_subscriptions: IntGauge = "emnetchain_member_subscriptions";
-    /// PRESENCE requests, by outcome: answered, or unavailable without a leader, before the client
-    /// has joined or under rules older than version 5.
+    /// PRESENCE requests, in which a node asks which members are present, by outcome: answered, or
+    /// unavailable (there is no leader, the client has not joined yet, or the cluster is not
+    /// upgraded yet).
     presence_requests: IntCounterVec = "emnetchain_presence_requests_total" ["outcome"];
-    /// IDENTIFY messages, by outcome: proven, bad_proof, unexpected (without a CONNECT), or overdue
-    /// (it, or an ACCESS, did not follow its CONNECT in time).
+    /// IDENTIFY messages, in which a node proves that it holds its private key, by outcome: proven,
+    /// bad_proof, unexpected (no CONNECT preceded it), or overdue (the IDENTIFY or ACCESS message
+    /// did not follow its CONNECT in time).
     identifications: IntCounterVec = "emnetchain_identifications_total" ["outcome"];
-    /// CONNECTs that have an access token or need one, by outcome: valid; resumed (a known client
-    /// without a valid one); or refused as missing, no_keys, malformed, signature, claims, chain,
-    /// expired or early.
+    /// CONNECTs that present or need an access token, by outcome: valid, or resumed (a known client
+    /// was readmitted without a valid token). Refusals are missing, no_keys (the instance has no
+    /// `access_keys_file`), malformed, signature (no known key signed it), claims (an invalid
+    /// claim), chain (it is for another chain), expired and early (not valid yet).
     access_tokens: IntCounterVec = "emnetchain_access_tokens_total" ["outcome"];
-    /// A checksum of the keys and settings for access tokens. All instances should have the same.
+    /// A checksum of the keys and settings for access tokens. It should be equal on all instances.
     access_checksum: IntGauge = "emnetchain_access_checksum";
-    /// 1 if the last reload failed, so that earlier settings, keys or certificates are in force.
+    /// 1 if the last reload of the configuration failed, so that the previous settings, keys or
+    /// certificates are still in use.
     reload_failed: IntGauge = "emnetchain_reload_failed";
-    /// Requests to change member data or a room, by outcome: done, not_host, forbidden, conflict,
-    /// no_such_member, too_large, full, busy, disabled or unsupported.
+    /// Requests to change member data or a room, by outcome: done, or a refusal. Refusals are
+    /// not_host, forbidden (by an access token or the back end), conflict (the state has changed),
+    /// no_such_member, too_large, full (the limit on room data), busy (too many changes at once),
+    /// disabled (by a setting) and unsupported (the cluster is not upgraded yet).
     room_requests: IntCounterVec = "emnetchain_room_requests_total" ["outcome"];
-    /// Open streams of the watch.
+    /// Open event streams of the HTTP watch API.
     watch_streams: IntGauge = "emnetchain_watch_streams";
-    /// Requests for the watch, by outcome: resumed; reset as new, expired or restored; or refused
-    /// as full.
+    /// Requests to the HTTP watch API, by outcome: resumed (the reader has missed no event), or
+    /// full (refused at the limit on streams). Otherwise the reader got a reset and a fresh list:
+    /// new (it named no last event), expired (this instance lacks the events that followed) or
+    /// restored (its last event is from another history of the cluster, as after a restore).
     watch_requests: IntCounterVec = "emnetchain_watch_requests_total" ["outcome"];
-    /// Changes that the HTTP API has received and not answered yet.
+    /// Write requests that the HTTP API has received and not yet answered.
     http_changes_pending: IntGauge = "emnetchain_http_changes_pending";
     /// Idle connections to the HTTP port that were closed to make room for a new connection.
     http_evictions: IntCounter = "emnetchain_http_evictions_total";
-    /// Replaced nodes of exclusive users that are remembered, of at most 100,000.
+    /// Nodes that the registry remembers as replaced by a newer node of the same exclusive user. It
+    /// remembers at most 100,000.
     replaced_nodes: IntGauge = "emnetchain_replaced_nodes";
-    /// Requests about other members (KEYS, PEERS, and SIGNAL and RELAY for a member), by outcome:
-    /// accepted, or dropped by the session's limit on all of them (rate).
+    /// Requests about other members (KEYS, PEERS, and SIGNAL or RELAY addressed to a member), by
+    /// outcome: accepted, or rate (dropped by the rate limit that these requests share in each
+    /// session).
     member_requests: IntCounterVec = "emnetchain_member_requests_total" ["outcome"];
-    /// Ids in KEYS, by outcome: certified, keyless, gone or unassigned; or left unanswered by a
-    /// limit on signatures (rate), or without a leader or before WELCOME (unavailable).
+    /// Member ids whose key certificates were requested with KEYS, by outcome: certified, keyless
+    /// (the member has no key), gone (not in the requester's chain) or unassigned (no client has
+    /// had this id). There is no response for rate (a limit on signing certificates) and
+    /// unavailable (there is no leader, or the requester has not joined yet).
     key_lookups: IntCounterVec = "emnetchain_key_lookups_total" ["outcome"];
-    /// PEERS requests, by outcome: answered, off (`--member-list off`: it names nobody), rate, or
-    /// unavailable before WELCOME.
+    /// PEERS requests, which ask for a random sample of a chain's members, by outcome: answered,
+    /// off (`--member-list off`, so the response names no member), rate (dropped by the rate limit)
+    /// or unavailable (the requester has not joined yet).
     peer_samples: IntCounterVec = "emnetchain_peer_samples_total" ["outcome"];
-    /// Signals addressed to a member, by outcome. At the sender's instance: accepted, rate (too
-    /// many to one member, or to too many), or unknown (the two may not link, or the recipient has
-    /// no session). At the recipient's: delivered, or slow_reader. Those that are lost in between
-    /// count as congested in `emnetchain_v2_signals_total`.
+    /// Signals addressed to a member, by outcome. The sender's instance counts accepted, rate (too
+    /// many signals to one member, or too many recipients) or unknown (the two members may not
+    /// link, or the recipient has no session). The recipient's instance counts delivered, or
+    /// slow_reader (dropped because the recipient is not reading). Signals that are lost between
+    /// instances count as congested in `emnetchain_v2_signals_total`.
     member_signals: IntCounterVec = "emnetchain_member_signals_total" ["outcome"];
-    /// Signals of members that wait for recipients with a full socket. Beyond 16 MiB, only one
-    /// waits for each recipient.
+    /// Bytes of signals between members that are queued because the recipient's socket is full.
+    /// Above 16 MiB, the instance queues only one signal for each recipient.
     member_signal_backlog: IntGauge = "emnetchain_member_signal_backlog_bytes";
-    /// Sessions that ended because this instance had no quorum or needed their slots. Their clients
-    /// count as connected until they have had the grace to resume.
+    /// Sessions that this instance closed because it had no quorum or needed their connection
+    /// slots. The clients still count as connected until they have had the resume grace period to
+    /// reconnect.
     v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";
-    /// MOVE messages sent: this instance is draining, cannot reach a leader, or has more sessions
-    /// than the other instances.
+    /// MOVE messages sent, which ask a client to use another instance: this instance is draining,
+    /// cannot reach a leader, or has more sessions than the other instances.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
     v2_errors: IntCounterVec = "emnetchain_v2_errors_total" ["code"];
-    /// Waiting clients that half-closed their connection, by listener; some of them have exited.
+    /// Clients that shut down the sending side of their connection while waiting for a partner, by
+    /// listener. Such a client may still be reading, or may have exited.
     half_closed: IntCounterVec = "emnetchain_half_closed_total" ["listener"];
-    /// Backoffs of the accept loop for lack of file descriptors or memory, by listener.
+    /// Times that a listener paused accepting connections because the process had run out of file
+    /// descriptors or memory, by listener.
     accept_pauses: IntCounterVec = "emnetchain_accept_pauses_total" ["listener"];
     /// Seconds from proposing a batch of requests until a quorum has it on disk.
     commit_seconds: Histogram = "emnetchain_commit_seconds";
-    /// Datagrams answered, by kind: text or stun.
+    /// Address discovery datagrams answered, by kind: stun, or text (the plain-text protocol
+    /// EMUDP).
     udp_answered: IntCounterVec = "emnetchain_udp_answered_total" ["kind"];
-    /// Datagrams dropped, by reason.
+    /// Address discovery datagrams dropped, by reason. proto-docs/protocol/messages.md describes
+    /// which datagrams are dropped.
     udp_dropped: IntCounterVec = "emnetchain_udp_dropped_total" ["reason"];
-    /// Allocations of the relay, by the client's transport: udp, tcp, tls. A relayed link has two.
+    /// TURN allocations in the relay, by the client's transport: udp, tcp, tls. A relayed link has
+    /// two allocations.
     relay_allocations: IntGaugeVec = "emnetchain_relay_allocations" ["transport"];
     /// The `relay_allocations_max` of this instance; 0 if its built-in relay is off.
     relay_allocations_max: IntGauge = "emnetchain_relay_allocations_max";
-    /// RELAY requests, by outcome: granted (built-in relay), external, off, full, draining, rate,
-    /// unknown (no member that the client may link with).
+    /// Requests for relay credentials (RELAY), by outcome: granted (for the built-in relay) or
+    /// external (for an external TURN server). Refusals are off, full, draining, rate (the rate
+    /// limit) and unknown (the request names no member that the client may link with).
     relay_grants: IntCounterVec = "emnetchain_relay_grants_total" ["outcome"];
     /// Packets that the relay forwarded.
     relay_packets: IntCounter = "emnetchain_relay_packets_total";
@@ -316,11 +358,12 @@ metrics! {
     /// receiver), send_error, no_allocation (of the sender), no_peer (the other end has no
     /// allocation), no_permission, forbidden_peer, malformed, rate (unauthenticated UDP requests).
     relay_dropped: IntCounterVec = "emnetchain_relay_dropped_total" ["reason"];
-    /// TURN error responses, by code. 401 counts rejected credentials, not the challenge that
-    /// precedes every allocation; 486 and 508 are the allocation limits of a source and of the
-    /// instance.
+    /// TURN error responses, by code. 401 counts rejected credentials, but not the challenge that
+    /// precedes every allocation. 486 means that a source address has reached its allocation limit,
+    /// and 508 that the instance has reached its limit.
     relay_errors: IntCounterVec = "emnetchain_relay_errors_total" ["code"];
-    /// 1 while this instance is in contact with a leader; on the leader, while it reaches a quorum.
+    /// 1 while this instance is in contact with a leader. The leader reports 1 while it reaches a
+    /// quorum.
     raft_has_leader: IntGauge = "emnetchain_raft_has_leader";
     /// 1 while this instance is the leader.
     raft_is_leader: IntGauge = "emnetchain_raft_is_leader";
@@ -334,22 +377,24 @@ metrics! {
     raft_committed_index: IntGauge = "emnetchain_raft_committed_index";
     /// Index of the last raft entry applied to the registry.
     raft_applied_index: IntGauge = "emnetchain_raft_applied_index";
-    /// Members of the cluster by kind: voter, learner.
+    /// Instances in the cluster, by kind: voter, learner.
     raft_members: IntGaugeVec = "emnetchain_raft_members" ["kind"];
     /// Number of further voters that can fail without loss of quorum; only the leader reports it.
     raft_failure_tolerance: IntGaugeVec = "emnetchain_raft_failure_tolerance" [];
-    /// Replication lag of a member in raft entries, by instance id; only the leader reports it.
+    /// Raft entries by which another instance lags behind the leader, by instance id; only the
+    /// leader reports it.
     raft_peer_lag: IntGaugeVec = "emnetchain_raft_peer_lag_entries" ["peer"];
-    /// Seconds since the last message from a member, by instance id; every instance reports all
-    /// other members.
+    /// Seconds since this instance last received a message from another instance, by instance id.
+    /// Every instance reports it.
     raft_peer_silence: GaugeVec = "emnetchain_raft_peer_silence_seconds" ["peer"];
-    /// Incarnations started by this instance: one at startup, and one each time the cluster had
-    /// declared it dead or it caught up from a snapshot. Its clients then have to reconnect.
+    /// Times that this instance started with no client sessions (incarnations): once at startup,
+    /// and once each time the cluster had declared it dead or it caught up from a snapshot. Each
+    /// time, its clients have to reconnect.
     lives: IntCounter = "emnetchain_lives_total";
     /// 1 while this instance is out of service because its registry has diverged from other
     /// replicas.
     replicas_differ: IntGauge = "emnetchain_replicas_differ";
-    /// Incarnations of other instances that this one ended as the leader, because they were
+    /// Times that this instance, as the leader, declared another instance dead because it was
     /// unresponsive.
     lives_ended: IntCounter = "emnetchain_lives_ended_total";
     /// 1 if raft connects to other hosts without TLS (insecure_cluster).
@@ -359,7 +404,7 @@ metrics! {
     /// Age in seconds of the oldest raft entry that this instance proposed and that is not yet
     /// committed; 0 if there is none. Clients wait for it.
     oldest_proposal: Gauge = "emnetchain_oldest_proposal_seconds";
-    /// Committed raft entries that this instance proposed.
+    /// Raft entries that this instance proposed and that were committed.
     raft_proposals_committed: IntCounter = "emnetchain_raft_proposals_committed_total";
     /// Proposals retried because there was no leader, or leadership changed while they were in
     /// flight.
@@ -367,13 +412,14 @@ metrics! {
     /// Requests cancelled before they were proposed: the client disconnected while there was no
     /// leader.
     requests_taken_back: IntCounter = "emnetchain_requests_taken_back_total";
-    /// Duplicate batches, which were received twice and applied once.
+    /// Batches of requests that were received twice and applied only once.
     raft_duplicates: IntCounter = "emnetchain_raft_duplicate_batches_total";
-    /// Connections from other instances that were refused or closed, by reason: cluster, crowded,
+    /// Connections to the raft port that were refused or closed, by reason: cluster, crowded,
     /// forged, frame, history, identity, preamble, removed, rolled-back, store, target, timeout,
-    /// tls, version.
+    /// tls, version. proto-docs/internals/cluster-rpc.md explains each reason.
     raft_refused: IntCounterVec = "emnetchain_raft_refused_total" ["reason"];
-    /// Open connections from other instances, by kind: append, calls, snapshot.
+    /// Open connections from other instances, by kind: append (log entries), calls (heartbeats,
+    /// votes and forwarded proposals), snapshot.
     raft_connections: IntGaugeVec = "emnetchain_raft_connections" ["kind"];
     /// Attempts to connect to other instances, by outcome: open, failed.
     raft_connects: IntCounterVec = "emnetchain_raft_connects_total" ["outcome"];
@@ -383,16 +429,18 @@ metrics! {
     log_sync_entries: Histogram = "emnetchain_raft_log_fsync_entries";
     /// Bytes of the raft log on disk.
     log_bytes: IntGauge = "emnetchain_raft_log_bytes";
-    /// Bytes of torn, never acknowledged writes truncated from the raft log at startup.
+    /// Bytes truncated from the raft log at startup because a crash had interrupted their write.
+    /// They were never acknowledged.
     log_torn_bytes: IntCounter = "emnetchain_raft_log_torn_bytes_total";
-    /// Raft entries applied in memory and not yet in the image on disk.
+    /// Raft entries applied in memory but not yet written to the sled image (the copy of the
+    /// registry on disk that speeds up a start).
     image_lag: IntGauge = "emnetchain_image_lag_entries";
-    /// Times that the image was discarded because its writer fell behind, as on a stalled disk; it
-    /// is rewritten when the writer recovers.
+    /// Times that the sled image was discarded because writing it fell too far behind, for example
+    /// on a stalled disk. A new image is written when the disk recovers.
     image_given_up: IntCounter = "emnetchain_image_given_up_total";
-    /// Duration in seconds of each fsync of the image.
+    /// Duration in seconds of each fsync of the sled image.
     image_sync_seconds: Histogram = "emnetchain_image_fsync_seconds";
-    /// Bytes of the image on disk.
+    /// Bytes of the sled image on disk.
     image_bytes: IntGauge = "emnetchain_store_bytes";
     /// Bytes of the last snapshot.
     snapshot_bytes: IntGauge = "emnetchain_snapshot_bytes";
@@ -402,25 +450,26 @@ metrics! {
     snapshots: IntCounterVec = "emnetchain_snapshots_total" ["origin"];
     /// Duration in seconds of building a snapshot.
     snapshot_seconds: Histogram = "emnetchain_snapshot_seconds";
-    /// Unix time of the last complete `EMNetChain backup` of this instance; 0 if there was none
-    /// since its start.
+    /// Unix time at which `EMNetChain backup` last completed against this instance; 0 if no backup
+    /// has completed since the instance started.
     backup_timestamp: IntGauge = "emnetchain_backup_timestamp_seconds";
     /// Bytes available to this process on the disk of the data directory.
     disk_free: IntGauge = "emnetchain_disk_free_bytes";
     /// Size in bytes of the disk or volume of the data directory.
     disk_size: IntGauge = "emnetchain_disk_size_bytes";
     /// Age in seconds of the oldest disk operation that has not finished, by target: image, log,
-    /// snapshot; 0 if there is none. Beyond 30 the instance exits.
+    /// snapshot; 0 if there is none. The instance exits if this exceeds 30 s.
     disk_pending: GaugeVec = "emnetchain_disk_pending_seconds" ["what"];
-    /// Unix time at which this instance's certificate or its CA expires, whichever is first; 0
-    /// without TLS.
+    /// Unix time at which this instance's raft certificate or its CA expires, whichever is first; 0
+    /// if there is no TLS between instances.
     raft_certificate: IntGauge = "emnetchain_raft_certificate_expiry_timestamp_seconds";
-    /// Unix time at which the certificate for clients expires; 0 without one.
+    /// Unix time at which the TLS certificate for client connections expires; 0 if there is no such
+    /// certificate.
     client_certificate: IntGauge = "emnetchain_client_certificate_expiry_timestamp_seconds";
-    /// Log lines dropped because standard error was not read or could not be written; the service
-    /// does not wait for it.
+    /// Log lines dropped because standard error was not read or could not be written. The service
+    /// drops lines rather than block on logging.
     log_lines_dropped: IntCounter = "emnetchain_log_lines_dropped_total";
-    /// 1 while the instance is draining.
+    /// 1 while the instance is draining: it accepts no new clients, in preparation for a shutdown.
     draining: IntGauge = "emnetchain_draining";
 }
 
