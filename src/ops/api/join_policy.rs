@@ -25,10 +25,10 @@ pub struct JoinPolicyRequest {
     /// Current clients stay. Requires rules version 4. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_encryption: Option<bool>,
-    /// Whether only clients with keys may join, which then refuse every message that is unsigned,
-    /// or addressed and unsealed. It excludes legacy clients, and those that do not encrypt.
-    /// Current clients stay as they are until they reconnect. Requires rules version 7. For a new
-    /// policy the default is false.
+    /// Whether the chain is in strict mode: only clients with keys may join, and they refuse every
+    /// unsigned message, and every addressed message that is not encrypted to its recipient. This
+    /// excludes legacy clients and clients that do not encrypt. Current clients stay as they are
+    /// until they reconnect. Requires rules version 7. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict: Option<bool>,
 }
@@ -48,12 +48,13 @@ pub struct OneChain {
 pub struct RemovalRequest {
     /// The name of the chain; empty for the default chain.
     pub name: String,
-    /// The member's id, such as `n17`: its serial behind an `n`.
+    /// The member's id: `n` followed by its serial, such as `n17`.
     pub member: String,
-    /// What the member is told, in at most 128 bytes.
+    /// The reason, which the member is told; at most 128 bytes.
     #[serde(default)]
     pub reason: String,
-    /// How long its secret and its user may not return; at most a day.
+    /// Seconds for which neither the member (identified by its secret) nor its user may rejoin; at
+    /// most a day.
     pub ban_seconds: u64,
 }
 
@@ -83,7 +84,7 @@ pub struct JoinPolicyReport {
     /// Whether only clients that encrypt their links may join.
     #[serde(default)]
     pub require_encryption: bool,
-    /// Whether only clients with keys may join, which run in strict mode.
+    /// Whether the chain is in strict mode, so that only clients with keys may join.
     #[serde(default)]
     pub strict: bool,
 }

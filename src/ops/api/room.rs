@@ -17,9 +17,9 @@ pub(crate) struct RoomMember {
     pub(crate) data: String,
     /// The Ed25519 public key that it signs with.
     pub(crate) key: Option<String>,
-    /// What else its access token says.
+    /// The grants in its access token.
     pub(crate) grants: MemberGrants,
-    /// Whether it is silent, and within its grace.
+    /// Whether it has gone silent, but is still within the grace period that it asked for.
     #[serde(default)]
     pub(crate) away: bool,
 }
@@ -27,43 +27,45 @@ pub(crate) struct RoomMember {
 /// The claim `emnet` of a member's access token.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct MemberGrants {
-    /// Whether it may remove members and close the room; null if it may as the host.
+    /// Whether it may remove members and close the room; null if it may do so only while it is the
+    /// host.
     pub(crate) moderate: Option<bool>,
-    /// Whether its user has one seat.
+    /// Whether its user may have only one node in the room, so that a new node replaces the old
+    /// node.
     pub(crate) exclusive: bool,
 }
 
-/// Somebody who is kept out of a room.
+/// A user or member that is banned from a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct BanReport {
-    /// The user; null for a member that had none.
+    /// The banned user; null if the banned member had no user.
     pub user: Option<String>,
-    /// The id of such a member.
+    /// The id of the banned member, if it had no user.
     pub member: Option<String>,
-    /// What it is told.
+    /// The reason, which the banned node is told.
     pub reason: String,
-    /// What is left of the ban.
+    /// Seconds until the ban ends.
     pub seconds: u64,
 }
 
 /// A room, with one page of its members.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RoomPage {
-    /// The members, the oldest first. Crashed and sleeping nodes are listed only during their
-    /// grace.
+    /// The members, oldest first. A crashed or sleeping node is listed only until its grace period
+    /// ends.
     pub(crate) members: Vec<RoomMember>,
-    /// The `from` of the next page; null on the last.
+    /// The value of `from` that requests the next page; null on the last page.
     pub(crate) next: Option<u64>,
-    /// The id of the host; null without a member.
+    /// The id of the host; null if the room has no member.
     pub(crate) host: Option<String>,
-    /// The epoch of the host.
+    /// The host's epoch: a number that rises whenever the host changes.
     pub(crate) epoch: Option<u64>,
     /// The version of the state; 0 if there is none.
     pub(crate) version: u64,
     /// Whether it is closed.
     pub(crate) closed: bool,
-    /// All bans, whoever has ordered them.
+    /// All bans, regardless of who issued them.
     pub(crate) bans: Vec<BanReport>,
 }
 
@@ -96,24 +98,25 @@ pub(crate) struct OneRoom {
     pub(crate) chain: String,
 }
 
-/// Removes a user or a member, and keeps it out. It has one of `user` and `member`.
+/// Removes and bans a user or a member. Set either `user` or `member`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct BanRequest {
     /// The chain.
     pub(crate) chain: String,
-    /// A user, present or not.
+    /// The user to ban, who need not be in the room.
     pub(crate) user: Option<String>,
-    /// A member's id, which stands for its user if it has one.
+    /// The id of the member to ban. If the member has a user, that user is banned.
     pub(crate) member: Option<String>,
-    /// What it is told, in at most 128 bytes.
+    /// The reason, which the removed node is told; at most 128 bytes.
     #[serde(default)]
     pub(crate) reason: String,
-    /// From now on, at most a day; 0 only removes. A ban that lasts longer stays.
+    /// The duration of the ban from now, at most a day. 0 removes without a ban. An existing ban
+    /// that ends later is not shortened.
     pub(crate) seconds: u64,
 }
 
-/// Lifts the bans of a user or a member. It has one of `user` and `member`.
+/// Lifts the bans of a user or a member. Set either `user` or `member`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct UnbanRequest {
@@ -129,10 +132,10 @@ pub(crate) struct UnbanRequest {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "lowercase")]
 pub(crate) enum WatchEvent {
-    /// Forget everything: the present follows as events without ids. `why` is `new`, `expired` or
-    /// `restored`.
+    /// Discard your copy of the state: the current state follows, as events without ids. `why` is
+    /// `new`, `expired` or `restored`.
     Reset { why: String },
-    /// The present is complete, and changes follow.
+    /// The listing of the current state is complete; the events that follow are changes.
     Listed,
     /// Nothing has happened for two seconds.
     Heartbeat,
@@ -158,7 +161,7 @@ pub(crate) enum WatchEvent {
     Closed { chain: String },
     /// The room admits newcomers again.
     Opened { chain: String },
-    /// One of a later version.
+    /// An event that a later version has added.
     #[serde(other, skip_serializing)]
     Unknown,
 }

@@ -73,8 +73,8 @@ pub struct Member {
     /// The number of log entries it is behind the leader; only the leader reports it.
     #[schema(required)]
     pub lag: Option<u64>,
-    /// Milliseconds since this instance last received a message from it. Followers exchange one
-    /// every second; above 3,000 the member is down or unreachable from this instance.
+    /// Milliseconds since this instance last received a message from it. Even followers exchange a
+    /// message every second, so above 3,000 the member is down or unreachable from this instance.
     #[schema(required)]
     pub silent_ms: Option<u64>,
     /// The newest rules version that it supports. The leader knows this of the members it has

@@ -30,7 +30,8 @@ pub struct ChainReport {
     /// Every link with at least one end in the window, in chain order.
     #[serde(default)]
     pub transports: Vec<TransportReport>,
-    /// The serial of the chain's host, which may lie outside the window. Null without a member.
+    /// The serial of the chain's host, which may lie outside the window. Null if the chain has no
+    /// member.
     #[serde(default)]
     pub host: Option<u64>,
     /// The clients in the window that have keys, in chain order.
@@ -45,7 +46,8 @@ pub struct ChainReport {
     /// The serials of the clients in the window that have come over a WebSocket, as pages do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pages: Vec<u64>,
-    /// Those of its protocol 2 clients that are no members at present: they have crashed or sleep.
+    /// The serials of the protocol 2 clients in the window that are absent, for example because
+    /// they have crashed or are asleep.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<u64>,
 }
@@ -63,19 +65,20 @@ pub struct UserReport {
     pub moderator: bool,
 }
 
-/// What the hosts of a chain have set. The state itself is at `/api/v1/room/state`.
+/// A summary of a room: its state, whether it is closed, and its bans. The state itself is at
+/// `/api/v1/room/state`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct RoomReport {
     /// The version of the state; 0 if there is none.
     pub version: u64,
-    /// The size of the state.
+    /// The size of the state in bytes.
     pub bytes: u64,
     /// Whether it refuses newcomers.
     pub closed: bool,
     /// The number of bans.
     pub bans: u64,
-    /// Who may not return yet.
+    /// The users and members that are currently banned.
     #[serde(default)]
     pub banned: Vec<BanReport>,
 }
@@ -88,7 +91,7 @@ pub struct KeyReport {
     pub serial: u64,
     /// The Ed25519 public key that it signs with: 43 characters of base64url.
     pub key: String,
-    /// Whether it links with other members than its neighbours.
+    /// Whether it also links with members that are not its neighbours.
     pub direct_links: bool,
 }
 

@@ -12,7 +12,8 @@ use crate::base::ids::InstanceId;
 pub struct ChainList {
     /// The index of the last applied log entry.
     pub applied: u64,
-    /// The number of chains in the registry. Rooms without a client count only as far as listed.
+    /// The number of chains that have a client. The list may also contain rooms without clients, so
+    /// this is raised to at least the length of the list, plus one if `more` is true.
     pub total: u64,
     /// Whether the list was truncated at `limit`.
     pub more: bool,

@@ -39,7 +39,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             ),
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
             .summary("Remove a member from a chain")
-            .description("Every node is told. Requires rules version 7."),
+            .description("Every node of the chain is notified. Requires rules version 7."),
     ];
     routes.map(with_change_errors).into()
 }

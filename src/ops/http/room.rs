@@ -43,11 +43,11 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         ApiRoute::get("/api/v1/room", "getRoom", read_room)
             .summary("Get a room's members, host and bans")
             .query::<PageQuery>()
-            .json::<RoomPage>("The room, after every change that was acknowledged."),
+            .json::<RoomPage>("The room; it reflects every acknowledged change."),
         ApiRoute::get("/api/v1/room/state", "getRoomState", read_state)
             .summary("Get a room's state")
             .query::<StateQuery>()
-            .json::<StateReport>("The state, after every write that was acknowledged."),
+            .json::<StateReport>("The state; it reflects every acknowledged write."),
     ];
     let orders = [
         ApiRoute::new(Method::POST, "/api/v1/room/state", "setRoomState", write_state)
@@ -55,7 +55,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             .error(413, "The state exceeds 16 KiB.")
             .json_body::<StateWrite>()
             .json::<StateReport>("The state, with its new version.")
-            .error(409, "The state has another version by now."),
+            .error(409, "The state has changed since `version`; read it again."),
         ApiRoute::new(Method::POST, "/api/v1/room/close", "closeRoom", close)
             .summary("Close a room, until the back end or a moderator opens it")
             .json_body::<OneRoom>()
@@ -86,9 +86,10 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 }
 
 pub(super) fn with_room_errors(route: ApiRoute) -> ApiRoute {
-    route
-        .error(501, "The cluster's rules are too old, or the operator has switched this off.")
-        .error(503, "This instance cannot serve the request now; nothing changed. Try another.")
+    route.error(501, "The cluster's rules version is too old, or this feature is disabled.").error(
+        503,
+        "This instance cannot serve the request now; nothing changed. Try another instance.",
+    )
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -96,7 +97,7 @@ pub(super) fn with_room_errors(route: ApiRoute) -> ApiRoute {
 struct PageQuery {
     /// The chain.
     chain: String,
-    /// The `next` of the page before.
+    /// The value of `next` in the previous page.
     from: Option<u64>,
     /// The maximum number of members.
     #[param(minimum = 1, maximum = 1000, default = 1000)]

@@ -86,8 +86,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         .summary("Follow members, hosts and rooms")
         .description(
             "With the header `Last-Event-ID`, any instance continues after that event. Otherwise, \
-             or if it cannot, the stream begins with `reset`, the present, and `listed`. \
-             proto-docs/rooms.md describes the events.",
+             or if it cannot, the stream begins with `reset`, then the current state as events, \
+             then `listed`. proto-docs/rooms.md describes the events.",
         )
         .query::<WatchQuery>();
     let route = super::openapi::with_events::<WatchEvent>(route);
@@ -116,7 +116,7 @@ impl WatchLimits {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct WatchQuery {
-    /// The chain; by default all that the credential manages.
+    /// The chain to watch; by default, every chain that the token may manage.
     chain: Option<String>,
 }
 
