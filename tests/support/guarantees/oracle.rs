@@ -367,9 +367,23 @@ impl<'a> Oracle<'a> {
             around.contains(&self.lives[it].end.end) || self.was_absent(it, at..around.end)
         };
         let lacks_witness = !self.lives[victim].had_neighbour(at..at)
+            || self.has_only_stale_links(victim, at)
             || self.outages.touches(at..around.end)
             || others().any(has_failed_too);
         lacks_witness && !others().flat_map(|it| &self.lives[it].seen).any(is_down)
+    }
+
+    /// Returns whether a process has only just returned from an absence during which the chain has
+    /// closed around it. Its program has not read `Down` yet, but its former neighbours have dropped
+    /// their links, so they cannot see it fail again.
+    fn has_only_stale_links(&self, life: usize, at: Millis) -> bool {
+        let seen = &self.lives[life].seen;
+        self.absences(life).filter(|it| it.start + REPAIR <= it.end).any(|absence| {
+            let is_relinked = |(when, event): &(Millis, Seen)| {
+                (absence.end..=at).contains(when) && matches!(event, Seen::Up(_))
+            };
+            (absence.end..absence.end + REPAIR).contains(&at) && !seen.iter().any(is_relinked)
+        })
     }
 
     /// Returns whether a process had only just joined, so that the chain may not have known of it.

@@ -4,7 +4,7 @@ use super::{
     expect_kept,
     guarantees::{
         Breach, Oracle, SECOND,
-        record::{Life, Outcome, Seen},
+        record::{Life, Outcome, Record, Seen},
         script::Script,
     },
 };
@@ -67,4 +67,23 @@ fn a_message_is_a_duplicate_if_the_last_run_saw_it_before_it_began_to_detach() {
         let found = Oracle::new(&record).judge();
         assert_eq!(found.iter().any(|it| it.breach == Breach::Twice), is_duplicate);
     }
+}
+
+fn has_breach(record: &Record, breach: Breach) -> bool {
+    Oracle::new(record).judge().iter().any(|it| it.breach == breach)
+}
+
+/// `a` wakes beside the dead `b`, and goes offline before it has linked with `d`. Nobody sees that
+/// failure, so the flush of `d` waits for 15 s.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_wait_for_a_returned_member_only_until_that_member_has_a_link() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 8172; 0 a start; 0 b start; 0.51 d start; 2.24 b kill; 2.34 a pause 5.21; \
+        6.49 d send all 20; 8.54 a cut 48.82; 21.86 d send all 20; 21.86 d flush",
+    ))
+    .record;
+    let link = Seen::Up(record.lives[2].id);
+    record.lives[0].seen.push((8 * SECOND, link));
+    assert!(has_breach(&record, Breach::Hang));
 }
