@@ -18,21 +18,21 @@ use crate::base::{
     keys::{MemberKey, PublicKeys},
 };
 
-/// The state that only a protocol 2 client has. It is a separate record, so that legacy clients do
-/// not pay for it.
+/// The state that only a protocol 2 client has. It is a separate record, so that it costs legacy
+/// clients no memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// The record of the client.
     pub client: Serial,
     /// Its chain.
     pub chain: ChainName,
-    /// Its owner has the secret.
+    /// The hash of the secret that identifies the client's owner.
     pub secret: SecretHash,
-    /// The highest `seq` of its owner.
+    /// The highest `seq` of any accepted CONNECT with that secret.
     pub seq: u64,
     /// Its connection, while it has one.
     pub session: Option<SessionId>,
-    /// The client in its own words.
+    /// The metadata from its last CONNECT.
     pub profile: Profile,
     /// The last update sent about its head.
     pub head_word: LastSent,
@@ -47,7 +47,8 @@ pub struct Account {
     /// Whether its silence is excused.
     #[serde(with = "crate::base::codec::Since::<6>")]
     pub grace: Grace,
-    /// The keys of its last CONNECT, if that had any. Boxed, so that others do not pay for them.
+    /// The keys of its last CONNECT, if that had any. They are boxed to keep accounts without keys
+    /// small.
     #[serde(with = "crate::base::codec::Since::<7>")]
     pub keys: Option<Box<BoundKeys>>,
 }
@@ -56,7 +57,7 @@ pub struct Account {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BoundKeys {
     pub(crate) keys: PublicKeys,
-    /// Whether it links with other members than its neighbours.
+    /// Whether it accepts links with members that are not its neighbours.
     pub(crate) has_direct_links: bool,
     /// How long the process with these keys may be away (rule 41); 0 if it has no grace.
     #[serde(with = "crate::base::codec::Since::<11>")]
@@ -64,7 +65,7 @@ pub struct BoundKeys {
 }
 
 impl BoundKeys {
-    /// Takes an Ed25519 key and the number that the client's process has drawn.
+    /// Creates keys from an Ed25519 public key and the random nonce of the client's process.
     pub fn new(signing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
         Self {
             keys: PublicKeys { signing: MemberKey(signing), nonce },
@@ -79,14 +80,14 @@ impl BoundKeys {
         Self { grace_ms, ..self }
     }
 
-    /// Returns that grace; 0 if there is none.
+    /// Returns the grace that the process has asked for, in milliseconds; 0 if it has none.
     pub fn grace_ms(self) -> u16 {
         self.grace_ms
     }
 }
 
-/// What protects a protocol 2 client from a failure of the service (rule 29). Time zero stands for
-/// "never", which takes half the memory of an `Option`.
+/// The deadlines that protect a protocol 2 client from a failure of the service (rule 29). Time
+/// zero means "not set", which takes half the memory of an `Option`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Grace {
@@ -107,10 +108,12 @@ impl Grace {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChainMembership {
-    /// Its place in the member list. A new rank is above all earlier ones, and the lowest is the
-    /// host's. So the host's rank is its epoch, and no chain has to store a counter.
+    /// Its position in the member list. A new rank is above all earlier ranks, and the member with
+    /// the lowest rank is the host. So the host's rank can serve as the epoch, and no chain has to
+    /// store a counter.
     pub rank: Serial,
-    /// When it ends unless the client shows that it is running; `None` while nothing is in doubt.
+    /// When the membership times out unless the client shows that it is running; `None` while the
+    /// client is running.
     pub until: Option<Timestamp>,
     /// Whether the client is absent, and is a member only because of its own grace (rule 41).
     #[serde(with = "crate::base::codec::Since::<11>")]
@@ -133,7 +136,8 @@ pub enum ProbeState {
     Unsupported,
     /// The client answers probes, and none is outstanding.
     Idle,
-    /// The client was reported, or is beyond one that was, and has not answered since.
+    /// The client was sent a probe, because it or a nearby client seems to be gone, and has not
+    /// answered yet.
     Pending,
 }
 
@@ -142,25 +146,25 @@ pub enum ProbeState {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretHash(pub [u8; 32]);
 
-/// Hashes are not for logs: a reader could look for weak secrets.
+/// Omits the hash, because a reader of the logs could use it to guess weak secrets.
 impl std::fmt::Debug for SecretHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SecretHash(..)")
     }
 }
 
-/// What a client tells its neighbours. A change gives its links new numbers.
+/// The metadata that a client shares with its neighbours. A change gives its links new numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
-    /// A name for people.
+    /// A display name.
     pub name: String,
     /// A public key.
     pub key: String,
-    /// Anything.
+    /// Arbitrary application data.
     pub data: String,
-    /// Further sockets of its head, in its own network.
+    /// Alternative addresses of its head, in its local network.
     pub head_alt: Vec<Socket>,
-    /// Further sockets of its tail, in its own network.
+    /// Alternative addresses of its tail, in its local network.
     pub tail_alt: Vec<Socket>,
     /// Whether it has the `ice` capability. In a [`super::PartnerUpdate`], whether both ends do.
     #[serde(with = "crate::base::codec::Since::<4>")]
@@ -168,18 +172,19 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Returns whether both belong to one run of a program, whose sockets may have changed.
+    /// Returns whether both profiles come from the same process. Its sockets may have changed.
     pub(super) fn is_same_program(&self, other: &Self) -> bool {
         (&self.key, &self.name, &self.data) == (&other.key, &other.name, &other.data)
     }
 }
 
-/// Tells one run of a program from the next with the same secret, by what each run draws anew.
+/// Distinguishes the processes that use the same secret. It is the nonce of the process's keys or,
+/// without keys, a hash of [`Profile::key`]. Each process generates those anew.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ProgramRun(pub(crate) u64);
 
 impl ProgramRun {
-    /// That of every run without any key.
+    /// The value for every process that has no key at all. Such processes cannot be told apart.
     pub(super) const UNKNOWN: Self = Self(0);
 
     pub(super) fn of(profile: &Profile, keys: Option<&BoundKeys>) -> Self {
@@ -191,8 +196,8 @@ impl ProgramRun {
 /// The state of a socket as last sent to its client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSent {
-    /// The version of this update, which increases with each one. Both ends of a link get the same
-    /// number.
+    /// The number of this update; later updates have higher numbers. Both ends of a link get the
+    /// same number, which then identifies the link.
     pub link: Serial,
     /// Why it has no partner; `None` if it has one.
     pub lack: Option<UnlinkedReason>,
@@ -204,20 +209,21 @@ pub struct LastSent {
 /// Why a socket has no partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnlinkedReason {
-    /// It is the tail of the first client: no other one is before it.
+    /// The socket is the tail of the first client, so nobody precedes it.
     First,
-    /// Its partner is gone, and the next neighbour has not asked yet.
+    /// The socket has lost its partner, and the next neighbour is not waiting yet.
     Lost,
     /// It is the head of the last client: the next newcomer is its partner.
     Tip,
-    /// Its neighbour and it have lost each other again and again; they try once more in a while.
+    /// The link with the neighbour has failed repeatedly. The two are linked again after a
+    /// hold-down.
     Unreachable,
     /// It never had a partner, and the neighbour has no pending request.
     Waiting,
 }
 
 impl UnlinkedReason {
-    /// Returns its name in protocol 2 and in the operators' HTTP.
+    /// Returns its name in protocol 2 and in the operators' HTTP API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::First => "first",
@@ -232,13 +238,13 @@ impl UnlinkedReason {
 /// A CONNECT of protocol 2.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignIn {
-    /// The connection, which stays.
+    /// The connection, which stays open as the client's session.
     pub session: SessionId,
     /// The connection's source address.
     pub source: Source,
     /// The chain.
     pub chain: ChainName,
-    /// The hash of the token that it has for that chain.
+    /// The hash of the chain's shared token, if the client sent a token.
     pub token: Option<SecretHash>,
     /// Whether it may only join a chain that has a join policy.
     pub needs_terms: bool,
@@ -250,26 +256,29 @@ pub struct SignIn {
     pub secret: SecretHash,
     /// Rises with each CONNECT of this secret.
     pub seq: u64,
-    /// The client in its own words.
+    /// The metadata that its neighbours get.
     pub profile: Profile,
 }
 
-/// The clients of protocol 2 as they are looked up, derived from their accounts.
+/// The indexes of protocol 2 clients, derived from their accounts, and the queues of sockets that
+/// need an update.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Accounts {
-    /// The account of a client. Serials rise, which would leave a B-tree half empty.
+    /// Maps a client's serial to the serial of its account. Keys are inserted in rising order,
+    /// which would leave the nodes of a B-tree half empty.
     by_client: SortedSet<(Serial, Serial)>,
     by_secret: BTreeMap<SecretHash, Serial>,
     by_session: BTreeMap<SessionId, Serial>,
-    /// Clients with a session, of the chains that have any.
+    /// The number of clients with a session, by chain. Counts of zero are omitted.
     connected: BTreeMap<ChainName, u64>,
-    /// Members with a grace and without a session, of the chains that have any.
+    /// The number of members with their own grace (rule 41) and no session, by chain. Counts of
+    /// zero are omitted.
     reserved_seats: BTreeMap<ChainName, u64>,
     /// The number of members that are away.
     away: u64,
     /// Clients with an outstanding probe.
     probed: BTreeSet<Serial>,
-    /// The number of sessions, of the instances that have any.
+    /// The number of sessions, by instance. Counts of zero are omitted.
     session_counts: BTreeMap<InstanceId, u64>,
     /// The number of present members without a session.
     awaited: u64,
@@ -284,7 +293,8 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    /// Follows the change of an account; `None` stands for "not there".
+    /// Updates the indexes for a changed account. `old` is `None` for an insertion, and `new` for a
+    /// removal.
     pub(super) fn change(&mut self, serial: Serial, old: Option<&Account>, new: Option<&Account>) {
         let has_session = |account: &&Account| account.session.is_some();
         match (old.filter(has_session), new.filter(has_session)) {
@@ -300,7 +310,7 @@ impl Accounts {
         }
         self.away -= u64::from(old.is_some_and(Account::is_away));
         self.away += u64::from(new.is_some_and(Account::is_away));
-        // Most changes touch no key.
+        // Most edits change neither the secret nor the client, so skip these two maps if possible.
         let [was, is] = [old, new].map(|account| account.map(|it| (it.secret, it.client)));
         if was != is {
             if let Some((secret, client)) = was {
@@ -380,7 +390,7 @@ impl Accounts {
         self.dirty.insert((client, part));
     }
 
-    /// Returns the next changed socket whose update is not sent yet.
+    /// Takes the next changed socket, and queues it for an update.
     pub(super) fn next_dirty(&mut self) -> Option<(Serial, Part)> {
         let socket = self.dirty.pop_first()?;
         self.unpublished.insert(socket);
@@ -404,12 +414,13 @@ impl Accounts {
         (std::mem::take(&mut self.unpublished), std::mem::take(&mut self.again))
     }
 
-    /// Treats the recorded state as already sent.
+    /// Discards the queued changes after the index was rebuilt, because the stored state has
+    /// already been sent.
     pub(super) fn mark_published(&mut self) {
         self.dirty.clear();
     }
 
-    /// Returns the account of a client.
+    /// Returns the serial of a client's account record.
     pub(super) fn of(&self, client: Serial) -> Option<Serial> {
         self.by_client.get(&client).copied()
     }

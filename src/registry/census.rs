@@ -1,12 +1,12 @@
-//! Statistics of chains and links, for monitoring. Clients choose the names of chains and there may
-//! be millions, so only the largest are reported individually.
+//! Statistics of chains and links, for monitoring. Clients choose the names of chains, and there
+//! may be millions of chains, so only the largest are reported individually.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, Serial, UnlinkedReason};
 use crate::base::ids::{ChainName, Part};
 
-/// The chains in figures.
+/// The totals of the largest chains, and the sum over all other chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Census {
     /// The largest chains, the largest first.
@@ -15,7 +15,7 @@ pub struct Census {
     pub others: Option<ChainTotals>,
 }
 
-/// The contents of a chain, in numbers.
+/// Counts of what a chain holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainTotals {
     /// Clients, including those that are cut off.
@@ -33,9 +33,9 @@ pub struct ChainTotals {
 /// The order in which chains are listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChainOrder<'a> {
-    /// Those with neighbours that are not linked, the most of them first.
+    /// Only chains with broken links, the chain with the most broken links first.
     Gaps,
-    /// Those whose names begin like this, by name.
+    /// Only chains whose names begin with a prefix, in name order.
     Name {
         /// The beginning of the names.
         prefix: &'a str,
@@ -44,7 +44,7 @@ pub enum ChainOrder<'a> {
     Size,
 }
 
-/// The encrypted links of connected clients, by their reported paths.
+/// The number of encrypted links of connected clients, by their reported paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PathTotals {
     pub(crate) direct: u64,
@@ -52,7 +52,7 @@ pub(crate) struct PathTotals {
     pub(crate) none: u64,
 }
 
-/// The state of some links, the worst last.
+/// The health of a client's links. Later variants are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum LinkCondition {
     /// Nothing is known to be wrong.
@@ -64,7 +64,7 @@ pub(crate) enum LinkCondition {
 }
 
 impl ChainTotals {
-    /// Returns the sum of two.
+    /// Returns the sum of both totals.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -76,7 +76,7 @@ impl ChainTotals {
         }
     }
 
-    /// Returns the rest without `part`.
+    /// Subtracts `part`, which must be included in these totals.
     fn minus(self, part: Self) -> Self {
         Self {
             clients: self.clients - part.clients,
@@ -89,8 +89,8 @@ impl ChainTotals {
 }
 
 impl Registry {
-    /// Returns the `named_max` largest chains, and what all others have together. Takes time in
-    /// proportion to `named_max`.
+    /// Returns the totals of the `named_max` largest chains, and the sum over all other chains.
+    /// Takes time in proportion to `named_max`.
     pub fn census(&self, named_max: usize) -> Census {
         let largest = self.chains(ChainOrder::Size, named_max);
         let named = largest.iter().fold(ChainTotals::default(), |sum, (_, chain)| sum.plus(*chain));
@@ -145,7 +145,7 @@ impl Registry {
         tail.max(head)
     }
 
-    /// Returns the first chains in some order.
+    /// Returns the first `max` chains in the given order.
     pub fn chains(&self, order: ChainOrder<'_>, max: usize) -> Vec<(ChainName, ChainTotals)> {
         let totals = |name: &ChainName| {
             self.index.chains.get(name).map(|chain| (name.clone(), chain.totals()))
@@ -155,7 +155,8 @@ impl Registry {
                 self.index.by_gaps.iter().filter_map(|(_, n)| totals(n)).take(max).collect()
             }
             ChainOrder::Name { prefix } => {
-                // That of the unnamed chain is not where it would be by its letters.
+                // The default chain is stored under the empty name, so a search by its display name
+                // must add it separately.
                 let is_default = !prefix.is_empty() && ChainName::DEFAULT.starts_with(prefix);
                 let unnamed = is_default.then(|| totals(&ChainName::default())).flatten();
                 let from = self.index.chains.from(ChainName(prefix.into()));
@@ -198,7 +199,7 @@ mod tests {
         registry.apply(&Proposal { at: Timestamp(0), batch: None, commands: vec![command] });
     }
 
-    /// Chains of these lengths, named by their places.
+    /// Returns a registry with chains of these lengths, each named by its index in `lengths`.
     fn chains(lengths: &[u16]) -> Registry {
         let mut registry = Registry::default();
         for (name, length) in lengths.iter().enumerate() {
@@ -254,7 +255,7 @@ mod tests {
         lose(&mut registry, 1, 1, HEAD);
         lose(&mut registry, 1, 4, HEAD);
         let census = registry.census(1);
-        // Of nine clients two ask: the one that lost its neighbour, and the newest.
+        // Two of the nine clients wait: the client that lost its neighbour, and the tip.
         let largest = ChainTotals { clients: 9, cut_off: 0, asks: 2, links: 7, broken_links: 1 };
         let others = ChainTotals { clients: 7, cut_off: 0, asks: 3, links: 4, broken_links: 2 };
         assert_eq!((census.largest[0].1, census.others), (largest, Some(others)));

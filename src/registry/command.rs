@@ -12,13 +12,14 @@ use crate::base::ids::{
     SessionId, Source, TailAddr, Timestamp,
 };
 
-/// One raft entry's worth of commands, applied together and in order.
+/// The commands of one Raft log entry, which are applied together and in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The leader's log time when it proposed; a time behind the registry's counts as "now".
+    /// The leader's log time when it proposed the entry. The registry's time never goes back, so an
+    /// earlier time is treated as the current time.
     pub at: Timestamp,
-    /// The instance that batched these commands, and its count of them, so that a batch proposed
-    /// twice is applied once. `None` for commands that may safely be repeated.
+    /// Identifies the batch, so that a batch that is proposed twice is applied only once. `None`
+    /// for commands that may safely be repeated.
     pub batch: Option<BatchId>,
     /// The commands.
     pub commands: Vec<Command>,
@@ -35,7 +36,8 @@ pub struct BatchId {
     pub number: u64,
 }
 
-/// One thing that happened at the edge of the service.
+/// An input to the registry: a request of a client or an operator, or an event that an instance has
+/// observed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// EMNet's ADD_PEER: keep `address` and answer with an id.
@@ -46,7 +48,7 @@ pub enum Command {
         source: Source,
         /// Any text, at most [`crate::base::limits::PEER_TEXT_BYTES_MAX`] bytes.
         address: String,
-        /// A random id; the next free one is used if it is taken.
+        /// A random id for the entry. If it is taken, the next free id is used.
         candidate: PeerId,
     },
     /// EMNet's ASK_IP: answer with the address kept under `id` and forget it.
@@ -62,17 +64,18 @@ pub enum Command {
         session: SessionId,
         /// The connection's source address, which owns the client.
         source: Source,
-        /// The chain; empty for the seed's clients.
+        /// The chain; empty for clients of the original implementation, which name no chain.
         chain: ChainName,
         /// The socket that faces the later neighbour.
         head: HeadAddr,
         /// The socket that faces the earlier neighbour.
         tail: TailAddr,
     },
-    /// The kernel at the far end of a half-closed session took the bytes of an [`super::Effect`]
-    /// that asked for a confirmation; or a protocol 2 client answered a probe.
+    /// Confirms an effect that was sent with [`super::AfterSend::Confirm`]. Either the kernel of a
+    /// half-closed client has acknowledged the bytes of an offer, or a protocol 2 client has
+    /// answered a probe.
     Delivered {
-        /// Whose kernel.
+        /// The session on which the effect was sent.
         session: SessionId,
     },
     /// The session has ended (reset, keepalive timeout, eviction): its pending requests are
@@ -83,60 +86,64 @@ pub enum Command {
     },
     /// The client closed its sending side: a legal half-close, or a process that exited.
     HalfClose {
-        /// Whose.
+        /// The session that is half-closed.
         session: SessionId,
     },
-    /// A client's RECONNECT: the partner at `orphan` is gone.
+    /// A legacy client's RECONNECT: the socket `orphan` has lost its partner.
     Reconnect {
         /// The session that gets the response.
         session: SessionId,
         /// The connection's source address.
         source: Source,
-        /// The id that both callers share, as its clients made it.
+        /// The repair id, which the client has chosen. Two requests with the same id may be paired.
         id: RepairId,
         /// The caller's socket that lost its partner.
         orphan: OrphanAddr,
     },
-    /// From now on these settings hold.
+    /// Replaces the registry's timeouts and limits.
     SetPolicy(Policy),
-    /// Starts a new incarnation of an instance. The sessions of earlier ones are gone, and their
-    /// pending requests wait for the resume grace. The instance proposes this itself, or the leader
-    /// does for one that has died.
+    /// Starts a new incarnation of an instance. The sessions of its earlier incarnations end, and
+    /// their pending requests wait for the resume grace. An instance proposes this for itself, and
+    /// the leader proposes it for an instance that it presumes dead.
     Start {
         /// The instance.
         instance: InstanceId,
-        /// The new incarnation; ignored unless it is higher than the recorded one.
+        /// The new incarnation; ignored unless it is higher than the instance's current
+        /// incarnation.
         incarnation: Incarnation,
     },
-    /// Nothing but the passing of time.
+    /// Only advances log time, so that due deadlines are processed.
     Tick,
-    /// The first leader names the history; ignored if it has a name.
+    /// Sets the cluster's history id. The first leader proposes it; it is ignored if the id is
+    /// already set.
     Found {
-        /// The name, drawn at random.
+        /// The id, chosen at random.
         history: HistoryId,
     },
-    /// From the next entry on these rules hold; ignored if they are not newer.
+    /// Upgrades the cluster to a rules version; ignored unless it is newer than the current
+    /// version.
     Raise {
-        /// The rules.
+        /// The new version.
         rules: Rules,
     },
-    /// Protocol 2's CONNECT: join, come back or move. Few clients need the room that it takes.
+    /// Protocol 2's CONNECT: a client joins, resumes, or changes its sockets. It is boxed so that
+    /// it does not enlarge every other command.
     SignIn(Box<SignIn>),
     /// Protocol 2's LOST: the partner of this link does not answer.
     Lose {
         /// The connection of the client.
         session: SessionId,
-        /// The socket whose partner it is.
+        /// The client's socket that has lost its partner.
         part: Part,
-        /// The number of the link; it is ignored unless it is the present one.
+        /// The number of the link. The report is ignored unless this is the socket's current link.
         link: Serial,
     },
-    /// Protocol 2's LEAVE: the client goes for good.
+    /// Protocol 2's LEAVE: the client leaves its chain permanently.
     Leave {
         /// The connection of the client.
         session: SessionId,
     },
-    /// Protocol 2's STATUS: answer with the chain in numbers.
+    /// Protocol 2's STATUS: respond with the chain's totals.
     Count {
         /// The connection that asked.
         session: SessionId,
@@ -154,7 +161,7 @@ pub enum Command {
     /// The protocol 2 client of this session answers probes.
     #[serde(with = "crate::base::codec::Only::<3>")]
     AcceptProbes(SessionId),
-    /// Sets how long abandoned clients are kept, in milliseconds of log time; 0 for ever.
+    /// Sets how long abandoned clients are kept, in milliseconds of log time; 0 means for ever.
     #[serde(with = "crate::base::codec::Only::<3>")]
     SetAbandonedRetention(u64),
     /// An operator removes all clients of a chain. Its join policy stays.
@@ -166,16 +173,16 @@ pub enum Command {
     /// Protocol 2's PATH: record whether a link is relayed.
     #[serde(with = "crate::base::codec::Only::<4>")]
     ReportPath(PathReport),
-    /// Gives the cluster its key for certificates; ignored if it has one.
+    /// Sets the key with which the cluster signs certificates; ignored if a key is already set.
     #[serde(with = "crate::base::codec::Only::<7>")]
     SetIssuer(IssuerSeed),
     /// Protocol 2's CONNECT with IDENTIFY: as [`Self::SignIn`], and binds the client's keys.
     #[serde(with = "crate::base::codec::Only::<7>")]
     SignInWithKeys(Box<IdentifiedSignIn>),
-    /// Protocol 2's CONNECT that has an access token, or needs one.
+    /// Protocol 2's CONNECT that has an access token, or lacks a required access token.
     #[serde(with = "crate::base::codec::Only::<7>")]
     SignInChecked(Box<CheckedSignIn>),
-    /// A member changes its data, or the host its room.
+    /// A member changes its own data, or a host or moderator changes the room.
     #[serde(with = "crate::base::codec::Only::<7>")]
     Room(Box<RoomCommand>),
     /// An operator removes a member.
@@ -184,10 +191,11 @@ pub enum Command {
     /// A back end changes a room.
     #[serde(with = "crate::base::codec::Only::<8>")]
     Order(Box<RoomOrder>),
-    /// The client of this session has come over a WebSocket.
+    /// The client of this session has connected over a WebSocket.
     #[serde(with = "crate::base::codec::Only::<8>")]
     MarkPage(SessionId),
-    /// The client of this session has read its WELCOME, so a close is no aborted handshake.
+    /// The client of this session has read its WELCOME. A later disconnect therefore does not count
+    /// as an aborted handshake (rule 29).
     #[serde(with = "crate::base::codec::Only::<8>")]
     EndHandshake(SessionId),
     /// The leader gets no response from this instance, so probes may not reach its clients.
@@ -199,7 +207,7 @@ pub enum Command {
     /// A full instance has turned away the CONNECT of the member with this secret.
     #[serde(with = "crate::base::codec::Only::<9>")]
     TurnedAway(Box<SecretHash>),
-    /// The made-up version 12 counts these.
+    /// Increments a counter of the test-only rules version 12.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<12>")]
     Mark(super::Mark),
@@ -214,7 +222,8 @@ pub struct LateRequest {
     pub(super) body: LateBody,
 }
 
-/// Not a boxed [`Command`]: a recursive type would let the bytes decide the decoder's stack depth.
+/// The delayed request. This is not a boxed [`Command`], because with a recursive type, crafted
+/// input could nest deeply enough to overflow the decoder's stack.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LateBody {
     Connect { chain: ChainName, head: HeadAddr, tail: TailAddr },
@@ -240,7 +249,7 @@ impl LateRequest {
         self.age_ms
     }
 
-    /// Lowers the age to `max_ms`. One that is too low only makes the request look fresh.
+    /// Caps the age at `max_ms`. Underestimating is safe: the request is then treated as fresh.
     pub(crate) fn limit_age(&mut self, max_ms: u64) {
         self.age_ms = self.age_ms.min(max_ms);
     }
@@ -261,8 +270,8 @@ impl Command {
         Self::Late(Box::new(LateRequest { age_ms, session, source, body }))
     }
 
-    /// Returns the first rules that know it. Before they are in force it must not be written, and
-    /// changes nothing.
+    /// Returns the oldest rules version that supports this command. Until that version is in force,
+    /// the command must not be written to the log, and applying it changes nothing.
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
@@ -311,7 +320,9 @@ impl Command {
         if is_v3 { Rules::V3 } else { Rules::FIRST }
     }
 
-    /// Returns how many of an entry's [`crate::base::limits::ENTRY_COMMANDS_MAX`] it counts as.
+    /// Returns how many commands this counts as towards
+    /// [`crate::base::limits::ENTRY_COMMANDS_MAX`]. A write of a room's state counts once more for
+    /// every 1,536 bytes, which keeps a log entry below 256 KiB.
     pub(crate) fn weight(&self) -> usize {
         let state_bytes = if let Self::Room(command) = self
             && let RoomAction::SetState { data, .. } = &command.action
@@ -327,7 +338,7 @@ impl Command {
         1 + state_bytes / 1536
     }
 
-    /// Returns the session that it comes from, if it comes from one.
+    /// Returns the session that the command comes from, if any.
     pub fn session(&self) -> Option<SessionId> {
         match self {
             Self::AcceptProbes(session)

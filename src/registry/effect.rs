@@ -14,7 +14,7 @@ pub struct Applied {
     pub verdict: Verdict,
     /// The effects for sessions, in order.
     pub effects: Vec<Effect>,
-    /// The events, for metrics and for the history.
+    /// The events, for metrics and for the event log.
     pub notes: Vec<RegistryEvent>,
 }
 
@@ -24,15 +24,16 @@ pub enum Verdict {
     /// Its commands took effect.
     #[default]
     Applied,
-    /// They had taken effect before: the batch was proposed twice.
+    /// The batch was proposed twice, and its commands have already taken effect.
     Duplicate,
     /// An earlier batch of the same instance has not been applied; propose again from there.
     Early,
-    /// It belongs to an earlier incarnation of its instance, or to one that was never started.
+    /// The batch belongs to an earlier incarnation of its instance, or to an incarnation that was
+    /// never started.
     Stale,
 }
 
-/// One act towards one session.
+/// An action that an instance performs on one of its sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// Send a message.
@@ -44,18 +45,18 @@ pub enum Effect {
         /// The next step for the connection afterwards.
         then: AfterSend,
     },
-    /// Close without a further byte: nothing more will come over this connection.
+    /// Close the connection without sending anything more.
     Release {
-        /// Which session.
+        /// The session to close.
         session: SessionId,
-        /// Why.
+        /// The reason for closing it.
         why: CloseReason,
     },
-    /// The request changed nothing. A legacy client sees silence, and its connection stays open.
+    /// The request is refused. A legacy client gets no response, and its connection stays open.
     Refuse {
-        /// Whose request.
+        /// The session that sent the request.
         session: SessionId,
-        /// Why.
+        /// The reason for the refusal.
         why: Refusal,
     },
 }
@@ -74,14 +75,14 @@ impl Effect {
 /// A message to a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Chain server: your `part` connects to `ip`.
+    /// The response to a legacy CONNECT: the client's socket `part` is to connect to `ip`.
     Link {
         /// Which of the client's sockets.
         part: Part,
         /// The neighbour's socket.
         ip: Socket,
     },
-    /// Repair server: your orphaned socket connects to `ip`.
+    /// The response to a RECONNECT: the socket that lost its partner is to connect to `ip`.
     Repair {
         /// The new neighbour's socket.
         ip: Socket,
@@ -96,42 +97,43 @@ pub enum Message {
         /// The text given to ADD_PEER.
         address: String,
     },
-    /// EMNet: no such id, or no room.
+    /// EMNet: the id is unknown, or no id is free.
     PeerFailed,
     /// Protocol 2: any message of the registry.
     News(Notification),
 }
 
-/// A message of the registry to a client of protocol 2.
+/// A message from the registry to a protocol 2 client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notification {
-    /// One of its sockets has no partner.
+    /// One of the client's sockets has no partner.
     Alone {
-        /// Which of them.
+        /// The socket.
         part: Part,
         /// The version of this update.
         link: Serial,
-        /// Why.
+        /// Why the socket has no partner.
         why: UnlinkedReason,
     },
-    /// One of its sockets has a partner.
+    /// One of the client's sockets has a partner.
     Partner(Box<PartnerUpdate>),
-    /// Its chain in numbers.
+    /// The totals of the client's chain.
     Status(ChainTotals),
-    /// The partner's connection to the service broke. The link stands.
+    /// The client should check a link, because the partner's connection to the service broke, or
+    /// because a client further along was reported (rule 41). The link stays in place.
     Suspect {
-        /// The socket whose partner it is.
+        /// The socket that faces the suspect client.
         part: Part,
         /// The number of the link.
         link: Serial,
     },
-    /// It is in its chain.
+    /// The client has joined its chain, or has resumed.
     Welcome {
         /// The client's id, as its neighbours see it.
         node: Serial,
         /// The chain.
         chain: ChainName,
-        /// Whether it was known.
+        /// Whether the client was already known, and has resumed.
         is_resumed: bool,
     },
 }
@@ -164,7 +166,7 @@ pub enum AfterSend {
     Stay,
 }
 
-/// Why a session is closed without a further byte.
+/// Why a session is closed without a further message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum CloseReason {
     /// All of its requests have been answered.
@@ -173,9 +175,10 @@ pub enum CloseReason {
     Expired,
     /// The client sent LEAVE.
     Left,
-    /// The same client asked again over another connection.
+    /// The same client has sent a newer request over another connection.
     Superseded,
-    /// The client was evicted, or replaced by a newer pair of its own sockets. It may retry.
+    /// The client was evicted, or a newer client of the same source took one of its sockets. It may
+    /// retry.
     TakenOut,
 }
 
@@ -186,23 +189,24 @@ pub enum Refusal {
     NotOwner,
     /// Protocol 2: another client uses this socket.
     AddressTaken(Part),
-    /// Protocol 2: the client has connected again since it sent this.
+    /// Protocol 2: this CONNECT is outdated, because the client has connected again since sending
+    /// it.
     TakenOver {
-        /// The highest `seq` of its secret.
+        /// The highest `seq` that was accepted for the client's secret.
         newest: u64,
     },
     /// The chain's join policy bars the client (by its token, protocol or lack of encryption), the
     /// chain does not exist, or its room is closed to the client.
     BadToken,
-    /// Protocol 2: the chain has as many clients as it may.
+    /// Protocol 2: the chain has reached its size limit.
     ChainFull,
 }
 
-/// An event, for metrics and for the history.
+/// An event, for metrics and for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryEvent {
-    /// The sockets that it is about: the head and the tail of one client, the two that became
-    /// partners, or only one.
+    /// The sockets that the event concerns: the head and the tail of one client, two partners, or a
+    /// single socket.
     pub about: [Option<Endpoint>; 2],
     /// The session whose request caused it, or whose pending request it ended.
     pub session: Option<SessionId>,
@@ -213,7 +217,7 @@ pub struct RegistryEvent {
 /// The kinds of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// A socket lost its partner, and requests another with this repair id.
+    /// A socket lost its partner, and requests a new partner with this repair id.
     Asked(RepairId),
     /// A known client has sent its request again.
     CameBack,
@@ -221,21 +225,21 @@ pub enum EventKind {
     Detached,
     /// A pending request ended without a partner.
     Ended(Ended),
-    /// Something was forgotten.
+    /// A record has expired.
     Forgotten(Forgotten),
     /// A tail that lost its partner counts as first, because no head waits before it.
     CountsAsFirst,
-    /// Clients were cut off from their run; the note is about the tail of the first and the head
-    /// of the last.
+    /// Clients were cut off from their run. The event's sockets are the tail of the first client
+    /// and the head of the last client.
     CutOff {
         /// The number of clients.
         clients: u64,
-        /// Why.
+        /// The reason for the cut.
         cause: Cause,
     },
     /// A client joined its chain at the tip.
     Joined,
-    /// A cached entry was evicted for a newer one.
+    /// A cached response or an EMNet entry was evicted to make room for a newer entry.
     MadeRoom(Forgotten),
     /// Two neighbours were linked.
     Linked {
@@ -244,31 +248,31 @@ pub enum EventKind {
         /// How long the earlier of the two requests waited, in milliseconds of log time.
         waited_ms: u64,
     },
-    /// Two partners are so no more.
+    /// A link or a pair has ended.
     Parted,
     /// Two sockets that are not neighbours in any chain were paired by their common id.
     Paired {
-        /// Wait of the first of the two, in milliseconds of log time.
+        /// How long the earlier of the two requests waited, in milliseconds of log time.
         waited_ms: u64,
     },
     /// A request changed nothing.
     Refused(Refusal),
-    /// Clients that were cut off are behind the tip of their chain; the note is about the tail of
-    /// the first and the head of the last.
+    /// A cut-off run was reattached behind the tip. The event's sockets are the tail of its first
+    /// client and the head of its last client.
     Returned {
         /// The number of clients.
         clients: u64,
     },
-    /// A client was taken out of its chain.
+    /// A client was removed from its chain.
     TakenOut(Cause),
 }
 
 /// Why a pending request ended without a partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Ended {
-    /// It reached the end of its time.
+    /// It timed out.
     Expired(Asked),
-    /// The client closed or lost its connection, or its kernel did not take what was offered.
+    /// The client closed or lost its connection, or its kernel did not acknowledge an offer.
     HungUp,
     /// It was evicted.
     MadeRoom,
@@ -280,7 +284,8 @@ impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::Expired(_) => Self::Expired,
-            Ended::HungUp => Self::Answered, // no client is there to be told
+            // The client is gone, so it never sees the reason.
+            Ended::HungUp => Self::Answered,
             Ended::MadeRoom => Self::TakenOut,
             Ended::Superseded => Self::Superseded,
         }
@@ -296,18 +301,18 @@ pub enum Asked {
     Reconnect,
 }
 
-/// An entry that was kept for a time, and is kept no longer.
+/// The kind of record that has expired or was evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Forgotten {
     /// A response that was cached for retries.
     Answer,
-    /// A client that was not refreshed, or that was taken out and did not come back.
+    /// A client that was inactive for its retention time.
     Client,
     /// An EMNet entry.
     Peer,
 }
 
-/// Why a client was taken out, or cut off.
+/// Why a client was removed or cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     /// It was silent for the retention time, an operator dropped its chain, or it was removed by
@@ -317,9 +322,9 @@ pub enum Cause {
     Lost,
     /// It was evicted.
     MadeRoom,
-    /// Its owner uses one of its sockets in another pair.
+    /// A newer client of the same source uses one of its sockets.
     Replaced,
-    /// It kept silent for the gather window while clients before and after it asked.
+    /// It stayed silent for the gather window while another client of its run waited for a partner.
     Silent,
     /// It sent LEAVE.
     Left,
@@ -328,21 +333,22 @@ pub enum Cause {
 /// The cause of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LinkedBy {
-    /// The clients between two asking sockets kept silent for the gather window.
+    /// The clients between two waiting sockets stayed silent for the gather window, and were
+    /// bypassed.
     Gather,
-    /// One of the two never had a partner: a newcomer, behind the tip.
+    /// One of the two sockets has never had a partner, as when a newcomer joins behind the tip.
     Join,
     /// Both had lost a partner.
     Repair,
-    /// Both requested a partner again, after one had reported the other.
+    /// A relink: the same two sockets were linked again after one had reported the other.
     Again,
 }
 
 impl LinkedBy {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Self; 4] = [Self::Gather, Self::Join, Self::Repair, Self::Again];
 
-    /// Returns its name in metrics and in the operators' HTTP.
+    /// Returns its name in metrics and in the operators' HTTP API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Gather => "gather",

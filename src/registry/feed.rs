@@ -1,5 +1,6 @@
-//! What an entry has changed about members, hosts and rooms, with the values as of that change.
-//! Every replica derives the same events in the same order.
+//! Derives the events of the watch: the changes that a log entry made to members, hosts and rooms.
+//! Each event holds the values as of its change. Every replica derives the same events in the same
+//! order.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -9,13 +10,13 @@ use super::{
 };
 use crate::base::{ids::ChainName, keys::MemberKey};
 
-/// The chains that somebody watches or manages.
+/// The chains that a watch or a permission covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ChainScope {
     /// Every chain.
     All,
-    /// This one.
+    /// Only this chain.
     One(ChainName),
 }
 
@@ -56,7 +57,7 @@ pub enum FeedChange {
     Closed(bool),
 }
 
-/// A member at one moment.
+/// A snapshot of a member, as watchers see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MemberFacts {
@@ -70,9 +71,9 @@ pub struct MemberFacts {
     pub key: Option<MemberKey>,
     /// The user that its access token names.
     pub user: Option<Arc<str>>,
-    /// What else that token says.
+    /// The grants in that token.
     pub grants: Grants,
-    /// Whether it is silent, and within its grace.
+    /// Whether it is absent, and is still a member because of its own grace (rule 41).
     pub is_away: bool,
 }
 
@@ -96,7 +97,7 @@ impl FeedEvent {
         Self { chain: chain.clone(), change }
     }
 
-    /// Returns the events that lead from one value of a room to the next.
+    /// Returns the events that describe the change of a room from `old` to `new`.
     pub(super) fn of_room(old: Option<&Room>, new: &Room) -> impl Iterator<Item = Self> + use<> {
         let (version, is_closed) = old.map_or((0, false), |it| (it.state.version, it.is_closed));
         let changes = [
@@ -106,7 +107,7 @@ impl FeedEvent {
         changes.map(|change| Some(Self::new(&new.chain, change?))).into_iter().flatten()
     }
 
-    /// Returns about how much memory it keeps beside its own.
+    /// Returns an estimate of the heap memory that the event holds, in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let (FeedChange::Joined(it) | FeedChange::Updated(it)) = &self.change else { return 0 };
         let user = it.user.as_deref().map_or(0, str::len);
@@ -118,9 +119,10 @@ impl FeedEvent {
 #[derive(Clone, Debug, Default)]
 pub(super) struct FeedDraft {
     pub(super) events: Vec<FeedEvent>,
-    /// Those of rooms in the current step, which follow those of its members.
+    /// The room events of the current command or deadline. They are held back so that they follow
+    /// its member events.
     pub(super) of_rooms: Vec<FeedEvent>,
-    /// How many of the entry's member changes and room changes have their events.
+    /// How many of the entry's member changes and room changes have been turned into events.
     seen: (usize, usize),
 }
 
@@ -135,7 +137,8 @@ impl Registry {
         self.chain_members(chain, Serial(0)).next().map(|(rank, host)| (host.client, rank.0))
     }
 
-    /// Adds the events of a command or a deadline. Only now do a member's records fit together.
+    /// Adds the events of the command or deadline that has just settled. They cannot be built
+    /// earlier, because a member's records are inconsistent while a command is being executed.
     pub(super) fn extend_feed(&mut self) {
         let mut draft = std::mem::take(&mut self.feed);
         let changes = &self.member_changes[draft.seen.0..];
@@ -150,7 +153,8 @@ impl Registry {
         }
         let mut announced = BTreeSet::new();
         for MemberChange { chain, rank, .. } in changes {
-            // A rank below the host's has ended, and its own has begun.
+            // The host has changed if a rank below the current epoch has ended, or if the host's
+            // own rank has just begun.
             let host = self.host_of(chain);
             if host.is_none_or(|(_, epoch)| rank.0 <= epoch) && announced.insert(chain) {
                 draft.events.push(FeedEvent::new(chain, FeedChange::Host(host)));
@@ -169,7 +173,7 @@ impl Registry {
         self.feed = draft;
     }
 
-    /// Returns the events that build one chain from nothing.
+    /// Returns the events that describe a chain's current members, host and room to a new watcher.
     pub(crate) fn list_chain(&self, chain: &ChainName) -> Vec<FeedEvent> {
         let members = self.chain_members(chain, Serial(0));
         let joined = members.map(|(_, it)| FeedChange::Joined(Arc::new(self.facts_of(it))));
@@ -180,8 +184,9 @@ impl Registry {
 }
 
 impl Image {
-    /// Returns the events that build some chains from nothing. It reads all records first, and
-    /// needs no index, so a copy serves while the registry goes on.
+    /// Returns the events that describe the chains in `scope` to a new watcher. This scans all
+    /// records and needs no index, so it can run on a clone of the image while the registry keeps
+    /// applying entries.
     pub(crate) fn into_list(self, scope: &ChainScope) -> impl Iterator<Item = FeedEvent> + use<> {
         let (mut members, mut attributes, mut rooms) = (Vec::new(), Vec::new(), Vec::new());
         for (serial, record) in self.records.iter() {

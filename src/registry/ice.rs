@@ -1,4 +1,5 @@
-//! The commands, effects and views of the `ice` capability (rules version 4).
+//! The commands, effects and views of the `ice` capability (rules version 4), and [`ApplyOutcome`],
+//! the full result of applying a proposal.
 
 use std::fmt;
 
@@ -9,7 +10,8 @@ use super::{
 };
 use crate::base::ids::{Part, SessionId};
 
-/// A SIGNAL at one end of a link: the sender's in a command, the recipient's in an effect.
+/// A SIGNAL, described from one end of a link: the sender's end in a command, and the recipient's
+/// end in an effect.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LinkSignal {
@@ -38,7 +40,7 @@ impl fmt::Debug for LinkSignal {
     }
 }
 
-/// A client's report of how one of its links runs.
+/// A client's report of whether one of its links is direct or relayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PathReport {
@@ -59,7 +61,7 @@ impl PathReport {
     }
 }
 
-/// How a link runs, as far as the service knows.
+/// Whether a link is encrypted and relayed, as far as the service knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LinkTransport {
@@ -70,27 +72,30 @@ pub struct LinkTransport {
     pub is_relayed: Option<bool>,
 }
 
-/// The whole result of applying a proposal. It encloses [`Applied`], whose exhaustive types cannot
-/// grow.
+/// The whole result of applying a proposal. It wraps [`Applied`], because adding fields or variants
+/// to that type and its parts would break the public API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ApplyOutcome {
     /// The verdict, the events and the other effects.
     pub applied: Applied,
-    /// Executed after [`Applied::effects`], so that no signal overtakes its link's introduction.
+    /// Effects to execute after [`Applied::effects`], so that a signal never arrives before the
+    /// update that announces its link.
     pub ice_effects: Vec<IceEffect>,
     /// The memberships that began or ended, in order.
     pub member_changes: Vec<MemberChange>,
-    /// What a watcher is told, in order.
+    /// The events for watchers, in order.
     pub feed: Vec<FeedEvent>,
-    /// The id of each [`super::RoomOrder`], with the new version of a state, or else 0.
+    /// The id and the result of each [`super::RoomOrder`]. A success holds the new version if the
+    /// order wrote the state, and 0 otherwise.
     pub order_results: Vec<(u64, Result<u64, RoomError>)>,
     pub(crate) room_changes: Vec<RoomChange>,
-    /// For each WELCOME of a client with keys, in order.
+    /// The contents of the certificate for each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,
 }
 
-/// An effect on one session that came with the `ice` capability, or after it.
+/// An effect on a session. These effects were added in rules version 4 or later, and despite the
+/// name, not all of them concern ICE.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum IceEffect {

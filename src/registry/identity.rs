@@ -21,7 +21,7 @@ impl IssuerSeed {
     }
 }
 
-/// Whoever reads the seed can forge any member.
+/// Omits the seed, because anyone who reads it can forge a certificate for any member.
 impl fmt::Debug for IssuerSeed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("IssuerSeed(..)")
@@ -39,13 +39,13 @@ pub struct IdentifiedSignIn {
 }
 
 impl IdentifiedSignIn {
-    /// Joins the two.
+    /// Combines a CONNECT with its verified keys.
     pub fn new(request: SignIn, keys: BoundKeys) -> Self {
         Self { request, keys }
     }
 }
 
-/// What an instance needs to put a certificate into a WELCOME.
+/// The data that an instance needs to sign a certificate and put it into a WELCOME.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Certification {
     /// The index of the WELCOME in [`super::Applied::effects`].
@@ -57,17 +57,18 @@ pub(crate) struct Certification {
     pub(crate) has_grace: bool,
 }
 
-/// What the registry knows about the keys of an id.
+/// The result of looking up the keys of a client id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyBinding {
     Bound(PublicKeys),
     Keyless,
-    /// It has left, or never was a client of the asker's chain.
+    /// The client has left, or never belonged to the requester's chain.
     Gone,
+    /// The id has not been issued yet, as far as this replica knows.
     Unassigned,
 }
 
-/// A SIGNAL between two members that need not be neighbours, in its recipient's terms.
+/// A SIGNAL between two members that need not be neighbours. `session` is the recipient's session.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressedSignal {
     pub(crate) session: SessionId,

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::base::ids::Part;
 
-/// A promise that does not hold: a damaged image, or a mistake in the registry.
+/// A violated invariant. It indicates a damaged image, or a bug in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{promise} (record {serial:?})")]
 pub struct Violation {
@@ -22,16 +22,17 @@ impl Violation {
 }
 
 impl Registry {
-    /// Verifies every promise that the registry can be held to at rest.
+    /// Verifies all invariants that hold between two proposals.
     ///
     /// # Errors
-    /// The first promise that does not hold.
+    /// The first invariant that is violated.
     pub fn check(&self) -> Result<(), Violation> {
         self.check_records()?;
         self.index_follows_records()
     }
 
-    /// Verifies what the records promise each other, given an index made from them.
+    /// Verifies that the records are consistent with each other. It assumes that the index matches
+    /// them.
     pub(super) fn check_records(&self) -> Result<(), Violation> {
         self.sockets_belong_to_one_client()?;
         self.sections_hold_every_client()?;
@@ -91,8 +92,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Sections hold every serial of a client once, each run is one list of them, and one run is
-    /// the path.
+    /// Verifies that every client is in exactly one section, that only the open section is empty,
+    /// and that every run except the path is marked as cut off.
     fn sections_hold_every_client(&self) -> Result<(), Violation> {
         let wrong = || Violation::new("the sections of a chain hold each client once");
         let chains = self.index.chains.iter().filter(|(_, chain)| !chain.sections.is_empty());
@@ -107,7 +108,7 @@ impl Registry {
             for front in fronts {
                 let is_path = chain.sections.is_one_run(front, open);
                 let is_cut = self.section(front).is_some_and(|section| section.cut.is_some());
-                // Else sections would outnumber clients without bound.
+                // If empty sections were allowed, their number could grow without bound.
                 let mut run = std::iter::successors(Some(front), |id| chain.sections.after(*id));
                 if run.any(|id| id != open && chain.sections.own(id).clients == 0) {
                     return Err(wrong());
@@ -141,7 +142,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns whether one of two facing requests is offered to a third, through their common
+    /// Returns whether one of two facing requests has been offered to a third request with the same
     /// repair id.
     fn is_spoken_for(&self, left: Serial, right: Serial) -> bool {
         use super::PendingRef::Side;
@@ -162,8 +163,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Each protocol 2 client has one account, waits wherever it can, and has been sent its current
-    /// state.
+    /// Verifies that each protocol 2 client has exactly one account, that its unlinked sockets wait
+    /// whenever they may, and that it has been sent its current state.
     fn sent_updates_match_state(&self) -> Result<(), Violation> {
         for (serial, record) in self.image.records.iter() {
             let Record::Account(account) = record else { continue };

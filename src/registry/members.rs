@@ -1,4 +1,5 @@
-//! The members of a chain and its host, as they are read (rule 28).
+//! Read access to the members of a chain, in rank order (rule 28). `rules::members` begins and ends
+//! memberships.
 
 use super::{Account, DepartureReason, Registry, Serial};
 use crate::base::ids::{ChainName, SessionId};
@@ -20,8 +21,8 @@ pub struct MemberChange {
 }
 
 impl Registry {
-    /// Returns the members of a chain from a rank on, in order, each with its rank. The first of
-    /// all is the host. Each step takes O(log n).
+    /// Returns the members of a chain with a rank of at least `from`, in rank order, each with its
+    /// rank. The member with the lowest rank is the host. Each step takes O(log n).
     pub fn chain_members(
         &self,
         chain: &ChainName,

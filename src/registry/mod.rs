@@ -1,42 +1,62 @@
 //! The replicated state machine: chains, links and repairs.
 //!
-//! A [`Registry`] changes only through [`Registry::apply_all`], one [`Proposal`] at a time. Its
-//! [`ApplyOutcome`] holds messages for sessions ([`Effect`]) and what happened ([`RegistryEvent`]).
-//! It uses no IO, clock, randomness or hash order, so replicas that apply the same log are
-//! identical bit for bit.
+//! A [`Registry`] changes by applying the Raft log, one [`Proposal`] at a time
+//! ([`Registry::apply_all`]). Each [`ApplyOutcome`] holds the messages to send to sessions
+//! ([`Effect`]) and the events to count and log ([`RegistryEvent`]). The registry uses no IO,
+//! clock, randomness or hash order, so replicas that apply the same log are identical bit for bit.
 //!
-//! Records (`record`) are the only state. `rules` changes them, `index` is derived from them, and
-//! `query` reads them for operators.
+//! The records and the [`Meta`] values (`record`) are the only state. The module `rules` changes
+//! them, `index` is derived from them, and `query` reads them for operators and sessions. "Rule N"
+//! in a comment refers to `proto-docs/protocol/chains.md`.
 //!
 //! # Terms
 //!
-//! A *client* owns two sockets: its head faces the later neighbour, its tail the earlier one. A
-//! *chain* is a path of clients. A socket that waits for a partner has a *pending request* (an
-//! `ask` in field names), held by a *session*. Two pending requests that face each other are linked
-//! and both get a response, unless one connection is half-closed. Then the partner's address is
-//! *offered* to that one first, and the link is *concluded* when its kernel has acknowledged the
-//! bytes. If the connection is reset instead, the other request stays pending.
+//! - A *client* owns two sockets. Its *head* faces the later neighbour, and its *tail* the earlier
+//!   neighbour. In code, a `part` is either of the two.
+//! - A *run* is a sequence of clients. A *chain* has a main run, the *path*, which leads from the
+//!   *first* client to the *tip*, where newcomers join. Any other run is *cut off*.
+//! - A *link* joins a head to the next client's tail. A *pair* joins two sockets that do not face
+//!   each other but sent the same repair id. Either way, the two sockets are *partners*.
+//! - A socket that waits for a partner has a *pending request* (`ask` in many names). The request
+//!   is held by a *session*, which is a client's connection to an instance.
+//! - A client is *silent* if neither of its sockets has a pending request. That is normal for a
+//!   client whose links work.
+//! - A client *reports* its partner by telling the service that the partner is lost.
+//! - A *hold-down* delays the next link between two clients whose link has failed twice in a row.
+//! - A *caller* is a socket that asks for a repair but belongs to no known client.
+//! - A *gap* is the part of a run between a waiting head and the next waiting socket, if that
+//!   socket is a tail.
+//! - A *serial* ([`Serial`]) is a number from the registry's single counter. A client is identified
+//!   by the serial of its record.
+//!
+//! Two pending requests that face each other are linked, and both get a response. The exception is
+//! a half-closed connection, whose client may have exited. The partner's address is first *offered*
+//! to that client, and the link is *concluded* when the client's kernel has acknowledged the bytes.
+//! If the offer is not accepted, the other request stays pending.
 //!
 //! # How a change propagates
 //!
-//! Commands only add and remove pending requests and clients. The index marks every affected
-//! position as unsettled, and `rules::settle` then examines its surroundings: it links facing
-//! requests, starts or stops the grace period (`gather`) of silent clients between two requests,
-//! and pairs the requests with one repair id. So each linking rule is written once, whichever event
-//! triggers it.
+//! The handler of a command mostly just adds and removes pending requests and clients. The index
+//! marks every affected position as *unsettled*, and `rules::settle` then examines the clients
+//! around that position. It links requests that face each other, starts or stops the gather window
+//! (the time that silent clients inside a gap get to respond), and pairs requests that have the
+//! same repair id. So each linking rule is written once, whichever event triggers it.
 //!
 //! # Invariants
 //!
-//! [`Registry::check`] verifies these, in tests after every command. A socket belongs to one
-//! client. A head is linked if and only if the next client's tail is. Removed clients have no
-//! partner and no pending request. No two requests that could be linked face each other. The index
-//! matches the records.
+//! [`Registry::check`] verifies these invariants, and tests call it after every command.
+//!
+//! - A socket belongs to one client.
+//! - A head is linked if and only if the next client's tail is linked.
+//! - A removed client leaves no link and no pending request behind.
+//! - Two waiting sockets face each other only while an offer or a hold-down keeps them apart.
+//! - The index equals an index that is rebuilt from the records.
 //!
 //! # Cost
 //!
-//! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients,
-//! or detaching the requests of a dead instance, touches each of them once. Removing or replacing a
-//! member tells every client of its chain.
+//! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients
+//! touches each of those clients once, and so does detaching the requests of a dead instance.
+//! Removing or replacing a member notifies every client of its chain.
 
 mod account;
 mod census;
@@ -121,14 +141,17 @@ use index::sockets::Sockets;
 pub struct Registry {
     image: Image,
     index: Index,
-    /// The records that changed since the orders in which they go have followed.
+    /// The records that have changed since the expiry and eviction orders were last updated (see
+    /// `index::removal_order`).
     touched: ChangedRecords,
-    /// The first deadline of these records, or an earlier time.
+    /// A lower bound for the deadlines of the records in `touched`.
     soonest: Timestamp,
-    /// The records that changed since the last [`Self::take_changed`], but for those touched.
+    /// The records that have changed since the last [`Self::take_changed`]. A change is first noted
+    /// in `touched`, and moves here when the expiry and eviction orders are updated.
     changed: ChangedRecords,
-    /// Clients whose [`Client::is_abandoned`] may be out of date; empty once all is settled.
+    /// Clients whose [`Client::is_abandoned`] flag may be out of date. Settling empties this set.
     abandonment_checks: BTreeSet<Serial>,
+    // The remaining fields collect the `ApplyOutcome` of the proposal that is being applied.
     applied: Applied,
     ice_effects: Vec<IceEffect>,
     member_changes: Vec<MemberChange>,
@@ -138,7 +161,8 @@ pub struct Registry {
     order_results: Vec<(u64, Result<u64, RoomError>)>,
 }
 
-/// Two registries are equal if their images are: the rest is derived or passing.
+/// Two registries are equal if their images are equal. The other fields are derived from the image,
+/// or are temporary.
 impl PartialEq for Registry {
     fn eq(&self, other: &Self) -> bool {
         self.image == other.image
@@ -147,7 +171,7 @@ impl PartialEq for Registry {
 
 impl Eq for Registry {}
 
-/// The contents of the registry, in numbers.
+/// Counts of what the registry holds, over all chains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Clients, including those that are cut off.
@@ -169,12 +193,11 @@ pub struct Totals {
 }
 
 impl Registry {
-    /// Rebuilds a registry from its image.
-    ///
-    /// # Errors
-    /// If the records contradict each other: the image is damaged or of a newer make.
+    /// If the records contradict each other. That means that the image is damaged, or was written
+    /// by a newer version.
     pub fn from_image(image: Image) -> Result<Self, Violation> {
-        // To sort the sockets takes as long as the rest.
+        // Sorting the sockets takes as long as building all other indexes, so it gets its own
+        // thread.
         let (sockets, mut index) = thread::scope(|scope| {
             let sockets = scope.spawn(|| Sockets::of(&image));
             let index = Index::build(&image, Sockets::default());
@@ -183,6 +206,8 @@ impl Registry {
         index.sockets = sockets.unwrap_or_else(|panic| resume_unwind(panic));
         let [touched, changed] = [image.meta.next_serial; 2].map(ChangedRecords::since);
         let mut registry = Self { image, index, touched, changed, ..Self::default() };
+        // Settling restores the timers of open windows, which are not stored. A sound image was
+        // settled before it was saved, so this must produce no message and no event.
         registry.settle();
         registry.reorder();
         registry.index.rank_changed();
@@ -198,16 +223,18 @@ impl Registry {
         self.apply_all(proposal).applied
     }
 
-    /// Applies one proposal. Deterministic: equal registries stay equal.
+    /// Applies one proposal. This is deterministic: equal registries are still equal after applying
+    /// the same proposal.
     pub fn apply_all(&mut self, proposal: &Proposal) -> ApplyOutcome {
-        // Most commands send to a newcomer and its neighbour.
+        // Most commands send two messages: to a newcomer and to its neighbour.
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
         self.advance(proposal.at);
         let verdict = proposal.batch.map_or(Verdict::Applied, |batch| self.admit(batch));
         if verdict == Verdict::Applied {
             for command in &proposal.commands {
-                self.advance(proposal.at); // what the last one brought about may be due at once
+                // The previous command may have set a deadline that is already due.
+                self.advance(proposal.at);
                 self.execute(command);
                 self.settle();
                 self.extend_feed();
@@ -227,19 +254,21 @@ impl Registry {
         }
     }
 
-    /// Returns the records that changed since the last call, each as it was before; `None` stands
-    /// for one that is new. A serial that [`Image::records`] no longer holds was removed.
+    /// Returns the records that have changed since the last call, each with its earlier value, or
+    /// with `None` if the record is new. If [`Image::records`] no longer holds a returned serial,
+    /// that record was removed.
     pub fn take_changed(&mut self) -> BTreeMap<Serial, Option<Box<Record>>> {
         let next = ChangedRecords::since(self.image.meta.next_serial);
         std::mem::replace(&mut self.changed, next).all(&self.image.records).collect()
     }
 
-    /// Returns the registry at rest; a copy shares the records until either side changes them.
+    /// Returns the persistent state. Cloning it is cheap, because the clone shares the records
+    /// until either side changes them.
     pub fn image(&self) -> &Image {
         &self.image
     }
 
-    /// Log time of the last entry.
+    /// Returns the log time of the last applied entry.
     pub fn now(&self) -> Timestamp {
         self.image.meta.now
     }
@@ -268,12 +297,12 @@ impl Registry {
         lives.filter(|(id, life)| holds(*id, *life)).collect()
     }
 
-    /// Returns when the next deadline passes; a [`Command::Tick`] at that time carries it out.
+    /// Returns the time of the next deadline. A [`Command::Tick`] at that time processes it.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         self.index.timers.first().map(|(at, _)| at)
     }
 
-    /// Returns the contents in numbers, in constant time.
+    /// Returns the counts over all chains, in constant time.
     pub fn totals(&self) -> Totals {
         let chains = self.index.chains.len() as u64;
         Totals {
@@ -288,9 +317,9 @@ impl Registry {
         }
     }
 
-    /// Returns whether a batch is the next one of its instance's current incarnation. An instance's
-    /// commands take effect in the order in which it proposed them, so a disconnect cannot overtake
-    /// its CONNECT.
+    /// Accepts a batch only if it is the next batch of its instance's current incarnation, and
+    /// records its number. An instance's commands thus take effect exactly once and in the order in
+    /// which it proposed them, so a disconnect cannot overtake its CONNECT.
     fn admit(&mut self, batch: BatchId) -> Verdict {
         let known = self.image.meta.instances.entry(batch.instance).or_default();
         if batch.incarnation != known.incarnation {
@@ -306,6 +335,8 @@ impl Registry {
     }
 
     fn execute(&mut self, command: &Command) {
+        // An older replica would not understand a command of a rules version that is not yet in
+        // force, so every replica ignores it.
         if command.rules() > self.rules() {
             return;
         }
@@ -359,8 +390,9 @@ impl Registry {
         }
     }
 
-    /// Takes note of the cluster's members as an entry has made them: the numbers that were ever
-    /// in use, and the store of each.
+    /// Records the cluster's membership as of the log entry with index `entry`: the id and the
+    /// store of each instance. A known instance that is no longer listed is marked as removed by
+    /// that entry. Its record stays, so that its id is not used again.
     pub fn members_changed(
         &mut self,
         entry: u64,
@@ -379,12 +411,13 @@ impl Registry {
         }
     }
 
-    /// Returns the record of an instance; `None` if no entry ever named its number.
+    /// Returns the record of an instance; `None` if no log entry has ever named its id.
     pub fn instance(&self, instance: InstanceId) -> Option<&Instance> {
         self.image.meta.instances.get(&instance)
     }
 
-    /// Returns the history; `None` until the first leader has named it.
+    /// Returns the history id, which tells apart clusters that were bootstrapped under the same
+    /// cluster id. It is `None` until the first leader has chosen it.
     pub fn history(&self) -> Option<HistoryId> {
         self.image.meta.history
     }
@@ -400,6 +433,7 @@ impl Registry {
         }
     }
 
+    /// Upgrades to a newer rules version, and initialises the state that the new rules add.
     fn raise(&mut self, rules: Rules) {
         let before = self.rules();
         if rules > before {
@@ -413,8 +447,8 @@ impl Registry {
         }
     }
 
-    /// Changes settings or rules. Deadlines follow from them and from the records; such a change is
-    /// rare enough to derive them all again.
+    /// Changes the settings or the rules version. The deadlines of all records depend on both, and
+    /// such changes are rare, so this simply rebuilds the index.
     fn reconfigure(&mut self, change: impl FnOnce(&mut Meta)) {
         self.reorder();
         change(&mut self.image.meta);
@@ -428,6 +462,8 @@ impl Registry {
         serial
     }
 
+    /// Adds a record under a new serial. Records must be changed only through this method and the
+    /// methods below, which keep the index up to date.
     fn insert(&mut self, record: Record) -> Serial {
         let serial = self.next_serial();
         self.index.update(serial, None, Some(&record));
@@ -436,6 +472,7 @@ impl Registry {
         serial
     }
 
+    /// Removes a record. A client's account and attributes are removed with it.
     fn remove(&mut self, serial: Serial) -> Option<Record> {
         let record = self.image.records.remove(serial)?;
         self.index.update(serial, Some(&record), None);
@@ -465,7 +502,8 @@ impl Registry {
         });
     }
 
-    /// Changes what the index takes for fixed, as if the client went and came to its place.
+    /// Changes fields of a client that the index assumes to be constant, such as its sockets. The
+    /// client is removed from the index and inserted again, and keeps its position.
     fn reindex_client(&mut self, serial: Serial, change: impl FnOnce(&mut Client)) {
         let Some(record) = self.image.records.get_mut(serial) else { return };
         let old = record.clone();
@@ -479,7 +517,8 @@ impl Registry {
         self.applied.effects.push(Effect::Tell { session, message, then });
     }
 
-    /// Nothing more will come over a session, unless it is one of protocol 2: that stays.
+    /// Closes a session because it will get no further message. A session that represents a
+    /// protocol 2 client stays open.
     fn release(&mut self, session: SessionId, why: CloseReason) {
         if self.index.accounts.at(session).is_none() {
             self.applied.effects.push(Effect::Release { session, why });

@@ -1,4 +1,4 @@
-//! What an application's back end orders for a room (rules version 8).
+//! The orders by which an application's back end changes a room (rules version 8).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::base::{ids::ChainName, room::StateBytes};
 pub struct RoomOrder {
     /// The chain.
     pub chain: ChainName,
-    /// Drawn by the instance, which finds the result by it.
+    /// An id that the instance chooses, and uses to find the order's result.
     pub id: u64,
     /// The change.
     pub action: OrderAction,
@@ -32,32 +32,33 @@ impl RoomOrder {
 pub enum OrderAction {
     /// Replaces the state.
     SetState {
-        /// The version that was read.
+        /// The version that the back end last read. The write fails unless it is still current.
         version: u64,
         /// The new state.
         data: StateBytes,
     },
-    /// Closes the room, also while it is empty, or opens it.
+    /// Closes or opens the room. A room that is closed this way stays closed while it is empty.
     SetClosed(bool),
-    /// Removes somebody's clients, and keeps them out. A ban that lasts longer stays.
+    /// Removes the target's clients and bans the target. An existing ban is never shortened.
     Ban {
-        /// Whom.
+        /// The user or client to ban.
         target: BanTarget,
-        /// What they are told.
+        /// The reason that the banned clients are given.
         reason: String,
-        /// For how long, in milliseconds.
+        /// The length of the ban, in milliseconds.
         ban_ms: u64,
     },
-    /// Ends somebody's bans, whoever has ordered them.
+    /// Ends all bans of the target, whoever ordered them.
     Unban(BanTarget),
 }
 
-/// Whom a ban is about.
+/// The subject of a ban.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum BanTarget {
     /// A user, present or not.
     User(Arc<str>),
-    /// A client, also one that was removed. If it has a user, it stands for that.
+    /// A client, which may already have been removed. If it has a user, the ban applies to that
+    /// user.
     Client(Serial),
 }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::SecretHash;
 use crate::base::{codec, ids::ChainName};
 
-/// Deadlines and bounds of the registry. Times are milliseconds of log time; a bound counts as one
-/// at least.
+/// The timeouts and limits of the registry. Times are milliseconds of log time. A limit of 0 is
+/// treated as 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// How long the pending requests of a dead instance wait for their clients to reconnect.
@@ -16,26 +16,28 @@ pub struct Policy {
     pub gather_ms: u64,
     /// The timeout of a pending request.
     pub ask_ms_max: u64,
-    /// Time for which finished repair ids and EMNet entries are kept.
+    /// How long cached repair responses and EMNet entries are kept. It also applies to the state of
+    /// an empty room, to removals, and to resuming without a valid access token.
     pub retention_ms: u64,
     /// How long an inactive client without pending requests is kept; 0 means for ever.
     pub client_retention_ms: u64,
-    /// Clients in the registry, over all chains.
+    /// The most clients in the registry, over all chains.
     pub clients_max: u64,
-    /// Clients that one public source address may own while there are more than half of
-    /// `clients_max`.
+    /// The most clients of one public source address. It applies only while the registry holds more
+    /// than half of `clients_max`.
     pub clients_per_source_max: u64,
-    /// Repair ids of sockets that no chain knows that may wait; as many finished ones are
-    /// remembered, the oldest of the source that has the most go first.
+    /// The most waiting repair requests of unknown sockets, and separately the most cached repair
+    /// responses. Beyond it, the source with the most entries loses its oldest entry.
     pub repairs_max: u64,
-    /// Repair ids that one public source address may have waiting while there are more than half
-    /// of `repairs_max`. They need a connection each, of which an instance lets one address have
-    /// 256.
+    /// The most waiting repair requests of unknown sockets from one public source address. It
+    /// applies only while more than half of `repairs_max` are waiting. Each request needs its own
+    /// connection, and by default an instance allows an address 256 connections.
     pub repairs_per_source_max: u64,
-    /// EMNet entries; at most 900,000 of the million ids, so that a free one is quickly found.
+    /// The most EMNet entries. It may be at most 900,000 of the million ids, so that a free id is
+    /// found quickly.
     pub peers_max: u64,
-    /// EMNet entries that one public source address may have while there are more than half of
-    /// `peers_max`.
+    /// The most EMNet entries of one public source address. It applies only while there are more
+    /// than half of `peers_max`.
     pub peers_per_source_max: u64,
 }
 
@@ -46,7 +48,7 @@ pub struct JoinPolicy {
     pub chain: ChainName,
     /// The hash of the token that each of its clients needs; `None` if none is needed.
     pub token: Option<SecretHash>,
-    /// The most clients of protocol 2 that may be connected at one time; `None` for any number.
+    /// The most protocol 2 clients that may be connected at the same time; `None` for no limit.
     pub connected_max: Option<u64>,
     /// Whether it takes legacy clients, which have no token.
     pub takes_legacy: bool,
@@ -54,8 +56,9 @@ pub struct JoinPolicy {
     /// This overrides [`Self::takes_legacy`].
     #[serde(with = "codec::Since::<4>")]
     pub requires_encryption: bool,
-    /// Whether only clients with keys may join, which are then told to refuse all that is unsigned
-    /// or unsealed. This overrides [`Self::takes_legacy`].
+    /// Whether only clients with keys may join. They are then told to refuse messages that are
+    /// unverified, or are addressed and not encrypted to them. This overrides
+    /// [`Self::takes_legacy`].
     #[serde(with = "codec::Since::<7>")]
     pub is_strict: bool,
 }
@@ -67,25 +70,26 @@ impl JoinPolicy {
     }
 }
 
-/// A version of the rules by which entries are applied. It is the cluster's, not a binary's: every
-/// replica applies an entry by the rules in force at that entry, even if it knows newer ones.
+/// A version of the rules by which log entries are applied. The version belongs to the cluster, not
+/// to a binary: every replica applies an entry by the rules in force at that entry, even if it
+/// supports newer rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Rules(pub u32);
 
 impl Rules {
-    /// The first version that the log knows of; version 0.2.0 had no such number.
+    /// The oldest version that a log can name. Release 0.2.0 had no rules version.
     pub const FIRST: Self = Self(codec::FIRST);
-    /// Brings probes, abandoned clients, superseded requests and shorter hold-downs.
+    /// Adds probes, abandoned clients, superseded requests and shorter hold-downs.
     pub const V3: Self = Self(3);
-    /// Brings the `ice` capability: signalling, placeholder addresses and required encryption.
+    /// Adds the `ice` capability: signalling, placeholder addresses and required encryption.
     pub const V4: Self = Self(4);
-    /// Brings the member list and the host.
+    /// Adds the member list and the host.
     pub const V5: Self = Self(5);
     /// Keeps chains unchanged through a failure of the service, and probes past silent clients.
     pub const V6: Self = Self(6);
-    /// Binds keys and users to members, and brings strict chains and rooms.
+    /// Binds keys and users to members, and adds strict chains and rooms.
     pub const V7: Self = Self(7);
-    /// Brings grants and the orders of a back end, and keeps members that never had a partner.
+    /// Adds grants and the orders of a back end, and keeps members that never had a partner.
     pub const V8: Self = Self(8);
     /// Extends a recovery while the service is behind.
     pub const V9: Self = Self(9);
@@ -104,27 +108,29 @@ impl Default for Rules {
     }
 }
 
-/// An IPv6 /48 gets the quota of this many sources. That serves a site whose users have a /64 each,
-/// and limits an attacker with 65,536 of them to four addresses' worth.
+/// An IPv6 /48 gets the quota of this many sources. That is enough for a site whose users have a
+/// /64 each. It also limits an attacker who owns all 65,536 /64s of a /48 to four quotas.
 pub(super) const NETWORK_SHARES: u64 = 4;
 
-/// A repaired link that is reported lost within this many milliseconds causes a hold-down (rule 7).
-/// It depends on how soon clients detect a loss, not on how long a gap may wait.
+/// A relink that is reported as lost within this many milliseconds is *short*, and causes a
+/// hold-down (rule 7). The value follows from how long clients take to detect a loss, so it does
+/// not depend on the gather window.
 pub(super) const SHORT_MS: u32 = 60_000;
 
-/// The same for the sockets of protocol 2 clients, from rules version 3 on. They notice a dead link
-/// within five seconds, so a link that lasted longer has worked.
+/// Replaces [`SHORT_LINK_MS`] for the sockets of protocol 2 clients, from rules version 3 on. They
+/// notice a dead link within five seconds, so a link that lasted ten seconds has worked.
 pub(super) const SHORT_V2_MS: u32 = 10_000;
 
 /// How much longer a hold-down lasts than the link that caused it (rule 7), in milliseconds.
 pub(super) const HOLD_DOWN_MS: u32 = 5_000;
 
-/// The time that a half-closed client's kernel has to take what it was offered (rule 15), in
-/// milliseconds. That is a matter of networks, and not of how soon clients notice a loss.
+/// How long a half-closed client's kernel has to acknowledge an offer (rule 15), in milliseconds.
+/// This depends on network latency, so it is independent of the gather window.
 pub(super) const OFFER_MS: u32 = 5_000;
 
-/// The time in which a client that may have read its offer comes back after a reset (rule 15), in
-/// milliseconds. Most of those that reset have exited, and newcomers wait behind them.
+/// How long an offer stands after its recipient's connection was reset (rule 15), in milliseconds.
+/// The client may have read the offer and reconnect. The time is short, because most such clients
+/// have exited, and newcomers wait behind them.
 pub(super) const RETURN_MS: u32 = 2_000;
 
 impl Policy {

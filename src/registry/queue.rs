@@ -1,6 +1,9 @@
 //! A command that is queued for the proposer, and its cancellation when the client disconnects.
-//! Without a leader a request can wait for seconds. Applied after that, it could undo a link that
-//! another instance has given the client meanwhile.
+//!
+//! Without a leader, a request can wait in the queue for seconds, and its client may give up and
+//! retry elsewhere. If the request were still applied, it could undo a link that another instance
+//! has given the client meanwhile. So the session holds a [`Claim`] on the request, and the
+//! proposer skips a request whose claim has been dropped.
 
 use std::{
     fmt::Debug,
@@ -11,8 +14,9 @@ use std::{
 
 use crate::registry::Command;
 
-/// A request's age is reported only beyond this delay, and without it. That keeps ordinary requests
-/// in their short encoding, and absorbs the coarse clock of the kernel's measurement.
+/// A request's age is reported only if it exceeds this tolerance, and the tolerance is subtracted.
+/// That keeps ordinary requests in their short encoding, and absorbs the error of the kernel's
+/// coarse clock.
 const AGE_TOLERANCE: Duration = Duration::from_millis(50);
 
 /// A command in the queue, or on its way into the log.
@@ -20,37 +24,38 @@ const AGE_TOLERANCE: Duration = Duration::from_millis(50);
 pub struct Queued {
     /// The command.
     pub command: Command,
-    /// `None` if it counts even when the client goes.
+    /// The claim that keeps the command wanted; `None` if a disconnect does not cancel it.
     claim: Option<Weak<()>>,
-    /// Has the request before it count as long as this one waits.
+    /// Keeps the preceding request wanted while this command is queued (see [`Claim::behind`]).
     _before: Option<Arc<()>>,
-    /// When the request reached this host, if the registry is to know its age.
+    /// When the request reached this host. It is set only if the registry needs the request's age.
     arrived: Option<Instant>,
     observer: Option<Arc<dyn CommandObserver>>,
 }
 
-/// Is told of a command's way into the log.
+/// Receives notifications of a command's progress into the log.
 pub(crate) trait CommandObserver: Debug + RefUnwindSafe + Send + Sync {
-    /// The command is about to go to a leader. Returns false to leave it out.
+    /// Called before the command is sent to a leader. Returning false skips the command.
     fn begin_attempt(&self) -> bool;
 
-    /// The command's batch is committed, at this index of the log or before.
+    /// Called when the command's batch is committed, at this log index or earlier.
     fn handle_commit(&self, index: u64);
 }
 
-/// The handle of a session while its client waits for the result of a request. Dropping it takes
-/// the request back, unless it has gone to a leader by then.
+/// A handle that a session holds while its client waits for the result of a request. Dropping it
+/// cancels the request, unless the request has already been sent to a leader.
 #[derive(Debug, Default)]
 pub struct Claim(Arc<()>);
 
 impl Claim {
-    /// Returns a request for the queue that counts until this is dropped.
+    /// Wraps a command so that dropping this claim cancels it.
     pub fn on(&self, command: Command) -> Queued {
         Queued { claim: Some(Arc::downgrade(&self.0)), ..command.into() }
     }
 
-    /// Returns a request that counts even when the client goes, as does from then on the one that
-    /// this is for: it means nothing without it.
+    /// Wraps a command that depends on this claim's request. The command is never cancelled. It
+    /// makes no sense without the earlier request, so that request can no longer be cancelled
+    /// either.
     pub fn behind(&self, command: Command) -> Queued {
         Queued { _before: Some(Arc::clone(&self.0)), ..command.into() }
     }
@@ -75,7 +80,7 @@ impl Queued {
         }
     }
 
-    /// Records that the command goes to a leader now. Returns false if it was taken back.
+    /// Records that the command is being sent to a leader. Returns false if it was cancelled.
     pub(crate) fn begin_attempt(&self) -> bool {
         self.is_wanted() && self.observer.as_ref().is_none_or(|observer| observer.begin_attempt())
     }
@@ -87,13 +92,13 @@ impl Queued {
         }
     }
 
-    /// Returns whether the command still counts.
+    /// Returns whether the command has not been cancelled.
     pub fn is_wanted(&self) -> bool {
         self.claim.as_ref().is_none_or(|claim| claim.strong_count() > 0)
     }
 }
 
-/// A command that counts even when the client goes.
+/// Wraps a command that a disconnect does not cancel.
 impl From<Command> for Queued {
     fn from(command: Command) -> Self {
         Self { command, claim: None, _before: None, arrived: None, observer: None }

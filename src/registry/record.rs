@@ -17,31 +17,31 @@ use crate::base::{
     },
 };
 
-/// One thing that the registry knows.
+/// One unit of the registry's stored state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A client of a chain. Its serial is its place, within a [`Section`].
+    /// A client of a chain. Within a [`Section`], clients are ordered by their serials.
     Client(Client),
-    /// A socket that no chain knows and that waits for the other one with the same repair id.
+    /// A socket that belongs to no known client, and waits for another socket with the same repair
+    /// id.
     Caller(Caller),
-    /// The answer that one caller of a repair id got, for its retries.
+    /// The response to a RECONNECT, cached for retries.
     Answer(Answer),
     /// An EMNet entry.
     Peer(Peer),
-    /// A part of a run of clients, in a chain whose clients are not all in the order of their
-    /// serials.
+    /// A part of a run of clients. Only a chain that has been cut or reordered has sections.
     Section(Section),
     /// The part of a client that only protocol 2 has.
     Account(Box<Account>),
     /// The join policy of a chain.
     Terms(Box<JoinPolicy>),
-    /// What the hosts of a chain have set.
+    /// The state, closing and bans of a chain's room.
     #[serde(with = "codec::Only::<7>")]
     Room(Box<Room>),
     /// The user of a protocol 2 client, and the data that it has changed.
     #[serde(with = "codec::Only::<7>")]
     Attributes(Box<Attributes>),
-    /// A node whose seat a newer one of its user has taken.
+    /// A node that a newer node of the same user has replaced.
     #[serde(with = "codec::Only::<8>")]
     Replaced(Box<ReplacedNode>),
 }
@@ -59,14 +59,15 @@ pub struct Client {
     pub source: Source,
     /// When it took its place in the path.
     pub joined: Timestamp,
-    /// When it was last active.
+    /// When it was last active, for example by sending a request or getting a partner.
     pub refreshed: Timestamp,
-    /// The connection over which it last asked.
+    /// The session of its most recent request.
     pub session: SessionId,
-    /// Whether it counts as first: nothing is known of those before it.
+    /// Whether it counts as the first client although others precede it, because its tail has
+    /// waited for a gather window and none of them has responded (rule 12).
     pub is_marked: bool,
-    /// Whether it speaks protocol 2 and has neither a session nor a live partner. It has been so
-    /// since [`Self::refreshed`].
+    /// Whether it speaks protocol 2 and has neither a session nor a live partner (rule 24). If so,
+    /// [`Self::refreshed`] is the time at which it became abandoned.
     #[serde(with = "codec::Since::<3>")]
     pub is_abandoned: bool,
     /// The state of its head.
@@ -80,44 +81,46 @@ pub struct Client {
 pub enum Side {
     /// It has no partner and no pending request.
     Open(Past),
-    /// It waits for a partner. Few do, so the request is allocated separately, and copies of the
-    /// record share it.
+    /// It waits for a partner. Few sockets wait at any time, so the request is allocated separately
+    /// to keep the record small. Copies of the record share the allocation.
     Asking(Arc<PendingRequest>),
-    /// It is linked with the facing socket of the neighbour in the path.
+    /// It is linked with the facing socket of the neighbour in its run.
     Linked {
-        /// Since when.
+        /// When the link was made.
         since: Timestamp,
         /// The cause of the link.
         by: LinkedBy,
     },
     /// It was paired by a repair id with a socket that is not its neighbour.
     Paired {
-        /// That socket; boxed, because few are paired.
+        /// The partner's socket. It is boxed because pairs are rare.
         partner: Box<Socket>,
-        /// Since when.
+        /// When the pair was made.
         since: Timestamp,
     },
 }
 
-/// The memory of a socket without a partner: how it lost the last one.
+/// How a socket without a partner lost its last partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Past {
-    /// It never had one.
+    /// The socket has never had a partner.
     New,
-    /// It lost it.
+    /// The socket lost its partner, and no report is remembered.
     Lost,
-    /// One of the two reported the other lost.
+    /// The socket or its partner reported the other as lost.
     Parted(Parting),
 }
 
 /// The end of a link or a pair through a report by one side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parting {
-    /// The partner of before.
+    /// The client that was the partner.
     pub from: Serial,
     /// When the report was made.
     pub since: Timestamp,
-    /// The time that they had been partners, if a repair had made them so; else the most there is.
+    /// How long the link had lasted, if it was a relink ([`LinkedBy::Again`]) that may cause a
+    /// hold-down (rule 7). An offer that a former partner did not accept counts as a relink of 5 s
+    /// (rule 15). In all other cases this is a very large value, usually `u32::MAX`.
     pub lasted_ms: u32,
     /// Whether the partner reported this client, which has sent no request since.
     pub is_reported: bool,
@@ -128,17 +131,17 @@ pub struct Parting {
 pub struct PendingRequest {
     /// The session that gets the response.
     pub session: SessionId,
-    /// Orders the requests: a later one has a higher number.
+    /// Orders the requests: a later request has a higher number.
     pub number: Serial,
     /// When it began to wait.
     pub since: Timestamp,
-    /// When it is given up.
+    /// When it times out.
     pub until: Timestamp,
-    /// The request, which decides the form of the answer.
+    /// The kind of request, which decides the format of the response.
     pub request: Request,
     /// The state of the connection.
     pub line: ConnectionState,
-    /// The last partner that the socket had.
+    /// How the socket lost its last partner.
     pub past: Past,
 }
 
@@ -151,7 +154,7 @@ pub enum PendingRef {
     Caller(Serial),
 }
 
-/// The request of a socket.
+/// The message by which a socket asked for a partner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// By CONNECT.
@@ -174,29 +177,30 @@ pub enum ConnectionState {
     Detached,
 }
 
-/// A socket that no chain knows and that waits for its repair id.
+/// A RECONNECT for a socket that belongs to no known client (rule 13). It waits for another request
+/// with the same repair id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// The orphaned socket.
+    /// The socket that has lost its partner.
     pub socket: Socket,
-    /// The source address that owns the wait.
+    /// The source address that sent the request, and may retry it.
     pub source: Source,
-    /// The wait itself; its request carries the id.
+    /// The pending request, which holds the repair id.
     pub ask: PendingRequest,
 }
 
-/// The answer that one caller of a repair id got.
+/// The response to a RECONNECT, cached so that a retry gets the same partner (rule 14).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
-    /// The id.
+    /// The repair id of the request.
     pub id: RepairId,
-    /// The caller's socket.
+    /// The socket that the request was for.
     pub socket: Endpoint,
     /// The source address that may retry.
     pub source: Source,
     /// The partner in the answer.
     pub partner: Socket,
-    /// When it is forgotten.
+    /// When the cached response expires.
     pub until: Timestamp,
 }
 
@@ -205,21 +209,23 @@ pub struct Answer {
 pub struct Peer {
     /// The number that ASK_IP names.
     pub id: PeerId,
-    /// The source address that gave it.
+    /// The source address that added the entry.
     pub source: Source,
     /// The text that ADD_PEER gave.
     pub address: String,
-    /// When it is forgotten.
+    /// When the entry expires.
     pub until: Timestamp,
-    /// The rules by which it was made, from the made-up version 12 on.
+    /// The rules version that created the entry. Only the test-only version 12 sets it.
     #[cfg(feature = "rules-3")]
     #[serde(with = "codec::Since::<12>")]
     pub made_by: Option<Rules>,
 }
 
-/// A part of a run: all clients of the chain whose serials are in a range. A chain whose clients
-/// are one run in the order of their serials has none; otherwise its sections hold every serial of
-/// a client once. The section without an end takes newcomers, and its run is the path.
+/// A part of a run: all clients of the chain whose serials are in a range.
+///
+/// A chain has no sections while its clients form a single run in the order of their serials.
+/// Otherwise every client is in exactly one section. Newcomers join the *open* section, whose range
+/// has no end, and the run of that section is the path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Section {
     /// The chain.
@@ -237,13 +243,13 @@ pub struct Section {
 /// Why a run is cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
-    /// Since when.
+    /// When the run was cut off.
     pub since: Timestamp,
-    /// Why.
+    /// The reason for the cut.
     pub cause: Cause,
 }
 
-/// The few values beside the records.
+/// The registry's global state: everything that is stored and is not a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// Log time of the last entry.
@@ -254,7 +260,7 @@ pub struct Meta {
     pub policy: Policy,
     /// The record of each instance.
     pub instances: BTreeMap<InstanceId, Instance>,
-    /// The history; `None` until the first leader has drawn it.
+    /// The cluster's history id; `None` until the first leader has chosen it at random.
     pub history: Option<HistoryId>,
     /// The rules version by which entries are applied.
     pub rules: Rules,
@@ -264,19 +270,19 @@ pub struct Meta {
     /// When the recovery from the service's latest failure ends or ended.
     #[serde(with = "codec::Since::<6>")]
     pub recovery_until: Option<Timestamp>,
-    /// The key for certificates; `None` until it is drawn.
+    /// The key that signs members' certificates; `None` until it has been generated.
     #[serde(with = "codec::Since::<7>")]
     pub issuer: Option<IssuerSeed>,
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the made-up version 12.
+    /// Counters of the test-only rules version 12.
     #[cfg(feature = "rules-3")]
     #[serde(with = "codec::Since::<12>")]
     pub marks: super::Marks,
 }
 
-/// What decides whether a recovery is extended (rule 39).
+/// The progress of a recovery, which decides whether it is extended (rule 39).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RecoveryProgress {
@@ -290,25 +296,25 @@ pub struct RecoveryProgress {
 pub struct Instance {
     /// Its current incarnation.
     pub incarnation: Incarnation,
-    /// Its batches are applied up to this number.
+    /// The number of the last batch that was applied in this incarnation.
     pub batches_through: u64,
-    /// The store under this raft id, once an entry has recorded it; it never changes again.
+    /// The id of the instance's store. It is recorded once, and is cleared only by a restore.
     pub store: Option<StoreId>,
-    /// The entry that removed it from the cluster; the number is not used again.
+    /// The index of the log entry that removed it from the cluster. Its id is not used again.
     pub removed_by: Option<u64>,
 }
 
-/// A registry at rest: what a snapshot holds, and what the image on disk holds.
+/// The persistent state of a registry. Snapshots and the image on disk hold exactly this.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Image {
-    /// The values beside the records.
+    /// The global state.
     pub meta: Meta,
     /// All records.
     pub records: Table<Record>,
 }
 
 impl Record {
-    /// Returns the client, if it is one.
+    /// Returns the client, if this record is a client.
     pub fn client(&self) -> Option<&Client> {
         if let Self::Client(client) = self { Some(client) } else { None }
     }
@@ -318,7 +324,7 @@ impl Record {
         if let Self::Client(client) = self { Some(client) } else { None }
     }
 
-    /// Returns the wait of a socket that no chain knows, if it is one.
+    /// Returns the caller, if this record is a caller.
     pub fn caller(&self) -> Option<&Caller> {
         if let Self::Caller(caller) = self { Some(caller) } else { None }
     }
@@ -335,7 +341,7 @@ impl Record {
         if let Self::Attributes(attributes) = self { Some(attributes) } else { None }
     }
 
-    /// Returns the section, if it is one.
+    /// Returns the section, if this record is a section.
     pub(super) fn section(&self) -> Option<&Section> {
         if let Self::Section(section) = self { Some(section) } else { None }
     }
@@ -366,7 +372,7 @@ impl Client {
         }
     }
 
-    /// Returns its head and its tail, as a [`super::RegistryEvent`] is about them.
+    /// Returns its head and its tail, in the form of [`super::RegistryEvent::about`].
     pub(super) fn sockets(&self) -> [Option<Endpoint>; 2] {
         [Some(self.head.0.endpoint()), Some(self.tail.0.endpoint())]
     }
@@ -396,8 +402,9 @@ impl Client {
         self.sides().iter().any(|side| side.is_reported())
     }
 
-    /// Returns its eviction rank. Losing a partner does not raise it: an attacker could cause that
-    /// for any number of clients by getting its own evicted.
+    /// Returns how readily the client is evicted (rule 19). Losing a partner does not make eviction
+    /// more likely, because an attacker could cause such losses for any number of clients by
+    /// getting its own clients evicted.
     pub(super) fn spare(&self) -> EvictionRank {
         let is_lone = |side: &&Side| matches!(side, Side::Open(Past::New)) || side.is_reported();
         if !self.is_silent() {
@@ -411,10 +418,12 @@ impl Client {
         }
     }
 
-    /// Returns when it is forgotten, if it stays silent; `None` if never. A client without a
-    /// partner is rather dead; any other one may have been linked long ago, and be well. But two
-    /// hostile neighbours can report one that is alive, so it is remembered as long as a neighbour
-    /// may wait for it to notice.
+    /// Returns when the client expires if it stays silent; `None` if it never expires (rule 18).
+    ///
+    /// A client with a partner gets the long client retention, because a healthy legacy client
+    /// sends nothing while its links work. A client without a partner is probably dead, and expires
+    /// sooner. But two hostile neighbours can report a live client, so it is kept at least as long
+    /// as a neighbour's request may wait for it to notice, unless the client retention is shorter.
     pub fn forgotten_at(&self, policy: &Policy) -> Option<Timestamp> {
         if self.is_idle() {
             let reported = self.sides().into_iter().filter_map(Side::reported_at);
@@ -427,23 +436,25 @@ impl Client {
 }
 
 impl Parting {
-    /// The value of `lasted_ms` once the absence of either client has explained the report. It is
-    /// far too long to be short. A flag would be clearer, but a field cannot be added to this
-    /// released type.
+    /// The value of `lasted_ms` once the absence of either client has explained why the link
+    /// failed. It is far too large to cause a hold-down, and differs from `u32::MAX` so that it can
+    /// be recognised. A flag would be clearer, but a field cannot be added to this released type.
     pub(super) const EXPLAINED_MS: u32 = 1 << 31;
 
     /// Returns when the hold-down (rule 7) that this report causes ends, if it causes one.
     ///
-    /// A client that responds to no neighbour still sends a request whenever one reports it. Both
-    /// reports count only if they overlap, so each hold-down outlasts the time that detection took,
-    /// and one neighbour is still waiting when the other reports.
+    /// A faulty client may ignore its neighbours and still ask for a relink whenever a neighbour
+    /// reports it. It is bypassed only if both neighbours wait at the same time. So a hold-down
+    /// lasts longer than it took to detect the failure, and the first neighbour is still waiting
+    /// when the second reports. For example, a relink that is reported after 4 s causes a hold-down
+    /// of 9 s.
     pub(super) fn hold_down_ends(&self) -> Option<Timestamp> {
         let is_short = self.lasted_ms < SHORT_MS;
         is_short.then(|| self.since.plus_ms((self.lasted_ms + HOLD_DOWN_MS).into()))
     }
 
-    /// Returns the same report with a later time, for a reported socket that now requests another
-    /// partner.
+    /// Returns this report as if the reported socket had made it itself at `now`. The time that the
+    /// socket took to notice the loss is added to `lasted_ms`.
     pub(super) fn at_time(self, now: Timestamp) -> Self {
         let noticed_ms = u32::try_from(now.ms_since(self.since)).unwrap_or(u32::MAX);
         let lasted_ms = self.lasted_ms.saturating_add(noticed_ms);
@@ -460,7 +471,7 @@ impl Side {
         }
     }
 
-    /// Returns whether it never had a partner.
+    /// Returns whether the socket has never had a partner.
     pub(super) fn is_new(&self) -> bool {
         match self {
             Self::Open(past) => *past == Past::New,
@@ -488,16 +499,18 @@ impl Side {
     }
 }
 
-/// The eviction order within one quota: reported or new clients first, then silent ones, then any.
+/// The eviction order within one quota: reported or new clients first, then other silent clients,
+/// then waiting clients. The order of the variants matters, because `index::quotas` sorts by it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EvictionRank {
-    /// An abandoned client, or an entry that is no client. The oldest goes; of others the newest.
+    /// The rank in the tables that evict their oldest entry: abandoned clients, and all records
+    /// that are not clients. In the other ranks, the newest client is evicted.
     Aging,
     /// A client with a pending request, most likely over a live connection.
     Asks,
     /// A client that is silent.
     Silent,
-    /// A client that is silent, and whose partners, one or two, reported it to be gone.
+    /// A silent client without a partner, which each former partner has reported as lost.
     Reported,
     /// A client that is silent and never had a partner.
     New,

@@ -5,9 +5,9 @@
 //! backup. If the new cluster issued them again, an outdated write would pass its version check, a
 //! ban would hit another user, and nodes would discard new links as stale.
 //!
-//! Two restores share nothing but the backup and the clock. So a restored cluster counts on from
-//! the Unix time in microseconds. No cluster issues a million serials a second, so that number is
-//! above all earlier serials.
+//! Two restores share nothing but the backup and the clock. So a restored cluster continues its
+//! serials from the Unix time in microseconds. No cluster issues a million serials a second, so
+//! that number is above all earlier serials.
 
 use std::ops::Range;
 
@@ -17,7 +17,8 @@ use super::{Registry, Serial};
 /// leaves room below 2^53, above which a number is not exact in JavaScript.
 const PLAUSIBLE_TIMES: Range<u64> = 1 << 50..7 << 50;
 
-/// The least gap behind the backup's serials if the clock is wrong: years of a busy cluster.
+/// If the clock is implausible, at least this many serials are skipped after the backup's last
+/// serial. A busy cluster takes years to issue that many.
 const SERIALS_SKIPPED: u64 = 1 << 40;
 
 fn first_serial(of_backup: Serial, unix_micros: u64) -> Serial {
@@ -29,9 +30,10 @@ fn first_serial(of_backup: Serial, unix_micros: u64) -> Serial {
 }
 
 impl Registry {
-    /// Ends the cluster's history, so that a new cluster with other stores can continue from this
-    /// registry. The ids of the instances stay known, so that none is used again; the next
-    /// [`Self::members_changed`] names the instance that continues.
+    /// Prepares this registry, taken from a backup, to be continued by a new cluster with other
+    /// stores. It ends all memberships, clears the history id, and advances the serials according
+    /// to the Unix time `unix_ms`. The ids of the old instances stay known, so that none is reused.
+    /// The next [`Self::members_changed`] names the instance that continues.
     pub fn leave_history_at(&mut self, unix_ms: u64) {
         self.end_all_memberships();
         let meta = &mut self.image.meta;
@@ -42,7 +44,7 @@ impl Registry {
         }
     }
 
-    /// Like [`Self::leave_history_at`] without a clock: two copies of one registry then go on to
+    /// Like [`Self::leave_history_at`], but without a clock. Two restores of the same backup then
     /// issue the same serials.
     pub fn leave_history(&mut self) {
         self.leave_history_at(0);

@@ -11,29 +11,32 @@ use crate::base::{
     room::{Grants, RoomAction, RoomError, StateBytes},
 };
 
-/// What a room, and each removal in it, counts beside its text.
+/// The fixed overhead, in bytes, that a room and each of its removals count towards the storage
+/// limits.
 const ENTRY_BYTES: u64 = 256;
 
-/// What the hosts of a chain have set. Only a chain that has any of it has this record.
+/// The state, closing, removals and bans of a chain. A chain that has none of these has no such
+/// record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Room {
     /// The chain.
     pub chain: ChainName,
-    /// The source address that it counts against: that of the client which it began with.
+    /// The source address whose quota the room is charged to: the source that created the record.
     pub source: Source,
-    /// Its document.
+    /// The room's replicated document.
     pub state: StoredState,
     /// Whether it refuses newcomers.
     pub is_closed: bool,
-    /// The members that were removed lately, the oldest first.
+    /// The members that were removed recently, the oldest first.
     pub removals: Vec<Removal>,
-    /// While the chain has no client: when the state ends.
+    /// When the state expires. It is set only while the chain has no client.
     pub empty_until: Option<Timestamp>,
-    /// Whether the back end has closed it. That holds without a member, and against the host.
+    /// Whether the back end has closed the room. It then stays closed without members, and a host
+    /// cannot open it without being a moderator.
     #[serde(with = "codec::Since::<8>")]
     pub is_held: bool,
-    /// The back end's bans. Unlike removals, none makes way for another.
+    /// The back end's bans. Unlike a removal, a ban is never evicted to make room for another.
     #[serde(with = "codec::Since::<8>")]
     pub bans: Vec<Ban>,
 }
@@ -42,18 +45,18 @@ pub struct Room {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Ban {
-    /// A user, or a client that had none.
+    /// The banned user, or the banned client if it had no user.
     pub target: BanTarget,
-    /// The secret of such a client.
+    /// The client's secret, if the target is a client.
     pub secret: Option<SecretHash>,
-    /// What it is told.
+    /// The reason that a refused client is given.
     pub reason: String,
     /// When it ends.
     pub until: Timestamp,
 }
 
-/// A node whose seat a newer one of its user has taken. If it has slept through that, it must not
-/// take the seat back.
+/// A node that a newer node of the same user has replaced (rule 37). It is remembered so that it
+/// cannot take its seat back if it slept through the replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReplacedNode {
@@ -63,11 +66,11 @@ pub struct ReplacedNode {
     pub user: Arc<str>,
     /// Its secret.
     pub secret: SecretHash,
-    /// A later run with that secret is a newer node.
+    /// The process that was replaced. Another process with the same secret counts as a newer node.
     pub run: ProgramRun,
-    /// When it is forgotten.
+    /// When this record expires.
     pub until: Timestamp,
-    /// The client that it was. Nodes that connect are told to refuse that client's messages.
+    /// The id of its former client. Nodes that connect are told to refuse that client's messages.
     #[serde(with = "codec::Since::<10>")]
     pub client: Option<Serial>,
 }
@@ -88,24 +91,26 @@ pub struct StoredState {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Removal {
-    /// The client that it was.
+    /// The id of the removed client.
     pub client: Serial,
     /// Its secret.
     pub secret: SecretHash,
     /// Its user, if it had one.
     pub user: Option<Arc<str>>,
-    /// What it is told.
+    /// The reason that the client is given.
     pub reason: String,
-    /// Whether an operator has removed it, and not the host.
+    /// Whether an operator or a back end removed it, rather than a member.
     pub is_by_operator: bool,
     /// Until when neither the secret nor the user may join.
     pub banned_until: Timestamp,
-    /// Until when nodes that connect are told of it; not before the ban ends.
+    /// When this record expires, which is never before the ban ends. Until then, nodes that connect
+    /// are told of the removal.
     pub until: Timestamp,
     /// Whether a moderator has removed it.
     #[serde(with = "codec::Since::<8>")]
     pub is_by_moderator: bool,
-    /// The run that is refused even after the ban, because it may not have heard of its removal.
+    /// The process that is refused even after the ban, because it may not have heard of its
+    /// removal.
     #[serde(with = "codec::Since::<8>")]
     pub run: Option<ProgramRun>,
 }
@@ -124,7 +129,7 @@ impl Room {
         }
     }
 
-    /// Returns what it counts against the limits.
+    /// Returns the bytes that the room counts towards the storage limits.
     pub(super) fn bytes(&self) -> u64 {
         let entries = (self.removals.len() + self.bans.len()) as u64;
         ENTRY_BYTES + self.state.data.0.len() as u64 + entries * Removal::BYTES
@@ -142,7 +147,7 @@ impl Room {
             && self.bans.is_empty()
     }
 
-    /// Returns all who are kept out, each with the end and the reason of the longest ban.
+    /// Returns every banned user or client, with the end and the reason of its longest ban.
     pub(crate) fn banned(&self, now: Timestamp) -> BTreeMap<BanTarget, (Timestamp, &str)> {
         let removed = self.removals.iter().map(|it| (it.target(), (it.banned_until, &*it.reason)));
         let banned = self.bans.iter().map(|it| (it.target.clone(), (it.until, &*it.reason)));
@@ -160,12 +165,12 @@ impl Removal {
         self.user.clone().map_or(BanTarget::Client(self.client), BanTarget::User)
     }
 
-    /// With the longest user and reason.
+    /// The bytes that a removal or a ban counts as. It allows for the longest user name and reason.
     pub(super) const BYTES: u64 = 2 * ENTRY_BYTES;
 }
 
-/// What a client has beside its [`super::Account`]. It is a separate record, so that others do not
-/// pay for it.
+/// The optional state of a protocol 2 client, beside its [`super::Account`]. It is a separate
+/// record, so that clients without such state need no memory for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Attributes {
@@ -175,13 +180,13 @@ pub struct Attributes {
     pub chain: ChainName,
     /// The user that its access token has named.
     pub user: Option<Arc<str>>,
-    /// The data that it has set since it joined. Its profile keeps that of its CONNECT, by which a
-    /// resume is told from a restart.
+    /// The member data that it has set since it joined. Its profile keeps the data from its
+    /// CONNECT, because comparing that data distinguishes a resume from a restart (rule 35).
     pub data: Option<String>,
-    /// Those of its last valid access token.
+    /// The grants of its last valid access token.
     #[serde(with = "codec::Since::<8>")]
     pub grants: Grants,
-    /// Whether it has come over a WebSocket.
+    /// Whether it connected over a WebSocket, as a web page does.
     #[serde(with = "codec::Since::<8>")]
     pub is_page: bool,
     /// Its last successful change of the room.
@@ -215,7 +220,7 @@ impl Attributes {
     }
 }
 
-/// A CONNECT, with what the instance has made of its access token.
+/// A CONNECT, with the result of the instance's check of its access token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CheckedSignIn {
@@ -225,13 +230,13 @@ pub struct CheckedSignIn {
     pub keys: Option<BoundKeys>,
     /// What the token allows.
     pub access: TokenAccess,
-    /// What a valid one grants beside that.
+    /// The grants of the token, if it is valid.
     #[serde(with = "codec::Since::<8>")]
     pub grants: Grants,
 }
 
 impl CheckedSignIn {
-    /// Joins the three.
+    /// Creates a checked CONNECT without grants.
     pub fn new(request: SignIn, keys: Option<BoundKeys>, access: TokenAccess) -> Self {
         Self { request, keys, access, grants: Grants::default() }
     }
@@ -245,7 +250,7 @@ pub enum TokenAccess {
     Granted {
         /// The user.
         user: Arc<str>,
-        /// The number of members at which it admits no newcomer.
+        /// The token admits no newcomer once the chain has this many members.
         size: Option<u64>,
     },
     /// It is missing or invalid, so only a known client may resume.
@@ -258,7 +263,7 @@ pub enum TokenAccess {
 pub struct RoomCommand {
     /// The connection of the member.
     pub session: SessionId,
-    /// Drawn by the client, and the same in a retry.
+    /// The request's id. The client chooses it, and repeats it in a retry.
     pub id: u64,
     /// The change.
     pub action: RoomAction,
@@ -271,26 +276,27 @@ impl RoomCommand {
     }
 }
 
-/// What a session is told about its room.
+/// A message to a session about its room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RoomNotice {
-    /// The answer to a request: the new version of a state, or else 0.
+    /// The response to a request. A success holds the new version if the request wrote the state,
+    /// and 0 otherwise.
     Done {
         /// The request's id.
         id: u64,
         /// Its outcome.
         result: Result<u64, RoomError>,
     },
-    /// These clients were removed from its chain.
+    /// These clients were removed from the session's chain.
     Removed(Vec<Serial>),
-    /// Its own client was removed, or may not join yet. The session ends.
+    /// The session's own client was removed, or is still banned. The session ends.
     Expelled {
         /// The reason that was given.
         reason: String,
-        /// Whether an operator has removed it, and not the host.
+        /// Whether an operator or a back end removed it, rather than the host.
         is_by_operator: bool,
-        /// What is left of the ban.
+        /// The remaining time of the ban, in milliseconds.
         ban_ms: u64,
     },
     /// The room takes no newcomer. The session ends.
@@ -301,14 +307,14 @@ pub enum RoomNotice {
     ExpelledByModerator {
         /// The reason that was given.
         reason: String,
-        /// What is left of the ban.
+        /// The remaining time of the ban, in milliseconds.
         ban_ms: u64,
     },
-    /// A newer node of its user has taken its client's seat. The session ends.
+    /// A newer node of the same user has replaced the session's client. The session ends.
     Replaced,
 }
 
-/// A change that the watchers of a chain are to read.
+/// Tells the watchers of a chain that a member or the room's state has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RoomChange {
     pub(crate) chain: ChainName,

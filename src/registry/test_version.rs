@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Registry, Rules};
 use crate::base::ids::InstanceId;
 
-/// The rules.
+/// The test-only rules version.
 const VERSION_12: Rules = Rules(12);
 
 /// A new command: an instance announces that it supports the new version.
@@ -17,7 +17,7 @@ pub struct Mark {
     pub by: InstanceId,
 }
 
-/// New values beside the records.
+/// The fields that this version adds to the registry's global state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Marks {
     /// The number of marks made.

@@ -2,22 +2,24 @@
 //! at the end, where a `BTreeSet` would leave its nodes half empty and descend from the root every
 //! time.
 
-/// The most keys of a block: 4 kB of the usual ones. A key in its middle has half of them move.
+/// The most keys in a block, which is 4 kB for the usual 16-byte keys. Larger blocks would slow
+/// down insertions, which shift half of a block's keys on average.
 const BLOCK_MAX: usize = 256;
 
-/// Keys in order.
+/// An ordered set of keys.
 #[derive(Clone, Debug)]
 pub(in crate::registry) struct SortedSet<K> {
     blocks: Vec<Block<K>>,
     len: usize,
 }
 
-/// Keys that are before those of the next block.
+/// Sorted keys that all come before the keys of the next block.
 #[derive(Clone, Debug)]
 struct Block<K> {
-    /// None of them is below this one, which is here so that a search looks into one block only.
+    /// A lower bound for `keys`. It is stored inline, so that a search reads the keys of only one
+    /// block.
     lowest: K,
-    /// At least one.
+    /// Never empty.
     keys: Vec<K>,
 }
 
@@ -27,13 +29,13 @@ impl<K> Default for SortedSet<K> {
     }
 }
 
-/// All keys at once: each insertion would move half a block.
+/// Sorts all keys at once. Inserting them one by one would shift half a block for each key.
 impl<K: Clone + Ord> FromIterator<K> for SortedSet<K> {
     fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> Self {
         let mut all: Vec<K> = keys.into_iter().collect();
         all.sort_unstable();
         all.dedup();
-        // Later ones come between these.
+        // Leave a quarter of each block free for later insertions.
         let blocks = all.chunks(BLOCK_MAX * 3 / 4);
         let blocks = blocks.map(|keys| Block { lowest: keys[0].clone(), keys: keys.to_vec() });
         Self { blocks: blocks.collect(), len: all.len() }
@@ -65,7 +67,7 @@ impl<K: Clone + Ord> SortedSet<K> {
         self.blocks.last()?.keys.last().cloned()
     }
 
-    /// Returns the keys from this one on.
+    /// Returns the keys that are at least `key`, in order.
     pub(in crate::registry) fn from(&self, key: K) -> impl DoubleEndedIterator<Item = K> + '_ {
         let (here, later) = self.blocks[self.block_of(&key)..].split_first().unzip();
         let here = here.map_or(&[][..], |Block { keys, .. }| {
@@ -75,14 +77,14 @@ impl<K: Clone + Ord> SortedSet<K> {
         here.iter().chain(later).cloned()
     }
 
-    /// Returns the last key before this one.
+    /// Returns the highest key below `key`.
     pub(in crate::registry) fn before(&self, key: K) -> Option<K> {
         let next = self.blocks.partition_point(|block| block.keys[0] < key);
         let Block { keys, .. } = &self.blocks[next.checked_sub(1)?];
         keys[..keys.partition_point(|other| *other < key)].last().cloned()
     }
 
-    /// Puts a key in, unless it is there.
+    /// Inserts a key, unless it is already present.
     pub(in crate::registry) fn insert(&mut self, key: K) {
         let is_last = self.last().is_none_or(|last| last < key);
         let at = if is_last { self.blocks.len().saturating_sub(1) } else { self.block_of(&key) };
@@ -97,13 +99,14 @@ impl<K: Clone + Ord> SortedSet<K> {
             *lowest = key.clone();
         }
         if keys.len() < BLOCK_MAX {
-            // Doubling would leave a third of all memory empty.
+            // Grow by a quarter. Doubling would leave about a third of the memory unused.
             if keys.len() == keys.capacity() {
                 keys.reserve_exact((keys.len() / 4 + 4).min(BLOCK_MAX - keys.len()));
             }
             return keys.insert(place, key);
         }
-        // What is full when a key comes behind it stays full.
+        // If the key comes after a full block, start a new block, so that rising keys leave full
+        // blocks behind. Otherwise split the block in half.
         let mut next = keys.split_off(if place == BLOCK_MAX { place } else { BLOCK_MAX / 2 });
         match place.checked_sub(keys.len()) {
             Some(place) => next.insert(place, key),
@@ -114,7 +117,7 @@ impl<K: Clone + Ord> SortedSet<K> {
         self.blocks.insert(at + 1, Block { lowest: next[0].clone(), keys: next });
     }
 
-    /// Takes a key out, if it is there.
+    /// Removes a key, if it is present.
     pub(in crate::registry) fn remove(&mut self, key: K) {
         let at = self.block_of(&key);
         let Some(Block { keys, .. }) = self.blocks.get_mut(at) else { return };
@@ -128,7 +131,8 @@ impl<K: Clone + Ord> SortedSet<K> {
         }
     }
 
-    /// Has a small block and a neighbour of it become one, so that few keys are in few blocks.
+    /// Merges a small block with a neighbour if possible, so that the number of blocks shrinks with
+    /// the number of keys.
     fn merge(&mut self, at: usize) {
         for at in [at.saturating_sub(1), at] {
             if let [Block { keys, .. }, next, ..] = &mut self.blocks[at..]
@@ -149,7 +153,7 @@ impl<K: Clone + Ord> SortedSet<K> {
         }
     }
 
-    /// Returns the block that a key belongs to; 0 if there is none.
+    /// Returns the index of the block that a key belongs in; 0 if it is below all blocks.
     fn block_of(&self, key: &K) -> usize {
         self.blocks.partition_point(|block| block.lowest <= *key).saturating_sub(1)
     }
@@ -159,12 +163,12 @@ impl<K: Clone + Ord> SortedSet<K> {
 impl<K: Ord, V> SortedSet<(K, V)> {
     /// Returns the value of the first pair with this key.
     pub(in crate::registry) fn get(&self, key: &K) -> Option<&V> {
-        // Rising keys are mostly looked up while they are in the last block.
+        // Most lookups are for recent keys, which are in the last block.
         let before = match self.blocks.last()? {
             last if last.lowest.0 < *key => self.blocks.len(),
             _ => self.blocks.partition_point(|block| block.lowest.0 < *key),
         };
-        // The pair may also begin a later block.
+        // The pair may also be the first pair of a later block.
         let mut blocks = self.blocks[before.saturating_sub(1)..].iter();
         let (found, value) = blocks
             .find_map(|Block { keys, .. }| keys.get(keys.partition_point(|pair| pair.0 < *key)))?;
@@ -199,7 +203,8 @@ mod tests {
     }
 
     proptest! {
-        /// Keys come and go in runs, as serials and deadlines do, so that blocks fill and merge.
+        /// Keys are inserted and removed in runs, as serials and deadlines are, so that blocks fill
+        /// up and merge.
         #[test]
         #[ignore = "slow"]
         fn it_holds_what_a_tree_holds(

@@ -6,28 +6,31 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Numbers the records of the registry in the order of their creation.
+/// A number from the registry's single, rising counter. It identifies a record, and also serves as
+/// a link number, a member's rank or the version of a room's state.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Serial(pub u64);
 
-/// A chunk holds the serials that are equal but for these low bits.
+/// A chunk holds the serials that differ only in this many low bits.
 const CHUNK_BITS: u32 = 7;
 
-/// Values by [`Serial`], in order.
+/// An ordered map from [`Serial`] to values.
 #[derive(Clone, Debug)]
 pub struct Table<V> {
-    /// By rising number. A chunk that lost all its values stays until a quarter of them have.
+    /// The chunks with their numbers, in rising order. Empty chunks are removed in bulk, once more
+    /// than a quarter of all chunks are empty.
     chunks: Vec<(u64, Arc<Chunk<V>>)>,
+    /// The number of empty chunks.
     vacant: usize,
     len: usize,
 }
 
-/// Values side by side, by rising serial.
+/// The values of up to 128 consecutive serials, stored contiguously in the order of their serials.
 #[derive(Clone, Debug)]
 struct Chunk<V> {
-    /// For each serial the number of values up to its own; 0 if it has none.
+    /// For each serial, the index of its value plus one; 0 if it has no value.
     places: [u8; 1 << CHUNK_BITS],
     values: Vec<V>,
 }
@@ -59,7 +62,7 @@ impl<V> Chunk<V> {
         if let Some(place) = self.place(serial) {
             return Some(std::mem::replace(&mut self.values[place], value));
         }
-        // Doubling would leave a quarter of all memory empty.
+        // Grow by a quarter. Doubling would leave about a quarter of the memory unused.
         if self.values.len() == self.values.capacity() {
             self.values.reserve_exact(self.values.len() / 4 + 4);
         }
@@ -84,7 +87,7 @@ impl<V> Chunk<V> {
         Some(value)
     }
 
-    /// Returns the serials that are there, in a chunk of this number.
+    /// Returns the serials that have a value, given the chunk's number.
     fn serials(&self, number: u64) -> impl Iterator<Item = Serial> {
         let all = (number << CHUNK_BITS..).map(Serial).zip(&self.places);
         all.filter(|(_, place)| **place > 0).map(|(serial, _)| serial)
@@ -97,7 +100,7 @@ impl<V> Table<V> {
         self.len
     }
 
-    /// Returns whether it holds none.
+    /// Returns whether the table has no values.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -113,7 +116,7 @@ impl<V> Table<V> {
         self.chunks.iter().flat_map(|(number, chunk)| chunk.serials(*number).zip(&chunk.values))
     }
 
-    /// Returns the values from a serial on, by rising serial.
+    /// Returns the values whose serials are at least `first`, by rising serial.
     pub fn from(&self, first: Serial) -> impl Iterator<Item = (Serial, &V)> {
         let (Ok(at) | Err(at)) = self.find(first);
         let chunks = self.chunks[at..].iter();
@@ -122,16 +125,18 @@ impl<V> Table<V> {
         serials.filter_map(|serial| Some((serial, self.get(serial)?)))
     }
 
-    /// Returns the place of a serial's chunk, or else where it would be.
+    /// Returns the index of a serial's chunk or, as the error, the index at which to insert that
+    /// chunk.
     fn find(&self, serial: Serial) -> Result<usize, usize> {
         let number = serial.0 >> CHUNK_BITS;
-        // Most looks are at what is new.
+        // Most lookups are for recent records, which are in the last chunk.
         match self.chunks.last() {
             Some((last, _)) if *last == number => return Ok(self.chunks.len() - 1),
             Some((last, _)) if *last < number => return Err(self.chunks.len()),
             Some(_) | None => {}
         }
-        // As long as no chunk went, its number says where it is; else it is before there.
+        // If no chunk is missing, the chunk's number gives its index directly. Otherwise the chunk
+        // is at a lower index.
         let first = self.chunks.first().map_or(0, |(first, _)| *first);
         let most = number.saturating_sub(first).min(self.chunks.len() as u64) as usize;
         match self.chunks.get(most) {
@@ -152,12 +157,13 @@ impl<V: Clone> Table<V> {
         chunk.values.get_mut(place)
     }
 
-    /// Puts `value` under `serial`; what was there comes back.
+    /// Stores `value` under `serial`, and returns the previous value, if any.
     pub fn insert(&mut self, serial: Serial, value: V) -> Option<V> {
         let at = self.find(serial).unwrap_or_else(|at| {
-            // About as many come as into the last one.
+            // Expect about as many values as the last chunk has.
             let room = self.chunks.last().map_or(0, |(_, last)| last.values.len());
-            // Serials rise, so the last one is complete. One that a copy shares is left as it is.
+            // Serials rise, so the last chunk will not grow any more and can be trimmed. A chunk
+            // that is shared with a clone is left alone.
             if let Some(last) = self.chunks.last_mut().and_then(|(_, last)| Arc::get_mut(last)) {
                 last.values.shrink_to_fit();
             }
@@ -173,7 +179,7 @@ impl<V: Clone> Table<V> {
         previous
     }
 
-    /// Takes the value under `serial` out.
+    /// Removes and returns the value under `serial`.
     pub fn remove(&mut self, serial: Serial) -> Option<V> {
         let at = self.find(serial).ok()?;
         let chunk = Arc::make_mut(&mut self.chunks[at].1);
@@ -188,7 +194,8 @@ impl<V: Clone> Table<V> {
         Some(removed)
     }
 
-    /// Takes in all values of another table. Chunks behind those that are here move as they are.
+    /// Moves all values of another table into this table. Chunks that come after all existing
+    /// chunks are moved whole, without copying their values.
     pub fn append(&mut self, other: Self) {
         for (number, chunk) in other.chunks {
             if self.chunks.last().is_none_or(|(last, _)| *last < number) {

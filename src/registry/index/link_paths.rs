@@ -7,8 +7,8 @@ use crate::{
     registry::{Account, Serial},
 };
 
-/// The encrypted links of connected clients. The account of a disconnected one is left out, because
-/// it may still describe a link that has ended.
+/// Counts of the encrypted links of connected clients. A disconnected client is left out, because
+/// its account may still describe a link that has ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct LinkPaths {
     /// Links that are reported as direct, counted at their tails.
@@ -17,7 +17,8 @@ pub(in crate::registry) struct LinkPaths {
     pub(in crate::registry) relayed: u64,
     /// The `ice` clients at the ends of links without a report, by link number.
     unreported: BTreeMap<(Serial, Part), Serial>,
-    /// The links with both ends in `unreported`. Any other is unencrypted, and never gets a report.
+    /// The links with both ends in `unreported`. If only one end is there, the link is unencrypted
+    /// and never gets a report, or its other client is disconnected.
     pathless: BTreeSet<Serial>,
 }
 
@@ -40,7 +41,8 @@ impl LinkEnd {
 }
 
 impl LinkPaths {
-    /// Follows the change of an account; `None` stands for "not there".
+    /// Updates the counts for a changed account. `old` is `None` for an insertion, and `new` for a
+    /// removal.
     pub(super) fn change(&mut self, old: Option<&Account>, new: Option<&Account>) {
         for part in [Part::Tail, Part::Head] {
             let [was, is] = [old, new].map(|account| LinkEnd::of(account?, part));
@@ -80,7 +82,8 @@ impl LinkPaths {
         &self.pathless
     }
 
-    /// Returns the clients at the ends of those links, the oldest link first.
+    /// Returns the clients at the ends of the encrypted links without a path, the oldest link
+    /// first.
     pub(in crate::registry) fn pathless_clients(&self) -> impl Iterator<Item = Serial> {
         let ends = self.pathless.iter().flat_map(|link| [(*link, Part::Tail), (*link, Part::Head)]);
         ends.filter_map(|end| self.unreported.get(&end).copied())

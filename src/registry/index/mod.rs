@@ -1,5 +1,10 @@
 //! The secondary indexes of the registry. All are derived from the records ([`update`]), so they
 //! can be rebuilt at any time.
+//!
+//! Most indexes are updated with each change of a record. Two kinds are updated lazily, at the
+//! latest at the end of a log entry: the expiry and eviction orders ([`removal_order`]), and the
+//! rankings and totals of chains. The `unsettled` sets are the work queues of `rules::settle`, and
+//! are empty between commands.
 
 pub(super) mod link_paths;
 pub(super) mod path;
@@ -31,7 +36,7 @@ use super::{
 };
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Source, Timestamp};
 
-/// The weight of a chain in rankings and in totals.
+/// The counts that one chain contributes to the rankings and the totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Ranks {
     clients: u64,
@@ -40,76 +45,81 @@ struct Ranks {
     links: u64,
 }
 
-/// Chains by how much there is of something in them, the most first.
+/// Chains ordered by some count, the highest count first.
 pub(super) type Ranking = BTreeSet<(Reverse<u64>, ChainName)>;
 
-/// All look-ups.
+/// All secondary indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     pub(super) sockets: Sockets,
     pub(super) chains: NamedChains,
-    /// All chains by their clients.
+    /// All chains, by their number of clients.
     pub(super) by_size: Ranking,
-    /// The chains with neighbours that are not linked, by how many.
+    /// The chains that have broken links, by the number of those links.
     pub(super) by_gaps: Ranking,
+    /// All pending requests, by session.
     pub(super) sessions: SortedSet<(SessionId, PendingRef)>,
+    /// The pending RECONNECT requests, by repair id.
     pub(super) waiting: SortedSet<(RepairId, PendingRef)>,
-    /// Sockets that no chain knows, and their waits.
+    /// The records of callers, by socket.
     pub(super) callers: SortedSet<(Endpoint, Serial)>,
+    /// The records of cached responses, by the socket, source and repair id of their request.
     pub(super) answers: BTreeMap<(Endpoint, Source, RepairId), Serial>,
-    /// Pending requests whose address has been offered to a half-closed partner, and that partner.
+    /// Maps each request whose address is on offer to the half-closed request that got the offer.
     pub(super) offers: BTreeMap<PendingRef, PendingRef>,
-    /// The windows that are open, and when each ends.
+    /// The windows that `rules::settle` has opened, and when each ends.
     pub(super) windows: BTreeMap<Timer, Timestamp>,
     /// The pending requests that a repair id may pair, each with its client's chain.
     pub(super) free: SortedSet<(RepairId, Option<ChainName>, PendingRef)>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
-    /// The clients of protocol 2.
+    /// The protocol 2 clients.
     pub(super) accounts: Accounts,
-    /// Their encrypted links.
+    /// The encrypted links of protocol 2 clients.
     pub(super) link_paths: LinkPaths,
-    /// The members by their ranks, but for the many whose rank is their own number.
+    /// Maps a rank to its member. Most members are omitted, because their rank is their own serial.
     pub(super) rejoined: BTreeMap<Serial, Serial>,
     /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
     pub(super) rooms: RoomIndex,
-    /// The clients by their owners.
+    /// The clients, by source.
     pub(super) client_shares: Quotas,
-    /// Those of them that are abandoned.
+    /// The abandoned clients, by source.
     pub(super) abandoned_shares: Quotas,
-    /// The waits of sockets that no chain knows, by their owners.
+    /// The callers, by source.
     pub(super) caller_shares: Quotas,
     /// The cached responses, by the source that may retry.
     pub(super) answer_shares: Quotas,
-    /// The EMNet entries by those that gave them.
+    /// The EMNet entries, by the source that added them.
     pub(super) peer_shares: Quotas,
     pub(super) timers: Timers,
-    /// Clients that are cut off.
+    /// The number of clients that are cut off.
     pub(super) cut_off: u64,
-    /// Neighbours in paths that are not linked, and should be.
+    /// The number of broken links: neighbours in a path that are not linked, and should be.
     pub(super) gaps: u64,
-    /// Links between clients of paths.
+    /// The number of links in all paths.
     pub(super) links: u64,
-    /// Pending requests of clients.
+    /// The number of pending requests of clients, which excludes callers.
     pub(super) asks: u64,
-    /// Places whose surroundings changed since they were last settled.
+    /// Positions whose surroundings have changed since they were last settled.
     pub(super) unsettled: BTreeSet<(ChainName, Serial)>,
     /// Requests that entered or left an offer since they were last settled.
     pub(super) unsettled_offers: BTreeSet<PendingRef>,
     /// Requests whose possible matches have changed since they were last settled.
     pub(super) unsettled_asks: BTreeSet<PendingRef>,
-    /// The chains that changed since they were last ranked, and what they counted for then.
+    /// The chains that have changed since they were last ranked, each with its counts at that time.
     unranked: BTreeMap<ChainName, Ranks>,
 }
 
 impl Index {
-    /// Returns the index of `image`, whose sockets are these, with the places of asking heads to be
-    /// settled once more, which sets their gather timers and changes nothing else.
+    /// Builds the index of `image`, with `sockets` as its socket index. All waiting sockets are
+    /// left unsettled, so the caller must settle the registry. That reopens their windows and
+    /// changes nothing else.
     pub(super) fn build(image: &Image, sockets: Sockets) -> Self {
         let mut index = Self { sockets, ..Self::default() };
         let mut runs = Vec::new();
         for (serial, record) in image.records.iter() {
-            // A run is put together when all its sections are there.
+            // Add each section on its own first. They are joined into runs below, when all of them
+            // exist.
             if let Record::Section(section) = record {
                 let alone = Section { next: None, ..section.clone() };
                 index.change_section(serial, &section.chain, None, Some(&alone));
@@ -128,7 +138,8 @@ impl Index {
         index.rank_changed();
         index.unsettled_offers.clear();
         index.accounts.mark_published();
-        // A registry at rest is settled; only the windows are to be opened again.
+        // The image was settled when it was saved. Only the windows are missing, because they are
+        // not stored.
         index.unsettled_asks = index.waiting.iter().map(|(_, at)| *at).collect();
         for (name, chain) in index.chains.iter() {
             index.unsettled.extend(chain.asks.clients().map(|serial| (name.clone(), serial)));
@@ -136,22 +147,22 @@ impl Index {
         index
     }
 
-    /// Notes that a chain is about to change, and what it counts for until then.
+    /// Remembers a chain's current counts before it changes, for [`Self::rank_changed`].
     pub(super) fn note_change(&mut self, chain: &ChainName) {
         if !self.unranked.contains_key(chain) {
             self.unranked.insert(chain.clone(), self.ranks(chain));
         }
     }
 
-    /// Ranks the chains that changed. Once for all that an entry brought about: what a chain
-    /// counts for is found out by walks through its sections.
+    /// Updates the rankings and totals for the chains that have changed. It runs once per log entry
+    /// instead of once per change, because counting a chain walks its section tree.
     pub(super) fn rank_changed(&mut self) {
         for (name, before) in std::mem::take(&mut self.unranked) {
             self.rank(&name, before);
         }
     }
 
-    /// Returns the weight of a chain in each ranking and in the totals; nothing if it is not there.
+    /// Returns a chain's current counts, which are zero if the chain does not exist.
     fn ranks(&self, name: &ChainName) -> Ranks {
         let chain = self.chains.get(name);
         let ranks = |chain: &Chain| Ranks {
@@ -163,7 +174,7 @@ impl Index {
         chain.map(ranks).unwrap_or_default()
     }
 
-    /// Follows a chain that counted for `before`.
+    /// Replaces a chain's counts `before` by its current counts, in the rankings and the totals.
     fn rank(&mut self, name: &ChainName, before: Ranks) {
         let now = self.ranks(name);
         self.cut_off = self.cut_off - before.cut_off + now.cut_off;
@@ -183,7 +194,7 @@ impl Index {
         }
     }
 
-    /// Opens a window that ends at `deadline`, or closes it.
+    /// Opens or moves a window so that it ends at `deadline`. With `None`, it closes the window.
     pub(super) fn set_window(&mut self, window: Timer, deadline: Option<Timestamp>) {
         let previous = match deadline {
             Some(at) => self.windows.insert(window, at),
@@ -227,5 +238,5 @@ impl Index {
     }
 }
 
-/// The first [`PendingRef`] in order.
+/// The lowest possible [`PendingRef`], as the start of a range scan.
 pub(super) const LOWEST: PendingRef = PendingRef::Side(Serial(0), Part::Tail);

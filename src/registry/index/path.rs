@@ -1,4 +1,9 @@
 //! The index of one chain: its clients, its waiting sockets, and their order.
+//!
+//! Clients are kept in sets of serials. In a chain without sections, the order of serials is the
+//! order of the chain, so a client's neighbour is simply the next serial in the set. In a chain
+//! with sections, a search looks within the client's section first, and then asks [`Sections`] for
+//! the next section of the run that has a match.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,33 +16,33 @@ use crate::{
     registry::{ChainTotals, Serial, collections::counted::CountedSet},
 };
 
-/// One chain.
+/// The index of one chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Chain {
     /// Its clients by their serials, over all runs.
     pub(in crate::registry) clients: CountedSet,
+    /// Its waiting sockets.
     pub(in crate::registry) asks: PendingSockets,
-    /// The clients whose heads are not linked; the last one of a run is always among them.
+    /// The clients whose heads are not linked. They always include the last client of each run.
     pub(in crate::registry) loose: CountedSet,
-    /// Waiting sockets with a current or past hold-down. It is almost always 0, which skips the
-    /// search for them.
+    /// The number of waiting sockets with a current or past hold-down. It is almost always 0, which
+    /// lets the rules skip the search for hold-downs.
     pub(in crate::registry) doubts: u64,
-    /// The clients that count as first.
+    /// The clients that count as first (rule 12).
     pub(in crate::registry) marked: CountedSet,
     /// The ranks of its members.
     pub(in crate::registry) ranks: CountedSet,
     pub(in crate::registry) sections: Sections,
-    /// The last clients of detached runs, if their heads are waiting.
+    /// The last clients of cut-off runs, if their heads are waiting.
     pub(in crate::registry) waiting_runs: BTreeSet<Serial>,
 }
 
-/// The asking sockets of a chain, in the order of the serials; a client's tail comes before its
-/// head.
+/// The waiting sockets of a chain, in the order of serials. A client's tail comes before its head.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct PendingSockets {
     tails: CountedSet,
     heads: CountedSet,
-    /// The clients that they belong to.
+    /// The clients with at least one waiting socket.
     clients: CountedSet,
 }
 
@@ -58,7 +63,7 @@ impl PendingSockets {
         self.clients.iter()
     }
 
-    /// Returns the first one from a client on, and before another one.
+    /// Returns the first waiting socket of the clients in `first..end`.
     fn from(&self, first: Serial, end: Serial) -> Option<(Serial, Part)> {
         let next = self.clients.first_in(first..end)?;
         Some((next, if self.tails.contains(next) { Part::Tail } else { Part::Head }))
@@ -80,7 +85,7 @@ impl PendingSockets {
     }
 }
 
-/// The marks of one client in its chain, at its serial.
+/// What one client contributes to the index of its chain. The default value stands for no client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Presence {
     pub(in crate::registry) is_taken: bool,
@@ -97,8 +102,9 @@ impl Chain {
         self.clients.len()
     }
 
-    /// Returns the tip, if its head is the only waiting socket in the chain and `place` is beside
-    /// newcomers. This is the fast path of a join: nothing is to be linked or cut off.
+    /// Returns the tip, if its head is the chain's only waiting socket, and both the tip and
+    /// `place` are in the section that takes newcomers. This is the fast path of a join: there is
+    /// nothing to link or cut off.
     pub(in crate::registry) fn lone_request(&self, place: Serial) -> Option<Serial> {
         let is_lone = self.asks.tails.is_empty() && self.asks.heads.len() == 1;
         let is_quiet = self.marked.is_empty() && self.waiting_runs.is_empty();
@@ -107,7 +113,7 @@ impl Chain {
         (self.asks.heads.contains(tip) && tip.min(place) >= newest).then_some(tip)
     }
 
-    /// Returns the sums over all clients.
+    /// Returns the counts over all clients.
     fn sums(&self) -> SectionCounts {
         SectionCounts {
             clients: self.clients.len(),
@@ -117,7 +123,7 @@ impl Chain {
         }
     }
 
-    /// Returns the sums over the path.
+    /// Returns the counts over the path.
     fn path(&self) -> SectionCounts {
         match self.sections.open() {
             Some(open) => self.sections.run(open),
@@ -125,18 +131,20 @@ impl Chain {
         }
     }
 
-    /// Clients that are cut off.
+    /// Returns the number of clients that are cut off.
     pub(in crate::registry) fn cut_off(&self) -> u64 {
         self.len() - self.path().clients
     }
 
-    /// Neighbours in the path that are not linked, and should be.
+    /// Returns the number of neighbours in the path that are not linked, and should be.
     pub(in crate::registry) fn gaps(&self) -> u64 {
         let path = self.path();
+        // An unlinked head is not a broken link if it is the tip's, or precedes a client that
+        // counts as first.
         path.loose.saturating_sub(u64::from(path.clients > 0) + path.marked)
     }
 
-    /// Links between clients of the path.
+    /// Returns the number of links in the path.
     pub(in crate::registry) fn links(&self) -> u64 {
         let path = self.path();
         path.clients - path.loose
@@ -152,8 +160,9 @@ impl Chain {
         }
     }
 
-    /// Changes what there is at a serial. What all clients together have more or less is what its
-    /// section has more or less, which is much cheaper than to count that again.
+    /// Updates the sets for a client whose flags have changed. Its section's counts change by the
+    /// same amount as the whole chain's, and applying that difference is much cheaper than
+    /// recounting the section.
     pub(in crate::registry) fn change_presence(
         &mut self,
         serial: Serial,
@@ -183,7 +192,7 @@ impl Chain {
         }
     }
 
-    /// Counts what a section has.
+    /// Recounts the clients of a section.
     pub(in crate::registry) fn sum_section(&mut self, section: SectionId) {
         let (first, end) = self.sections.range(section);
         let own = SectionCounts {
@@ -195,20 +204,20 @@ impl Chain {
         self.sections.set_own(section, own);
     }
 
-    /// Returns the serials of the clients around `serial` in its section; all of them, if there is
-    /// one run in the order of serials.
+    /// Returns the half-open range of serials of a section. `None` stands for a chain without
+    /// sections, and gives all serials.
     fn range(&self, section: Option<SectionId>) -> (Serial, Serial) {
         section.map_or((Serial(0), Serial(u64::MAX)), |id| self.sections.range(id))
     }
 
-    /// Returns the section that `serial` belongs to: `None` if it belongs to none; in a chain that
-    /// has no sections, every serial belongs to the whole.
+    /// Returns the section that covers `serial`. The result is `Some(None)` if the chain has no
+    /// sections, and `None` if it has sections but none covers this serial.
     pub(in crate::registry) fn place_of(&self, serial: Serial) -> Option<Option<SectionId>> {
         if self.sections.is_empty() { Some(None) } else { self.sections.find(serial).map(Some) }
     }
 
-    /// Returns the next client, in the direction that a socket faces, whether there is a client at
-    /// `serial` or there was one.
+    /// Returns the next client of the run in the direction that the socket `part` faces. This also
+    /// works if the client at `serial` has been removed.
     pub(in crate::registry) fn neighbour(&self, serial: Serial, part: Part) -> Option<Serial> {
         let section = self.place_of(serial)?;
         let (first, end) = self.range(section);
@@ -223,8 +232,8 @@ impl Chain {
         })
     }
 
-    /// Returns the first client of a section, seen from its tail, or the last one, seen from its
-    /// head.
+    /// Returns the first client of a section for `Part::Tail`, and its last client for
+    /// `Part::Head`.
     fn end_of(&self, section: SectionId, part: Part) -> Option<Serial> {
         let (first, end) = self.sections.range(section);
         match part {
@@ -233,7 +242,7 @@ impl Chain {
         }
     }
 
-    /// Returns the asking socket before or after this one in its run.
+    /// Returns the next waiting socket in the run after `at` or, unless `forward`, before it.
     pub(in crate::registry) fn next_request(
         &self,
         at: (Serial, Part),
@@ -255,7 +264,8 @@ impl Chain {
         })
     }
 
-    /// Returns the socket at the other end of the gap that an asking socket is one end of.
+    /// Returns the client at the other end of the gap, if the waiting socket `at` is an end of a
+    /// gap.
     pub(in crate::registry) fn across(&self, at: (Serial, Part)) -> Option<Serial> {
         let facing = self.next_request(at, at.1 == Part::Head)?;
         (facing.1 == at.1.opposite()).then_some(facing.0)
@@ -280,8 +290,8 @@ impl Chain {
         Some((first, self.nearest(last, Part::Head)?))
     }
 
-    /// Returns the first client of a section, seen from its tail, or the last one, seen from its
-    /// head; if the section has none, the nearest one beyond it in the run.
+    /// Like [`Self::end_of`], but for an empty section it searches on through the run: forwards for
+    /// `Part::Tail`, and backwards for `Part::Head`.
     pub(in crate::registry) fn nearest(&self, section: SectionId, part: Part) -> Option<Serial> {
         let holder = match self.sections.own(section).clients {
             0 => self.sections.beyond(section, part == Part::Tail, |sums| sums.clients > 0)?,
@@ -290,7 +300,7 @@ impl Chain {
         self.end_of(holder, part)
     }
 
-    /// Returns whether what belongs to this serial is of the path.
+    /// Returns whether the position `serial` is in the path.
     pub(in crate::registry) fn is_path(&self, serial: Serial) -> bool {
         match (self.place_of(serial), self.sections.open()) {
             (Some(Some(section)), Some(open)) => self.sections.is_one_run(section, open),
@@ -299,7 +309,8 @@ impl Chain {
         }
     }
 
-    /// Returns the last client of a detached run that waits for the tip.
+    /// Returns the last client of a cut-off run whose last head is waiting. Of several such
+    /// clients, it returns the oldest.
     pub(in crate::registry) fn waiting_run(&self) -> Option<Serial> {
         self.waiting_runs.first().copied()
     }
@@ -308,11 +319,12 @@ impl Chain {
 /// The chains by their names.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct NamedChains {
-    /// Without holes, so that it can shrink: the last chain moves into the slot of one that goes.
+    /// The chains, stored without holes so that the vector can shrink. Removing a chain moves the
+    /// last chain into its slot.
     slots: Vec<(ChainName, Chain)>,
     names: BTreeMap<ChainName, usize>,
-    /// The slot that was changed last. A command accesses its chain some forty times, and this
-    /// saves all lookups by name but one.
+    /// The slot that was changed last. A command accesses its chain about forty times, and this
+    /// cache saves all lookups by name except the first.
     last: usize,
 }
 
@@ -345,12 +357,12 @@ impl NamedChains {
         }
     }
 
-    /// Returns the name as all clients of the chain share it.
+    /// Returns the stored copy of a chain's name, so that all its clients share one allocation.
     pub(in crate::registry) fn name(&self, name: &ChainName) -> ChainName {
         self.slot(name).map_or(name, |slot| &self.slots[slot].0).clone()
     }
 
-    /// Returns a chain, which is made if there is none of that name.
+    /// Returns a chain, and creates it if it does not exist.
     pub(in crate::registry) fn get_or_make(&mut self, name: &ChainName) -> &mut Chain {
         self.last = self.slot(name).unwrap_or_else(|| {
             let slot = self.slots.len();
@@ -381,7 +393,7 @@ impl NamedChains {
         self.names.iter().map(|(name, slot)| (name, &self.slots[*slot].1))
     }
 
-    /// Returns the chains from a name on, by their names.
+    /// Returns the chains in name order, starting at `first`.
     pub(in crate::registry) fn from(
         &self,
         first: ChainName,

@@ -1,5 +1,9 @@
 //! Counts the entries of each source address and network, and keeps them in eviction order (see
 //! [`crate::registry::rules::eviction`]).
+//!
+//! An IPv6 entry counts twice: towards its source (a /64) and towards its /48. In the rankings, a
+//! *network* is an IPv6 /48 or a single IPv4 address. The *victim* of a source or network is the
+//! entry that it would lose next.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +38,7 @@ impl Ranked {
 enum Quota {
     #[default]
     Nothing,
-    /// Most have one entry, which needs no allocation.
+    /// Most sources have a single entry, which needs no allocation.
     One(Ranked),
     Many(Box<Entries>),
 }
@@ -47,11 +51,12 @@ struct Entries {
     new: u32,
 }
 
-/// Networks by how much they have, and by the age of what they would give: each is found by the
-/// entry that would go. An address decides nothing, so none is made up to have others go.
+/// Networks ordered by their number of entries, and then by the serial of their victim. The address
+/// is not part of the key, so an attacker cannot choose an address that makes other networks lose
+/// ties.
 type NetworkRanking = SortedSet<(u32, Serial)>;
 
-/// The place of a network in the two rankings.
+/// The keys of one network in the two rankings of [`Quotas`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NetworkRanks {
     most: Option<(u32, Serial)>,
@@ -113,7 +118,7 @@ impl Quota {
         if !last.is(EvictionRank::New) {
             return Some(last.serial());
         }
-        // One that was reported goes as readily as a new one, so the newer of the two goes.
+        // Reported and new clients have the same priority, so evict whichever is newer.
         let before = all.before(Ranked::new(EvictionRank::New, Serial(0)));
         let reported = before.filter(|entry| entry.is(EvictionRank::Reported));
         Some(reported.map_or(last.serial(), |reported| last.serial().max(reported.serial())))
@@ -132,14 +137,14 @@ impl Quota {
     }
 }
 
-/// The entries of one table.
+/// The entries of one table, grouped by source and network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Quotas {
-    /// By the number of their quota key.
+    /// The entries of each source and network, by [`QuotaKey::number`].
     held: BTreeMap<u64, Quota>,
-    /// The networks by all that they have.
+    /// The networks, by their number of entries.
     most: NetworkRanking,
-    /// The networks by their clients that are silent and never had a partner.
+    /// The networks, by their number of silent clients that have never had a partner.
     most_new: NetworkRanking,
     len: u64,
 }
@@ -189,9 +194,9 @@ impl Quotas {
         self.held.get(&holder.number())?.spare()
     }
 
-    /// Returns the client to evict from the network with the most. Ties go to the newcomer's
-    /// network, then to the one with the newest client. The `tip` that the newcomer will link to is
-    /// spared while another network has as many.
+    /// Returns the victim of the network with the most clients. In a tie, the newcomer's own
+    /// network loses a client, or else the network whose victim is newest. The `tip`, which the
+    /// newcomer will link with, is spared if another network has as many clients.
     pub(in crate::registry) fn newest_of_most(
         &self,
         newcomer: Source,
@@ -204,16 +209,16 @@ impl Quotas {
         pick(&self.most, own.filter(is_other), newest.find(is_other)).or(Some(last))
     }
 
-    /// Returns the newest client that is silent and never had a partner, of the network that has
-    /// the most such ones; of equal ones of that of the newcomer, or else of the one whose client
-    /// is the newest.
+    /// Returns the newest silent client that has never had a partner, from the network with the
+    /// most such clients. Ties are broken as in [`Self::newest_of_most`], without regard to the
+    /// tip.
     pub(in crate::registry) fn newest_of_most_new(&self, newcomer: Source) -> Option<Serial> {
         let own = self.ranks(newcomer).most_new;
         pick(&self.most_new, own, self.most_new.last())
     }
 
-    /// Returns the entry to evict from a table without clients: the oldest of the network with the
-    /// most. Ties go to the newcomer's network, then to the oldest entry.
+    /// Returns the oldest entry of the network with the most entries. In a tie, the newcomer's own
+    /// network loses an entry, or else the network whose entry is oldest.
     pub(in crate::registry) fn oldest_of_most(&self, newcomer: Option<Source>) -> Option<Serial> {
         let own = newcomer.and_then(|newcomer| self.ranks(newcomer).most);
         let (most, _) = self.most.last()?;
@@ -233,8 +238,8 @@ fn replace(
     }
 }
 
-/// Returns the offer of the newcomer's own network, if that is among those that have the most, or
-/// else the offer of this other one.
+/// Returns the victim of the newcomer's `own` network if that network ties for the most entries,
+/// and otherwise the victim in `other`.
 fn pick(
     ranking: &NetworkRanking,
     own: Option<(u32, Serial)>,

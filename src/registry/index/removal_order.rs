@@ -16,14 +16,14 @@ use crate::{
 /// The records that have changed since some moment.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct ChangedRecords {
-    /// Those of before, as they were then.
+    /// The changed records that already existed at that moment, with their values at that moment.
     before: BTreeMap<Serial, Box<Record>>,
     /// Records from this serial on are new.
     new: Serial,
 }
 
 impl ChangedRecords {
-    /// Begins where `next` is the serial of the next record.
+    /// Starts tracking. `next` is the serial that the next new record will get.
     pub(in crate::registry) fn since(next: Serial) -> Self {
         Self { before: BTreeMap::new(), new: next }
     }
@@ -35,7 +35,7 @@ impl ChangedRecords {
         }
     }
 
-    /// Returns each record as it was; `None` for one that is new.
+    /// Returns each changed record with its earlier value, or with `None` if the record is new.
     pub(in crate::registry) fn all(
         self,
         records: &Table<Record>,
@@ -46,7 +46,7 @@ impl ChangedRecords {
 }
 
 impl Registry {
-    /// Notes that a record has changed, and how it was before if it is not new.
+    /// Notes that a record has changed. `before` is its previous value, or `None` if it is new.
     pub(in crate::registry) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
         let record = self.image.records.get(serial);
         let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
@@ -56,7 +56,7 @@ impl Registry {
         }
     }
 
-    /// Has the orders follow all that was touched.
+    /// Brings the expiry and eviction orders up to date with all touched records.
     pub(in crate::registry) fn reorder(&mut self) {
         let records = &self.image.records;
         let next = ChangedRecords::since(self.image.meta.next_serial);
@@ -70,16 +70,17 @@ impl Registry {
         self.soonest = Timestamp(u64::MAX);
     }
 
-    /// Returns the first deadline up to `now`.
+    /// Returns the earliest deadline, if it is due at `now`.
     pub(in crate::registry) fn next_due(&mut self, now: Timestamp) -> Option<(Timestamp, Timer)> {
         let is_due = |first: Option<(Timestamp, _)>| first.is_some_and(|(at, _)| at <= now);
         if self.soonest <= now || is_due(self.index.timers.first()) {
-            self.reorder(); // it may have moved
+            // A touched record may have gained or lost a deadline that is due.
+            self.reorder();
         }
         self.index.timers.first().filter(|(at, _)| *at <= now)
     }
 
-    /// Returns the most entries that a share may lack, because it has not followed yet.
+    /// Returns an upper bound for the number of entries that the quotas have not counted yet.
     pub(in crate::registry) fn unordered(&self) -> u64 {
         let new = self.image.meta.next_serial.0 - self.touched.new.0;
         new + self.touched.before.len() as u64
@@ -87,7 +88,8 @@ impl Registry {
 }
 
 impl Index {
-    /// Follows the change of one record; `None` stands for "not there".
+    /// Updates the deadline and the quota entries of one record. `old` is `None` for an insertion,
+    /// and `new` for a removal.
     pub(in crate::registry) fn reorder(
         &mut self,
         serial: Serial,
@@ -122,7 +124,7 @@ impl Index {
     }
 }
 
-/// Moves a record within `shares`, given its old and its new state.
+/// Moves a record within `quotas`, given its old and its new value.
 fn follow(
     shares: &mut Quotas,
     serial: Serial,
@@ -168,7 +170,7 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
     }
 }
 
-/// Returns the source that a record counts against, and its rank among those of that source.
+/// Returns the source whose quota a record counts towards, and the record's eviction rank.
 fn share_of(record: &Record) -> Option<(Source, EvictionRank)> {
     match record {
         Record::Client(client) => Some((client.source, client.spare())),

@@ -1,4 +1,5 @@
-//! Finds the rooms of chains and the attributes of clients, and sums what the rooms hold.
+//! The indexes of rooms, of clients' attributes and users, and of replaced nodes. It also sums the
+//! rooms' bytes for the storage limits.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,9 +15,9 @@ use crate::{
 pub(in crate::registry) struct RoomIndex {
     pub(in crate::registry) by_chain: BTreeMap<ChainName, Serial>,
     pub(in crate::registry) bytes: u64,
-    /// By the number of a quota key.
+    /// The bytes of the rooms of each source and network, by [`QuotaKey::number`].
     bytes_by_holder: BTreeMap<u64, u64>,
-    /// The record of a client's attributes.
+    /// Maps a client's serial to the serial of its attributes record.
     pub(in crate::registry) attributes: BTreeMap<Serial, Serial>,
     users: ByUser,
     /// The records of replaced nodes, the oldest first.
@@ -38,7 +39,8 @@ fn serials_of<'a>(
 }
 
 impl RoomIndex {
-    /// Follows the change of a room; `None` stands for "not there".
+    /// Updates the index for a changed room. `old` is `None` for an insertion, and `new` for a
+    /// removal.
     pub(super) fn change_room(&mut self, serial: Serial, old: Option<&Room>, new: Option<&Room>) {
         let Some(room) = old.or(new) else { return };
         match new {

@@ -8,17 +8,17 @@ use crate::{
     registry::{Client, Image, Serial, collections::sorted::SortedSet},
 };
 
-/// The client that each socket belongs to, and which of its sockets it is: its serial, and a lowest
-/// bit that tells heads from tails.
+/// Maps each socket to its client. The value packs the client's serial with a lowest bit that is 1
+/// for a head and 0 for a tail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Sockets {
-    /// By address and port, as one number.
+    /// The key packs the address and the port into one number.
     v4: SortedSet<(u64, u64)>,
     v6: SortedSet<([u8; 16], u16, u64)>,
 }
 
 impl Sockets {
-    /// Returns those of all clients.
+    /// Builds the map for all clients of an image.
     pub(in crate::registry) fn of(image: &Image) -> Self {
         let records = image.records.iter();
         let sockets =
@@ -68,7 +68,7 @@ impl Sockets {
     }
 }
 
-/// Returns the sockets of a client, as they are kept here.
+/// Returns a client's two entries for this map.
 pub(in crate::registry) fn sockets_of(
     serial: Serial,
     client: &Client,
@@ -76,7 +76,7 @@ pub(in crate::registry) fn sockets_of(
     [Part::Tail, Part::Head].map(|part| (client.socket(part).endpoint(), serial, part))
 }
 
-/// All sockets of all clients.
+/// Builds the map in bulk, which is faster than inserting each socket.
 impl FromIterator<(Endpoint, Serial, Part)> for Sockets {
     fn from_iter<I: IntoIterator<Item = (Endpoint, Serial, Part)>>(all: I) -> Self {
         let (mut v4, mut v6) = (Vec::new(), Vec::new());

@@ -1,5 +1,5 @@
-//! The ordered set of deadlines. Every disconnected client has one, so they are packed into 16
-//! bytes.
+//! The ordered set of all deadlines. Every disconnected client has a deadline, so each entry is
+//! packed into 16 bytes.
 
 use crate::{
     base::ids::{Part, Timestamp},
@@ -9,25 +9,29 @@ use crate::{
 /// The subject of a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::registry) enum Timer {
-    /// A pending request times out. For a client, the tail's stands for the earlier of its two.
+    /// A pending request times out. A client has one such timer for the earlier of its two
+    /// requests, and that timer always names the tail.
     Ask(PendingRef),
-    /// A record is forgotten; for an account, its excuse ends, or else its membership.
+    /// A record expires. For an account, its excuse ends if it has one, and otherwise its
+    /// membership.
     Forget(Serial),
-    /// The silent clients after the head of this one are cut off, up to a waiting tail or the tip.
+    /// The window of this client's waiting head ends. The silent clients after it are cut off, up
+    /// to a waiting tail or the tip. This timer also marks the end of a hold-down.
     Gather(Serial),
-    /// The asking tail of this one has no asking head before it: it counts as first, or the run
-    /// that is cut off is split before it.
+    /// The window of this client's waiting tail ends. The client then counts as first or, if it is
+    /// cut off, its run is split before it.
     Front(Serial),
     /// A request may now be paired by its repair id with a socket that it does not face.
     Free(PendingRef),
 }
 
-/// Deadlines, and of equal ones the order of their subjects.
+/// All deadlines, ordered by time and then by [`Timer`]. The order of that enum's variants is
+/// therefore part of the rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Timers(SortedSet<(Timestamp, Packed)>);
 
-/// A [`Timer`] as a number, in the same order: its kind, whether it is about a caller, the serial,
-/// and whether it is about a head.
+/// A [`Timer`] packed into a number that sorts in the same order. From the highest bits down, it
+/// holds the kind, a flag for a caller, the serial, and a flag for a head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Packed(u64);
 
@@ -83,7 +87,7 @@ impl Timers {
         self.0.first().map(|(at, timer)| (at, timer.into()))
     }
 
-    /// Returns the deadlines at a time, from one on.
+    /// Returns the timers that are due exactly at `at`, starting with `from`.
     pub(in crate::registry) fn at(
         &self,
         at: Timestamp,

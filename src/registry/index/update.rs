@@ -10,21 +10,22 @@ use crate::{
     },
 };
 
-/// Returns what goes and what comes, which is nothing if both are the same.
+/// Returns the value to remove and the value to insert. Both are `None` if nothing has changed.
 fn moved<T: PartialEq>(old: Option<T>, new: Option<T>) -> (Option<T>, Option<T>) {
     if old == new { (None, None) } else { (old, new) }
 }
 
 impl Index {
-    /// Follows the change of one record; `None` stands for "not there". A record stays of its kind,
-    /// and in its chain if it has one.
+    /// Updates the indexes for one changed record. `old` is `None` for an insertion, and `new` for
+    /// a removal. An edit never changes a record's kind or its chain.
     pub(in crate::registry) fn update(
         &mut self,
         serial: Serial,
         old: Option<&Record>,
         new: Option<&Record>,
     ) {
-        // A client has the same sockets as long as it is there.
+        // An edit never changes a client's sockets. `Registry::reindex_client` does that by
+        // removing and inserting the client.
         if let (None, Some(Record::Client(client))) = (old, new) {
             let sockets = sockets_of(serial, client).into_iter();
             sockets.for_each(|(socket, serial, part)| self.sockets.insert(socket, serial, part));
@@ -35,7 +36,7 @@ impl Index {
         self.update_all_but_sockets(serial, old, new);
     }
 
-    /// Does the same, where the sockets are known already.
+    /// Like [`Self::update`], but skips the socket index, which a rebuild fills in bulk.
     pub(in crate::registry) fn update_all_but_sockets(
         &mut self,
         serial: Serial,
@@ -74,7 +75,8 @@ impl Index {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::attributes));
                 self.rooms.change_attributes(serial, old, new);
             }
-            // These never change: they come and go.
+            // The indexed fields of the remaining kinds never change, so only insertions and
+            // removals matter.
             Some(Record::Replaced(node)) => self.rooms.change_replaced(serial, node, new.is_some()),
             Some(Record::Answer(answer)) => {
                 let key = (answer.socket, answer.source, answer.id.clone());
@@ -115,7 +117,7 @@ impl Index {
         }
     }
 
-    /// `client` is one of the two others.
+    /// Updates the indexes for a changed client. `client` is whichever of `old` and `new` exists.
     fn change_client(
         &mut self,
         serial: Serial,
@@ -128,7 +130,7 @@ impl Index {
             self.chains.get_or_make(&client.chain).change_presence(serial, was, is);
             let asks = |seat: Presence| seat.asks.into_iter().map(u64::from).sum::<u64>();
             self.asks = self.asks + asks(is) - asks(was);
-            // A hold-down alone links nothing.
+            // A change in the number of hold-downs alone does not require settling.
             if (Presence { doubts: 0, ..was }) != (Presence { doubts: 0, ..is }) {
                 self.unsettled.insert((client.chain.clone(), serial));
             }
@@ -151,7 +153,8 @@ impl Index {
         old: Option<&PendingRequest>,
         new: Option<&PendingRequest>,
     ) {
-        // Copies of a record share each unchanged request.
+        // Copies of a record share each unchanged request, so equal pointers mean that nothing has
+        // changed.
         if old.map(std::ptr::from_ref) == new.map(std::ptr::from_ref) {
             return;
         }
@@ -209,7 +212,8 @@ impl Index {
         let next = moved(old.and_then(|it| it.next), new.and_then(|it| it.next));
         let first = moved(old.map(|it| it.first), new.map(|it| it.first));
         let last = moved(old.map(|it| it.last), new.map(|it| it.last));
-        // A section leaves its run before it goes, and is whole before it joins one.
+        // The order matters: a section must leave its run before it is removed, and must have its
+        // range and counts before it joins a run.
         next.0.inspect(|_| chain.sections.unlink(serial));
         first.0.inspect(|first| chain.sections.forget_first(*first));
         match (old, new) {

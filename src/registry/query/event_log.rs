@@ -8,34 +8,35 @@ use crate::{
     registry::{IceEffect, Registry, RegistryEvent, RoomNotice},
 };
 
-/// The last things that happened.
+/// The most recent events, in a ring buffer.
 #[derive(Clone, Debug)]
 pub struct EventLog {
     events: VecDeque<Event>,
-    /// Why rooms have turned sessions away. An event's refusal cannot gain variants for that.
+    /// The notices with which rooms have refused or ended sessions. They are kept separately,
+    /// because adding variants to the public `Refusal` would break the API.
     room_refusals: VecDeque<(SessionId, RoomNotice)>,
     capacity: usize,
 }
 
-/// The registry and its history at one moment, for a reader.
+/// A consistent view of the registry and its event log.
 #[derive(Clone, Copy, Debug)]
 pub struct RegistryAndLog<'a> {
     /// The registry.
     pub registry: &'a Registry,
     /// The recent events.
     pub history: &'a EventLog,
-    /// The entry that both are as of.
+    /// The index of the last log entry that both reflect.
     pub entry: u64,
-    /// Log time now, as far as the instance can tell: it goes on between entries.
+    /// The instance's estimate of the current log time, which keeps running between entries.
     pub now: Timestamp,
 }
 
-/// One thing that happened.
+/// An event, with its time and its log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// When.
+    /// The log time of the event.
     pub at: Timestamp,
-    /// The entry that brought it about.
+    /// The index of the log entry that caused it.
     pub entry: u64,
     /// The event.
     pub note: RegistryEvent,
@@ -65,7 +66,7 @@ impl EventLog {
         self.room_refusals.iter().rfind(|(of, _)| *of == session).map(|(_, notice)| notice)
     }
 
-    /// Remembers what an entry brought about; the oldest gives way.
+    /// Appends the events of a log entry. When the log is full, the oldest events are dropped.
     pub fn record(&mut self, at: Timestamp, entry: u64, notes: &[RegistryEvent]) {
         for note in notes {
             if self.events.len() >= self.capacity {
@@ -76,7 +77,7 @@ impl EventLog {
     }
 
     /// Returns the last `max` events about any of these sockets, the oldest first. Takes time in
-    /// proportion to all that is remembered.
+    /// proportion to the size of the log.
     pub fn about(&self, sockets: &[Endpoint], max: usize) -> Vec<&Event> {
         let concerns = |event: &&Event| {
             event.note.about.iter().flatten().any(|socket| sockets.contains(socket))

@@ -1,4 +1,5 @@
-//! The keys of a chain's clients, and the links that any two of them may open.
+//! Looks up the keys of a chain's clients, and the members with which a client may open a direct
+//! link. Every query is limited to the requester's own chain.
 
 use crate::{
     base::{
@@ -15,7 +16,7 @@ impl Account {
 }
 
 impl Registry {
-    /// Returns the cluster's seed, once it is drawn.
+    /// Returns the seed of the cluster's key for certificates, if it has been set.
     pub(crate) fn issuer(&self) -> Option<IssuerSeed> {
         self.image.meta.issuer
     }
@@ -30,14 +31,16 @@ impl Registry {
         }
     }
 
-    /// Returns a session's client and another one, if they may open a link.
+    /// Returns the accounts of a session's client and of `other`, if the two may open a direct
+    /// link.
     pub(crate) fn direct_pair(&self, session: SessionId, other: Serial) -> Option<[&Account; 2]> {
         let (own, other) = (self.account_at(session)?, self.account_of(other)?);
         let is_pair = own.client != other.client && own.chain == other.chain;
         (is_pair && own.has_direct_links() && other.has_direct_links()).then_some([own, other])
     }
 
-    /// Returns a session's signal as its recipient gets it, if it has one.
+    /// Addresses a session's signal to the member `to`. Returns `None` if the two may not open a
+    /// direct link, or if the recipient has no session.
     pub(crate) fn route_member_signal(
         &self,
         session: SessionId,
@@ -55,9 +58,9 @@ impl Registry {
             .is_some_and(|[own, _]| own.client == signal.to)
     }
 
-    /// Returns a uniform sample of the other connected members that take direct links, and the
-    /// number of all members. `draw` returns a random number below its argument. It looks at a
-    /// bounded number of members, each in O(log n).
+    /// Returns a uniform sample of the other connected members that accept direct links, and the
+    /// total number of members. `draw` must return a random number below its argument. This visits
+    /// a bounded number of members, each in O(log n).
     pub(crate) fn sample_peers(
         &self,
         asker: &Account,
@@ -67,7 +70,8 @@ impl Registry {
         let count = chain.ranks.len();
         let mut drawn = Vec::new();
         let places = (0..count.min(PEER_DRAWS_MAX)).map(|taken| {
-            // Counts only the places that are left, so that none is drawn twice.
+            // Draw among the remaining positions, and then skip over the positions that were
+            // already drawn, so that no member is drawn twice.
             let skip = |place, earlier: &u64| place + u64::from(*earlier <= place);
             let place = drawn.iter().fold(draw(count - taken), skip);
             drawn.insert(drawn.partition_point(|earlier| *earlier < place), place);

@@ -1,12 +1,13 @@
-//! The encrypted links of a client, for an instance that acts on its own replica. The replica may
-//! be behind, so an answer must not change what the client knows of its chain.
+//! Looks up the encrypted links of a client, for an instance that acts on its own replica without a
+//! log entry. The replica may be stale, so the results must not be used to change what the client
+//! knows about its chain.
 
 use crate::{
     base::ids::{Part, SessionId},
     registry::{Account, Registry, Serial, SignIn},
 };
 
-/// The number of a link, and its clients: the one that asks, and its partner.
+/// The number of a link, and its two clients: the requester and then its partner.
 pub(crate) type NumberedLink = (Serial, [Serial; 2]);
 
 impl Registry {
@@ -15,8 +16,8 @@ impl Registry {
         self.encrypted_link(self.account_at(session)?, part)
     }
 
-    /// Returns the same for the client that a CONNECT would resume, unless its token or its `seq`
-    /// would be refused.
+    /// Like [`Self::encrypted_link_at`], for the client that a CONNECT would resume. Returns `None`
+    /// if the CONNECT's token or `seq` would be refused.
     pub(crate) fn encrypted_link_to_resume(
         &self,
         request: &SignIn,

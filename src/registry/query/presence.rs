@@ -1,5 +1,7 @@
-//! Who else is present in a client's chain. Nodes decide from it whether a side without a link is
-//! worth waiting for, so every doubt is resolved towards "present" and "recently".
+//! Answers PRESENCE: whether anybody else is present in a client's chain.
+//!
+//! A node uses the answer to decide whether a side without a link is worth waiting for. So when in
+//! doubt, the answer is that somebody is present, or was present recently.
 
 use std::iter::successors;
 
@@ -14,24 +16,24 @@ use crate::{
     },
 };
 
-/// The others in a client's chain.
+/// What is known about the other clients in a client's chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Company {
-    /// Whether anybody who is present may lie on each side.
+    /// For each side, whether a present client may be on that side.
     pub(crate) is_present: Sides<bool>,
-    /// If nobody does: how long ago the last of the absent clients stopped being a member.
+    /// If nobody is present: the milliseconds since the last absent client stopped being present.
     pub(crate) absent_ms: Option<u64>,
 }
 
 impl Registry {
-    /// Returns the others in a client's chain at log time `now`, which runs on between entries. It
-    /// looks at a bounded number of clients, each in O(log n).
+    /// Returns who else is present in a client's chain. `now` is the current log time, which may be
+    /// later than the last entry. This visits a bounded number of clients, each in O(log n).
     pub(crate) fn company_of(&self, asker: &Account, now: Timestamp) -> Company {
         let sides = Sides([Part::Tail, Part::Head].map(|part| self.is_present_on(asker, part)));
         if sides.0.contains(&true) && self.is_path(asker.client) {
             return Company { is_present: sides, absent_ms: None };
         }
-        // Whoever is in another run may end up on either side.
+        // A client in another run may end up on either side when the runs are joined.
         if self.has_others_present(asker) {
             return Company { is_present: Sides([true; 2]), absent_ms: None };
         }
@@ -45,7 +47,8 @@ impl Registry {
         self.account_of(node).is_some_and(|account| account.chain == asker.chain)
     }
 
-    /// Walks one side of a client's run.
+    /// Returns whether a present client may be on one side of the requester, in its own run. The
+    /// search is bounded, and answers true if it reaches its bound.
     fn is_present_on(&self, asker: &Account, part: Part) -> bool {
         let side = self.client(asker.client).map(|client| client.side(part));
         let run = successors(Some(asker.client), |at| self.neighbour(*at, part)).skip(1);
@@ -70,7 +73,8 @@ impl Registry {
         }) || waiting.take(PRESENCE_WALK_MAX).any(|other| self.account_of(other).is_none())
     }
 
-    /// Returns when the last of the others stopped being present, given that none is.
+    /// Returns when the last other client stopped being present, given that none is present now. If
+    /// there are too many clients to visit, it returns `now`.
     fn latest_absence(&self, asker: &Account, now: Timestamp) -> Option<Timestamp> {
         let clients = &self.chain(&asker.chain)?.clients;
         if clients.len() > PRESENCE_WALK_MAX as u64 + 1 {

@@ -1,5 +1,6 @@
 //! A page of one chain, for the status page and the CLI. A chain may have millions of clients, so
-//! only a window of them is listed; gaps and detached runs are reported for the whole chain.
+//! only a window of them is listed. Gaps and cut-off runs are reported for the whole chain. This
+//! window is unrelated to the time windows of the rules.
 
 use crate::{
     base::ids::{ChainName, Endpoint, Part, Timestamp},
@@ -9,40 +10,40 @@ use crate::{
     },
 };
 
-/// The most gaps, and the most runs that are cut off, in a window.
+/// The most gaps, and the most cut-off runs, that a window lists.
 const GAPS_MAX: usize = 200;
 
-/// The most clients without a link at their heads that are checked for gaps.
+/// The most clients with an unlinked head that are examined in the search for gaps.
 const LOOSE_MAX: usize = 10 * GAPS_MAX;
 
-/// Where a window is.
+/// Selects the part of a chain that a [`Window`] shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowEntry {
     /// At the beginning of the path.
     Start,
     /// Around this client, in its run.
     Around(Serial),
-    /// Ends before this place.
+    /// Ends just before this client.
     Before(Serial),
-    /// Begins at this place, or after it if no client is there.
+    /// Begins at this client or, if it has been removed, at the next client.
     From(Serial),
-    /// Begins after this place.
+    /// Begins just after this client.
     After(Serial),
 }
 
-/// A part of one chain.
+/// A page of one chain's clients, with a summary of the whole chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
-    /// The contents of the whole chain, in numbers.
+    /// The totals of the whole chain.
     pub totals: ChainTotals,
     /// The first and the last client of the run that is shown, if there is any.
     pub ends: Option<(Serial, Serial)>,
-    /// The clients of the path whose heads are not linked with the next client, and should be: as
-    /// many as are worth telling.
+    /// The clients of the path whose heads are not linked with the next client, and should be. At
+    /// most 200 are listed.
     pub gaps: Vec<Serial>,
-    /// Runs that are cut off: as many as are worth telling.
+    /// The runs that are cut off. At most 200 are listed.
     pub cut_off: Vec<CutOff>,
-    /// Whether there are clients before it, and after it.
+    /// Whether the run has further clients before this window, and after it.
     pub beyond: (bool, bool),
     /// The clients in it, in the order of the run.
     pub clients: Vec<Serial>,
@@ -57,7 +58,7 @@ pub struct CutOff {
     pub last: Serial,
     /// The number of clients.
     pub clients: u64,
-    /// Since when, and why.
+    /// When and why the run was cut off.
     pub cut: Cut,
 }
 
@@ -108,7 +109,7 @@ impl Registry {
         })
     }
 
-    /// Returns the clients of the path before broken links, as many as are worth telling.
+    /// Returns the clients of the path that precede a broken link, up to [`GAPS_MAX`].
     fn gaps(&self, chain: &Chain) -> Vec<Serial> {
         let is_gap = |serial: &Serial| {
             let after = chain.neighbour(*serial, Part::Head);
@@ -150,8 +151,8 @@ impl Registry {
         chain.is_some_and(|chain| chain.is_path(serial))
     }
 
-    /// Returns the client that an asking socket will be linked with when the silent ones between
-    /// them are cut off, and when that is.
+    /// If a waiting socket is an end of a gap, returns the client at the other end, and when the
+    /// gap's window ends. The silent clients between the two are cut off at that time.
     pub fn gathering(&self, serial: Serial, part: Part) -> Option<(Serial, Timestamp)> {
         let chain = self.index.chains.get(&self.client(serial)?.chain)?;
         let facing =
@@ -160,13 +161,13 @@ impl Registry {
         self.index.windows.get(&Timer::Gather(left)).map(|at| (facing, *at))
     }
 
-    /// Returns when a waiting tail with no waiting head before it counts as first, or reattaches
-    /// its run.
+    /// Returns when the window of a client's waiting tail ends. The client then counts as first or,
+    /// if it is cut off, returns to the path.
     pub fn waits_as_first(&self, serial: Serial) -> Option<Timestamp> {
         self.index.windows.get(&Timer::Front(serial)).copied()
     }
 
-    /// Returns the waits of a socket that no chain knows.
+    /// Returns the pending requests that were made for this socket as an unknown socket (rule 13).
     pub fn callers(&self, socket: Endpoint) -> Vec<&Caller> {
         let waits = self.index.callers.from((socket, Serial(0)));
         let waits = waits.take_while(|(of, _)| *of == socket);
@@ -216,7 +217,8 @@ mod tests {
                 orphan: OrphanAddr(orphan.clone()),
             });
         }
-        // The second and the fourth were lost, and the third between them is silent.
+        // The second and the fourth client were reported, and the third client between them is
+        // silent.
         let place = |client, port| registry.find(socket(client, port).endpoint()).unwrap();
         let ((first, head), (last, tail)) = (place(1, 1), place(5, 2));
         let until = Timestamp(20 + registry.policy().gather_ms);

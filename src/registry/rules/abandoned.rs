@@ -1,8 +1,9 @@
 //! Abandoned clients: protocol 2 clients with neither a session nor a live partner (rule 24).
 //!
-//! A running protocol 2 client keeps a session, so these have almost certainly exited without
-//! LEAVE. They expire early, are evicted first, and keep no newcomer waiting. The state is a flag
-//! in the client's record, so that its deadline and eviction rank follow from that record alone.
+//! A running protocol 2 client keeps a session, so an abandoned client has almost certainly exited
+//! without LEAVE. Such clients expire early, are evicted first, and keep no newcomer waiting. The
+//! state is a flag in the client's record, so that its deadline and eviction rank can be derived
+//! from that record alone.
 
 use crate::{
     base::{
@@ -12,8 +13,8 @@ use crate::{
     registry::{Client, Meta, Record, Registry, Rules, Serial, Side},
 };
 
-/// Clients that expire per millisecond of those that an upgrade finds abandoned. A million with one
-/// deadline would stall the state machine for seconds.
+/// How many of the clients that an upgrade finds abandoned expire per millisecond. If a million
+/// clients had the same deadline, removing them would stall the state machine for seconds.
 const EXPIRIES_PER_MS: u64 = 20;
 
 impl Meta {
@@ -31,7 +32,7 @@ impl Client {
 }
 
 impl Registry {
-    /// Returns how long abandoned clients are kept, in milliseconds of log time; 0 for ever.
+    /// Returns how long abandoned clients are kept, in milliseconds of log time; 0 means for ever.
     pub fn abandoned_retention_ms(&self) -> u64 {
         self.image.meta.abandoned_retention_ms()
     }
@@ -51,13 +52,13 @@ impl Registry {
         self.client(serial).is_some_and(|client| client.is_abandoned)
     }
 
-    /// Returns the value that [`Client::is_abandoned`] has once all is settled.
+    /// Returns the value that [`Client::is_abandoned`] must have after settling.
     pub(in crate::registry) fn should_be_abandoned(&self, client: Serial) -> bool {
         self.rules() >= Rules::V3 && self.is_disconnected(client) && !self.has_live_partner(client)
     }
 
-    /// Returns whether a client is kept without a session because its partner would report it if it
-    /// were gone.
+    /// Returns whether a protocol 2 client has no session but has a live partner. Such a client
+    /// does not expire, because the partner would report it if it were gone.
     pub(in crate::registry) fn is_vouched_for(&self, client: Serial) -> bool {
         self.rules() >= Rules::V3 && self.is_disconnected(client) && self.has_live_partner(client)
     }
@@ -66,7 +67,8 @@ impl Registry {
         self.account_of(client).is_some_and(|account| account.session.is_none())
     }
 
-    /// A legacy partner counts as live: it has no connection even when it is well.
+    /// Returns whether a client has a partner that is connected or is a legacy client. A legacy
+    /// partner always counts as live, because it has no connection even when it is healthy.
     fn has_live_partner(&self, client: Serial) -> bool {
         let is_live = |part| match self.client(client).map(|client| client.side(part)) {
             Some(Side::Linked { .. }) => {
@@ -113,7 +115,7 @@ impl Registry {
         let Some(client) = self.client(serial).filter(|it| it.is_abandoned != is_abandoned) else {
             return;
         };
-        // The tail behind it may count as first now, or no longer (rule 12).
+        // This decides whether the next client's waiting tail may count as first (rule 12).
         self.index.unsettled.insert((client.chain.clone(), serial));
         self.edit_client(serial, |client| {
             client.is_abandoned = is_abandoned;

@@ -1,4 +1,9 @@
-//! Decides whom an access token, a ban or a closed room lets in (rules 33 and 34).
+//! Decides whether access tokens, bans and the closing of a room allow a client to connect
+//! (rules 33 and 34).
+//!
+//! The instance has verified the token before proposing the CONNECT, so the registry sees only the
+//! result. A recently active client may resume without a valid token. Otherwise a failover would
+//! lock out every member whose token has expired.
 
 use std::sync::Arc;
 
@@ -22,8 +27,8 @@ impl CheckedSignIn {
 }
 
 impl Registry {
-    /// Returns whether a secret may resume without a valid access token: its client is known, and
-    /// was there within the retention.
+    /// Returns whether a secret may resume without a valid access token. Its client must exist, and
+    /// must have a session or a live partner, or have been active within the retention.
     pub(crate) fn may_resume(&self, secret: &SecretHash) -> bool {
         let Some(client) = self.index.accounts.with(secret) else { return false };
         let is_recent = |refreshed| self.now().ms_since(refreshed) < self.policy().retention_ms;
@@ -36,7 +41,8 @@ impl Registry {
         self.attributes_of(client)?.user.as_ref()
     }
 
-    /// Returns what a CONNECT is told whose run of the program was removed or replaced.
+    /// Returns the notice that refuses a CONNECT, if it comes from a process that was removed or
+    /// replaced.
     pub(crate) fn dismissal_of(
         &self,
         request: &SignIn,
@@ -51,8 +57,9 @@ impl Registry {
         Some(self.expulsion_notice(removal))
     }
 
-    /// Returns why the room or the lack of a token keeps a client out, if it does. One that is
-    /// known or replaces another `has_seat`.
+    /// Returns the notice that refuses a CONNECT because of a missing access token, a ban or a
+    /// closed room. `known` is the secret's client. `has_seat` is true if the CONNECT resumes a
+    /// client or replaces another client of its user; a closed room admits both.
     pub(super) fn room_bars(
         &self,
         request: &SignIn,
@@ -75,9 +82,11 @@ impl Registry {
             let (reason, ban_ms) = (ban.reason.clone(), ban.until.ms_since(self.now()));
             return Some(RoomNotice::Expelled { reason, is_by_operator: true, ban_ms });
         }
-        // A host that removes another client of its own user stays.
+        // A user's ban does not apply to a client that already has that user. So a host can remove
+        // another client of its own user and still resume.
         let new_user = user.filter(|_| user != had_user);
-        // So does a moderator whom a host had banned before.
+        // A host's ban of a secret does not apply to a moderator, or to a secret that has been
+        // admitted again since.
         let is_exempt = is_moderator || known.is_some();
         let removal = room.removals.iter().rfind(|it| {
             let is_by_host = !it.is_by_operator && !it.is_by_moderator;
@@ -90,15 +99,17 @@ impl Registry {
         removal.map(|it| self.expulsion_notice(it)).or(is_closed.then_some(RoomNotice::Closed))
     }
 
-    /// A room that a member has closed is open once it has none, because nobody could open it.
+    /// Returns whether a room refuses newcomers. A room that a member has closed counts as open
+    /// once it has no members, because nobody would be left to open it.
     pub(super) fn is_closed(&self, chain: &ChainName) -> bool {
         self.room(chain).filter(|room| room.is_closed).is_some_and(|room| {
             room.is_held || self.member_count(chain) > 0 || self.awaits_members(chain)
         })
     }
 
-    /// Returns whether the service has just lost sessions of a chain. A restore ends their
-    /// memberships at once, and they get the same time to return as after a crash.
+    /// Returns whether clients of this chain have recently lost their sessions to a failure or a
+    /// restore. A restore ends their memberships at once, but they get the same time to return as
+    /// after a crash. The search is bounded, and answers true if it reaches its bound.
     fn awaits_members(&self, chain: &ChainName) -> bool {
         let is_recent = |time| self.now().ms_since(time) < FAILOVER_GRACE_MS;
         let is_awaited = |it: &Client| !self.lives(it.session) && is_recent(it.refreshed);
@@ -110,7 +121,7 @@ impl Registry {
             })
     }
 
-    /// Returns the refusal for a newcomer whose token's size the chain has reached.
+    /// Refuses a newcomer if the chain already has as many members as its access token allows.
     pub(super) fn size_bars(&self, chain: &ChainName, access: &TokenAccess) -> Option<Refusal> {
         let TokenAccess::Granted { size: Some(size), .. } = access else { return None };
         (self.member_count(chain) >= *size).then_some(Refusal::ChainFull)
@@ -120,15 +131,16 @@ impl Registry {
         self.chain(chain).map_or(0, |known| known.ranks.len())
     }
 
-    /// Opens a room for the newcomer that has found it closed, but without a member.
+    /// Clears the closed flag of a room that has no members left. Otherwise the room would count as
+    /// closed again as soon as the newcomer became a member.
     pub(super) fn open_deserted_room(&mut self, chain: &ChainName) {
         if let Some(room) = self.room(chain).filter(|it| it.is_closed && !self.is_closed(chain)) {
             self.store_room(Room { is_closed: false, ..room.clone() });
         }
     }
 
-    /// Updates the attributes of a client that resumes. With another user it is a restarted
-    /// program, and such a one has the data of its CONNECT again.
+    /// Updates the attributes of a client that resumes. A client with a different user counts as a
+    /// restarted program. A restarted program's data reverts to the data in its CONNECT (rule 35).
     pub(super) fn resume_attributes(
         &mut self,
         client: Serial,

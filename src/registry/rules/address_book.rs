@@ -1,4 +1,5 @@
-//! The EMNet address book: stores an address under a short id, and returns it once.
+//! The EMNet address book: stores an address under a short id, and returns it once (rule 20). It is
+//! independent of chains.
 
 use crate::{
     base::ids::{PeerId, SessionId, Source},

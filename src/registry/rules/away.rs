@@ -34,8 +34,9 @@ impl Registry {
         }
     }
 
-    /// Ends the membership of a client whose grace is over. During a recovery the client may be
-    /// running and still backing off from the failed service, so it gets that time too.
+    /// Ends the membership of a client whose grace is over. During a recovery, the client may be
+    /// running and still backing off from the failed service, so it stays away until the recovery
+    /// ends.
     pub(super) fn time_out_away_member(&mut self, client: Serial) {
         match self.image.meta.recovery_until.filter(|end| self.now() < *end) {
             Some(end) => self.keep_away_until(client, end),
@@ -53,8 +54,9 @@ impl Registry {
     }
 
     /// Tells the clients with a grace beyond a reported client that the link at its `part` has
-    /// failed. A gap closes only when both of its ends have reported. The far end may be checking
-    /// its idle link rarely, and the message that revealed the failure does not reach it.
+    /// failed, so that they check their own links. A gap closes only when both of its ends have
+    /// reported. Without this alert the far end would be slow to report, because it may check an
+    /// idle link only rarely.
     pub(super) fn alert_beyond(&mut self, reported: Serial, part: Part) {
         let Some(link) = self.account_of(reported).map(|it| it.word(part).link) else { return };
         let beyond = successors(Some(reported), |at| self.linked_with(*at, part.opposite()));

@@ -1,4 +1,8 @@
-//! Handles CONNECT: a client joins a chain, resumes its position, or leaves.
+//! Handles the legacy CONNECT (rules 1 to 4), and the steps that both protocols share: adding a
+//! client, ending a link (rule 7) and removing a client (rule 16).
+//!
+//! A socket belongs to at most one client, so a CONNECT either is refused or removes the previous
+//! holders of its sockets. A link always ends on both sides at once.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,6 +16,7 @@ use crate::{
 };
 
 impl Registry {
+    /// Handles a legacy CONNECT: refuses it, resumes a known client, or adds a new client.
     pub(in crate::registry) fn connect(
         &mut self,
         session: SessionId,
@@ -43,9 +48,9 @@ impl Registry {
             return self.refuse(session, Refusal::BadToken, sockets);
         }
         self.open_deserted_room(chain);
-        // The same owner uses one of these sockets in another pair: that pair is history.
+        // Rule 3: any client that still holds one of these sockets is replaced by the newcomer.
         let history: BTreeSet<Serial> = holders.into_iter().flatten().collect();
-        // The clients that it replaces free their quota for it.
+        // A replacement frees its own place in the quota, so only a plain join may have to evict.
         let mut partners = [None, None];
         if history.is_empty() {
             self.admit_client(source, session, chain);
@@ -54,7 +59,8 @@ impl Registry {
         for holder in history {
             self.forget_client(holder, Cause::Replaced, Some(session));
         }
-        // Two sockets that waited with one id may turn out to be of one client.
+        // Two unknown sockets with the same repair id may have been paired, and now turn out to
+        // belong to this one client. A client must not be its own partner.
         let are_own =
             |ip: &Socket| [&head.0, &tail.0].iter().any(|own| own.endpoint() == ip.endpoint());
         let partners = partners.map(|partner| partner.filter(|ip| !are_own(ip)));
@@ -64,8 +70,8 @@ impl Registry {
         self.close_gap(chain, gap, serial);
     }
 
-    /// Adds a client to the path. `partners` are those that an id gave to its tail and its head
-    /// before: it keeps them.
+    /// Appends a client to the path (rule 4). `partners` are the partners that its tail and its
+    /// head got by a repair id before it joined. It keeps them.
     pub(in crate::registry) fn join(
         &mut self,
         (session, source): (SessionId, Source),
@@ -106,8 +112,8 @@ impl Registry {
         serial
     }
 
-    /// The client has reconnected: it gets its existing partners again, and waits for the missing
-    /// ones.
+    /// Rule 2: a legacy client has repeated its CONNECT. It is sent its existing partners again,
+    /// and its other sockets wait.
     fn resume(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
             self.conclude_offer(PendingRef::Side(serial, part));
@@ -121,7 +127,7 @@ impl Registry {
         self.send_to_partners(serial, session);
     }
 
-    /// Tells a client by CONNECT of the partners that it has, the one of its tail first.
+    /// Sends a legacy client the partners that it already has, the tail's partner first.
     fn send_to_partners(&mut self, serial: Serial, session: SessionId) {
         let partner = |part| Some((part, self.partner(serial, part)?.clone()));
         let told: Vec<_> = [Part::Tail, Part::Head].into_iter().filter_map(partner).collect();
@@ -133,8 +139,8 @@ impl Registry {
         }
     }
 
-    /// Starts a pending request for each unlinked socket, except the tail of the chain's first
-    /// client.
+    /// Starts a pending request for each socket that has neither a partner nor a request. The tail
+    /// of the path's first client is skipped, because nobody precedes it.
     pub(in crate::registry) fn request_if_unlinked(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
             let is_open = self
@@ -149,7 +155,7 @@ impl Registry {
         }
     }
 
-    /// A client is there: it has just asked.
+    /// Records that a client was active just now on `session`, which postpones its expiry.
     pub(in crate::registry) fn mark_active(&mut self, serial: Serial, session: SessionId) {
         let now = self.now();
         self.edit_client(serial, |client| (client.refreshed, client.session) = (now, session));
@@ -165,8 +171,9 @@ impl Registry {
         self.note(RegistryEvent { about, session, what });
     }
 
-    /// Ends the link or the pair of a client's socket on both sides: the client reports its
-    /// partner, or is gone itself. `session` is the connection whose request is the cause.
+    /// Ends the link or the pair of a client's socket on both sides. With `is_report`, the client
+    /// has reported its partner as lost (rule 7); otherwise the client itself is being removed.
+    /// `session` is the connection whose request caused this.
     pub(in crate::registry) fn part(
         &mut self,
         serial: Serial,
@@ -189,22 +196,26 @@ impl Registry {
             Side::Open(_) | Side::Asking(_) => return,
         };
         let now = self.now();
-        // A link may end right after it was made and be made again, without a hold-down.
+        // Only the failure of a relink can cause a hold-down. A first link may fail at once and be
+        // retried, so its duration is recorded as "long".
         let lasted_ms = match client.side(part) {
             Side::Linked { since, by: LinkedBy::Again } => {
                 u32::try_from(now.ms_since(*since)).unwrap_or(u32::MAX)
             }
             Side::Linked { .. } | Side::Paired { .. } | Side::Open(_) | Side::Asking(_) => u32::MAX,
         };
-        // A failure of the service breaks relayed links, and keeps new ones from coming up.
+        // A failure of the service breaks relayed links and keeps new links from coming up, so such
+        // a link's failure is not the clients' fault (rule 29).
         let is_disrupted = matches!(
             client.side(part),
             Side::Linked { since, .. } if self.was_disrupted_since(*since)
         );
+        // A link for which a client has reported a path (rule 26) has evidently worked.
         let has_path = self.rules() >= Rules::V8
             && self.account_of(serial).is_some_and(|it| it.word(part).is_relayed.is_some());
         let parted = |owner, from, is_reported| {
-            // Judged by the socket's own client: a hostile reporter must not choose the threshold.
+            // Each socket is judged by the protocol of its own client. Otherwise a hostile reporter
+            // could choose the threshold for its victim.
             let has_worked = (lasted_ms >= SHORT_V2_MS || is_disrupted || has_path)
                 && self.rules() >= Rules::V3
                 && self.account_of(owner).is_some();
@@ -222,13 +233,14 @@ impl Registry {
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(own_past));
         if let Some((other, of)) = partner {
             self.edit_client(other, |client| *client.side_mut(of) = Side::Open(past));
-            // What was reported may be cut off at once, also if no link of its path has changed.
+            // The partner may now have to be cut off. The index does not notice that if the two
+            // were only paired, so mark its position explicitly.
             self.unsettle_client(other);
             if is_report {
                 self.begin_probe(other);
                 self.doubt_reported_member(other);
                 self.alert_beyond(other, of);
-                // For a member this waits for its deadline.
+                // For a present member, these steps wait for its deadline (`time_out_member`).
                 if !self.is_present(other) {
                     self.end_hold_downs(other);
                     self.probe_beyond(other);
@@ -247,7 +259,7 @@ impl Registry {
         self.clear_room(chain);
     }
 
-    /// Takes a client out for good.
+    /// Removes a client permanently (rule 16), and closes its sessions.
     pub(in crate::registry) fn forget_client(
         &mut self,
         serial: Serial,
@@ -266,7 +278,7 @@ impl Registry {
         }
     }
 
-    /// Does the same, but returns the client's sessions instead of closing them.
+    /// Like [`Self::forget_client`], but returns the client's sessions instead of closing them.
     pub(super) fn take_out(
         &mut self,
         serial: Serial,
@@ -275,8 +287,8 @@ impl Registry {
         session: Option<SessionId>,
     ) -> Vec<SessionId> {
         for part in [Part::Tail, Part::Head] {
-            // A socket that was offered this client may have read the offer, so the link is
-            // concluded before it ends.
+            // Another client may already have read an offer of this socket. Conclude that link
+            // first, so that the other client then loses its partner in the normal way.
             self.conclude_offer_of(PendingRef::Side(serial, part));
             self.part(serial, part, false, session);
         }

@@ -1,8 +1,8 @@
 //! Ends a member's rights, whether it is removed, banned or replaced (rules 34 and 37).
 //!
-//! Forgetting the client is not enough. Its certificate stays valid and its links need no service,
-//! so the other nodes go on accepting its messages until they are told to stop. Nodes that have a
-//! session are told at once, and the other nodes when they next connect.
+//! Deleting the client's record is not enough. Its certificate stays valid and its links work
+//! without the service, so the other nodes accept its messages until they are told to stop. Nodes
+//! that have a session are told at once, and the other nodes when they next connect.
 
 use crate::{
     base::{

@@ -1,9 +1,11 @@
 //! The grace of a member whose silence may be the service's fault (rule 29).
 //!
 //! Relayed links die with their instance, so after an outage the first nodes to return report
-//! neighbours that are still reconnecting. A cut and the end of a membership cannot be undone, so
-//! both wait while the client is *excused*. The report itself stands, and the two are relinked as
-//! soon as the other one is back.
+//! neighbours that are still reconnecting. Cutting a client off and ending its membership cannot be
+//! undone, so both are postponed while the client is *excused*. The report still ends the link, and
+//! the two are relinked as soon as the reported client is back.
+//!
+//! An excused client is never running, and its membership does not time out before its excuse ends.
 
 use super::{members::REPORTED_GRACE_MS, settle::ABSENT_WINDOW_DIVISOR};
 use crate::{
@@ -11,21 +13,22 @@ use crate::{
     registry::{Policy, Profile, RecoveryProgress, Registry, Rules, Serial},
 };
 
-/// A session that closes this soon after it resumed was given up before WELCOME arrived.
+/// If a session closes within this time after resuming, the client is assumed to have given up
+/// waiting for its WELCOME.
 const HANDSHAKE_MS: u64 = 3_000;
 
 impl Policy {
-    /// Returns the length of the grace. The resume grace covers a client's longest backoff, and the
-    /// rest its handshake. By default it ends three seconds before the clients give up on messages
-    /// that wait for a gap to close.
+    /// Returns the length of the grace, 12 s by default. The resume grace (10 s) covers a client's
+    /// longest backoff, and the remainder covers its handshake. By default, the grace ends three
+    /// seconds before clients give up on messages that wait for a gap to close.
     pub(crate) fn grace_ms(&self) -> u64 {
         self.resume_grace_ms.saturating_add(2 * (self.gather_ms / ABSENT_WINDOW_DIVISOR))
     }
 }
 
 impl Registry {
-    /// Takes note that a leader has begun a term. Its predecessor may have failed, along with other
-    /// instances whose sessions still count as open.
+    /// Begins a recovery because a new leader has taken over. The previous leader may have failed,
+    /// along with other instances whose sessions still count as open.
     pub fn leader_changed(&mut self) {
         self.begin_recovery();
         self.settle();
@@ -38,8 +41,9 @@ impl Registry {
         self.now().plus_ms(self.policy().grace_ms())
     }
 
-    /// Begins a period in which an unanswered probe proves nothing: the client's instance may be
-    /// dead and not yet declared so, or the client may have left it for want of a quorum.
+    /// Begins a *recovery*: a period in which an unanswered probe proves nothing. The client's
+    /// instance may be dead and not yet declared dead, or the client may have left an instance that
+    /// had no quorum.
     pub(in crate::registry) fn begin_recovery(&mut self) {
         if self.rules() < Rules::V6 {
             return;
@@ -74,7 +78,8 @@ impl Registry {
         }
     }
 
-    /// The client need not be a member: a restore ends memberships, and keeps excuses.
+    /// Extends a client's excuse, and the deadline of its membership, to at least `end`. The client
+    /// need not be a member, because a restore ends memberships but keeps excuses.
     pub(in crate::registry) fn extend_excuse(&mut self, client: Serial, end: Timestamp) {
         self.edit_account(client, |account| {
             account.grace.excused_until = account.grace.excused_until.max(end);
@@ -99,16 +104,18 @@ impl Registry {
         })
     }
 
-    /// Gives the members of an unresponsive instance their time to answer anew. A probe expires
-    /// before the instance is presumed dead, so the recovery that begins then would come too late.
+    /// Gives the probed members of an unresponsive instance more time to answer. Their probes would
+    /// otherwise time out before the instance is presumed dead, and the recovery that begins then
+    /// would come too late for them.
     pub(in crate::registry) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for client in self.probed_at(instance).collect::<Vec<_>>() {
             self.excuse(client, self.now().plus_ms(REPORTED_GRACE_MS));
         }
     }
 
-    /// Notes that a client has resumed on a new session. A restarted program has no earlier session
-    /// that the service could have failed.
+    /// Records that a client has resumed on a new session, so that it is excused if it aborts the
+    /// handshake. A restarted program gets no such excuse, because it had no earlier session that
+    /// the service could have lost.
     pub(in crate::registry) fn begin_handshake(
         &mut self,
         client: Serial,

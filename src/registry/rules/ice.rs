@@ -1,4 +1,8 @@
 //! Clients with the `ice` capability: placeholder addresses, signals and path reports (rule 26).
+//!
+//! The registry only routes signals between the two ends of an encrypted link, and never reads
+//! them. A signal or report must name the current link's number, so a late message cannot affect a
+//! newer link.
 
 use std::borrow::Cow;
 
@@ -8,7 +12,8 @@ use crate::{
 };
 
 impl Registry {
-    /// Returns how the link of a client's socket runs; `None` if the socket has no partner.
+    /// Returns whether the link of a client's socket is encrypted and relayed; `None` if the socket
+    /// has no partner.
     pub fn link_transport(&self, client: Serial, part: Part) -> Option<LinkTransport> {
         self.partner(client, part)?;
         Some(LinkTransport {
@@ -33,8 +38,9 @@ impl Registry {
         self.account_of(client)?.has_link(part, link).then_some([client, partner])
     }
 
-    /// Substitutes the secret's own placeholder for each socket of an `ice` client that the address
-    /// policy has refused, or that another client uses. `known` is the secret's client.
+    /// Replaces each unusable socket of an `ice` client by a placeholder address that is derived
+    /// from its secret. A socket is unusable if the address policy has refused it, or if another
+    /// client holds it. `known` is the secret's client, if it exists.
     pub(in crate::registry) fn with_placeholders<'a>(
         &self,
         request: &'a SignIn,
@@ -60,12 +66,14 @@ impl Registry {
         result
     }
 
-    /// Forwards a signal to the partner's session. Nothing is stored: clients resend.
+    /// Forwards a signal to the partner's session. Nothing is stored, because clients resend lost
+    /// signals.
     pub(in crate::registry) fn signal(&mut self, signal: &LinkSignal) {
         self.ice_effects.extend(self.route_signal(signal.clone()).map(IceEffect::Signal));
     }
 
-    /// Returns a signal as its recipient gets it, if it has one.
+    /// Readdresses a signal to the sender's partner. Returns `None` if the signal does not name the
+    /// current encrypted link, or if the partner has no session.
     pub(crate) fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
         let LinkSignal { session, part, link, data } = signal;
         let [_, partner] = self.ice_link(session, part, link)?;
@@ -77,7 +85,8 @@ impl Registry {
         self.ice_link(signal.session, signal.part, signal.link).is_some()
     }
 
-    /// Records a path at both ends, beside the link's number, so that the next update clears it.
+    /// Records at both ends whether a link is relayed. The value is stored with the link's number,
+    /// so the next update of the socket clears it.
     pub(in crate::registry) fn report_path(&mut self, report: PathReport) {
         let PathReport { session, part, link, is_relayed } = report;
         let Some(ends) = self.ice_link(session, part, link) else { return };

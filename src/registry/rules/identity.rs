@@ -1,4 +1,5 @@
-//! Binds keys to a client, and has its WELCOME certify them (rule 32).
+//! Binds keys to a client, and requests a certificate for them in its WELCOME (rule 32). The
+//! registry only supplies the certificate's contents; the instance signs it.
 
 use crate::{
     base::ids::ChainName,
@@ -6,9 +7,11 @@ use crate::{
 };
 
 impl Registry {
-    /// Replaces the keys of a client that resumes. One that had others is a restarted program, and
-    /// its membership ends, so that every member list gets the new key. One that had none may only
-    /// have waited for the cluster's upgrade. Returns whether it has restarted.
+    /// Replaces the keys of a client that resumes, and returns whether it is a restarted program.
+    ///
+    /// A client that had different keys has restarted. Its membership ends, so that every member
+    /// list gets the new key. A client that had no keys keeps its membership, because it may be the
+    /// same process, which could not bind its keys before the cluster's upgrade.
     pub(in crate::registry) fn rebind_keys(
         &mut self,
         client: Serial,
@@ -18,7 +21,8 @@ impl Registry {
         if old == new {
             return false;
         }
-        // A process that has joined before the cluster's upgrade gets its grace when it resumes.
+        // A different grace alone is no restart. A process that joined before the cluster's upgrade
+        // gets its grace only when it resumes.
         let identity = |bound: Option<BoundKeys>| bound.map(|it| it.with_grace_ms(0));
         let has_restarted = old.is_some() && identity(old) != identity(new);
         if has_restarted {
@@ -29,7 +33,7 @@ impl Registry {
         has_restarted
     }
 
-    /// Has the next effect, which is a client's WELCOME, carry its certificate.
+    /// Requests a certificate for the next effect, which must be the client's WELCOME.
     pub(in crate::registry) fn certify(&mut self, client: Serial, chain: &ChainName) {
         let Some(issuer) = self.issuer() else { return };
         let Some(bound) = self.account_of(client).and_then(|it| it.keys.as_deref()) else { return };

@@ -19,7 +19,7 @@ impl Registry {
         self.index.terms.keys().filter_map(|chain| self.terms_of(chain))
     }
 
-    /// Returns the number of clients of protocol 2 that are connected and in this chain.
+    /// Returns the number of connected protocol 2 clients in a chain.
     pub fn connected(&self, chain: &ChainName) -> u64 {
         self.index.accounts.connected(chain)
     }
@@ -41,8 +41,9 @@ impl Registry {
         }
     }
 
-    /// Returns why a client of protocol 2 may not be in the chain that it wants, if it may not.
-    /// An access token, which gives it a user, stands in for the chain's token.
+    /// Returns why the chain's join policy refuses a protocol 2 CONNECT, if it does. With
+    /// `is_counted`, the client already counts towards the size limit, so that limit does not
+    /// apply. With `has_user`, its access token takes the place of the chain's shared token.
     pub(in crate::registry) fn bars(
         &self,
         request: &SignIn,

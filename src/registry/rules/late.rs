@@ -1,10 +1,13 @@
 //! Superseded requests: legacy requests that arrive after their client has moved on (rule 25).
 //!
-//! A client that gets no answer from a paused or partitioned instance retries elsewhere. The first
-//! copy stays in that instance's socket buffer or queue, and reaches the log when it recovers.
-//! Protocol 2 numbers its requests and links; a legacy request names neither, and would be taken
-//! as a report of whichever partner the socket has by then. Two things expose it: its age, which
-//! the instance measures, and a repair id that the client has used before its current one.
+//! A client that gets no response from a paused or partitioned instance retries elsewhere. The
+//! first copy of its request stays in that instance's socket buffer or queue, and reaches the log
+//! when the instance recovers. Protocol 2 numbers its requests and links, but a legacy request has
+//! no such numbers. It would therefore be taken as a report of whichever partner the socket has by
+//! then.
+//!
+//! A stale request is recognised in two ways: by its age, which the instance measures, or by a
+//! repair id that the client used before its current id.
 
 use crate::{
     base::ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
@@ -15,8 +18,9 @@ use crate::{
     },
 };
 
-/// How long a superseded repair id is still recognised after its first repetition. Stale copies
-/// arrive together, when an instance recovers; a client that really reuses old ids keeps trying.
+/// How long a superseded repair id is still recognised after it is first repeated. Stale copies
+/// arrive together, when an instance recovers. A client that really reuses an old id keeps
+/// retrying, and succeeds after this time.
 const SUPERSEDED_MS: u64 = 5_000;
 
 impl Registry {
@@ -40,7 +44,7 @@ impl Registry {
         }
     }
 
-    /// Returns whether the owner of a socket has joined or asked after `time`.
+    /// Returns whether the client that owns a socket has joined, or made a request, after `time`.
     fn has_rejoined(&self, source: Source, socket: &Socket, time: Timestamp) -> bool {
         let owner = self.find_owned(source, socket).and_then(|(serial, _)| self.client(serial));
         owner.is_some_and(|client| {
@@ -49,8 +53,8 @@ impl Registry {
         })
     }
 
-    /// Returns whether a socket has asked, or has got its partner, after `time`. A request cannot
-    /// be a report of a partner that its sender did not know yet.
+    /// Returns whether a socket has made a request, or got its partner, after `time`. A request
+    /// cannot be a report of a partner that its sender did not know yet.
     fn has_asked_again(
         &self,
         source: Source,
@@ -70,13 +74,14 @@ impl Registry {
         }
     }
 
-    /// Each retry of a request restarts its timeout, so the deadline dates the latest one.
+    /// Returns whether a request was made or retried after `time`. Each retry restarts the timeout,
+    /// so the deadline reveals the time of the latest retry.
     fn was_made_after(&self, ask: &PendingRequest, time: Timestamp) -> bool {
         ask.since > time || ask.until > time.plus_ms(self.policy().ask_ms_max)
     }
 
     /// Returns whether `id` was answered before, and the socket has since moved on to another
-    /// partner or another id. If so, the old answer is forgotten soon.
+    /// partner or another id. If so, the cached response expires within [`SUPERSEDED_MS`].
     pub(in crate::registry) fn is_superseded_id(
         &mut self,
         source: Source,
@@ -109,8 +114,8 @@ impl Registry {
         is_superseded
     }
 
-    /// Ends the session of a superseded request. If `side` has a partner, that is the answer, as
-    /// for any retry.
+    /// Closes the session of a superseded request. If the socket `side` has a partner, the session
+    /// is first sent that partner, as for any retry.
     pub(in crate::registry) fn ignore_superseded(
         &mut self,
         session: SessionId,

@@ -1,7 +1,11 @@
 //! Begins and ends memberships (rule 28).
 //!
-//! A membership never resumes: a client that comes back gets a new rank, behind all others. So the
-//! lowest rank of a chain only rises, and a former host does not take its role back.
+//! A membership that has ended never resumes: a client that comes back gets a new rank, above all
+//! existing ranks. So the lowest rank of a chain only rises, and a former host does not take its
+//! role back.
+//!
+//! A running member (it has a session and is not being probed) has no deadline. Every other member
+//! has a deadline, by which it must be running again.
 
 use crate::{
     base::ids::ChainName,
@@ -14,15 +18,18 @@ use crate::{
 /// How long a reported member has to answer its probe, or to resume.
 pub(in crate::registry) const REPORTED_GRACE_MS: u64 = 2_000;
 
-/// How long a member whose connection has closed has to resume. Most have exited.
+/// How long a member whose connection has closed has to resume. It is short, because most such
+/// members have exited.
 pub(in crate::registry) const DISCONNECTED_GRACE_MS: u64 = 3_000;
 
-/// How long the members of a failed instance have to resume. One that froze or lost power closes no
-/// connection, and its clients notice only after a ping interval and a timeout: 25 s.
+/// How long the members of a failed instance have to resume. An instance that freezes or loses
+/// power closes no connection, so its clients notice only after a ping interval and a timeout:
+/// 25 s.
 pub(in crate::registry) const FAILOVER_GRACE_MS: u64 = 30_000;
 
 impl Registry {
-    /// Returns the membership of a client that is just joining. Its own number serves as its rank.
+    /// Begins the membership of a client that is just joining. The client's serial serves as its
+    /// rank.
     pub(in crate::registry) fn first_membership(
         &mut self,
         client: Serial,
@@ -42,7 +49,8 @@ impl Registry {
             .is_some_and(|it| it.session.is_some() && it.probe != ProbeState::Pending)
     }
 
-    /// A client has shown that it is running: it stays a member, or becomes the newest one.
+    /// Handles a client that has shown that it is running. A member loses its deadline, and any
+    /// other client becomes the newest member.
     pub(in crate::registry) fn confirm_membership(&mut self, client: Serial) {
         self.end_excuse(client);
         let Some(account) = self.account_of(client).filter(|_| self.rules() >= Rules::V5) else {
@@ -64,8 +72,8 @@ impl Registry {
         }
     }
 
-    /// A client has resumed. With another key, name or data it is a restarted program, which has
-    /// lost what it knew as a member or as the host.
+    /// Handles a client that has resumed. With another key, name or data, it is a restarted program
+    /// that has lost what it knew as a member or as the host, so it gets a new membership.
     pub(in crate::registry) fn resume_membership(
         &mut self,
         client: Serial,
@@ -82,14 +90,15 @@ impl Registry {
         self.confirm_membership(client);
     }
 
-    /// Shortens the grace of a client that was just reported, unless its session vouches for it.
+    /// Shortens the membership deadline of a client that was just reported, unless it is running.
     pub(in crate::registry) fn doubt_reported_member(&mut self, client: Serial) {
         if !self.is_running(client) {
             self.limit_membership(client, REPORTED_GRACE_MS);
         }
     }
 
-    /// Has a membership end after `grace_ms` at the latest, but not while the client is excused.
+    /// Makes a membership time out after `grace_ms` at the latest, but not while the client is
+    /// excused.
     pub(in crate::registry) fn limit_membership(&mut self, client: Serial, grace_ms: u64) {
         let membership = self.account_of(client).and_then(|it| it.membership);
         let Some(old) = membership.filter(|it| !it.is_away) else { return };
@@ -99,13 +108,14 @@ impl Registry {
         self.edit_account(client, |it| it.membership = Some(ChainMembership { until, ..old }));
     }
 
-    /// A client that is not running has reached the end of its excuse, or else of its membership.
+    /// Handles the deadline of a client that is not running. Its excuse ends if it has one;
+    /// otherwise its membership times out.
     pub(in crate::registry) fn time_out_member(&mut self, client: Serial) {
         if self.account_of(client).is_some_and(Account::is_away) {
             return self.time_out_away_member(client);
         }
         if self.is_excused(client) {
-            // Another outage has begun the client's backoff anew.
+            // A recovery is in progress, so the client may have had to restart its backoff.
             if let Some(end) = self
                 .image
                 .meta
@@ -150,7 +160,8 @@ impl Registry {
         }
     }
 
-    /// Ends the memberships of a backup, whose epochs may be lower than clients have seen since.
+    /// Ends all memberships when a backup is restored. The backup's epochs may be lower than the
+    /// epochs that clients have seen since, so every member needs a new rank.
     pub(in crate::registry) fn end_all_memberships(&mut self) {
         for client in self.clients_where(|account| account.membership.is_some()) {
             self.edit_account(client, |account| account.membership = None);
@@ -167,7 +178,7 @@ impl Registry {
 }
 
 impl Account {
-    /// Returns the change that the end of its membership is, if it has one.
+    /// Returns the change that announces the end of its membership; `None` if it is not a member.
     fn departure(&self, why: DepartureReason) -> Option<MemberChange> {
         Some(MemberChange::new(self.chain.clone(), self.client, self.membership?.rank, Some(why)))
     }

@@ -1,4 +1,12 @@
 //! The rules of `proto-docs/protocol/chains.md`, as methods of [`Registry`](super::Registry).
+//!
+//! `chain`, `repair` and `sign_in` handle the requests that join and repair chains, and `time`
+//! handles deadlines. After each command or deadline, `settle` makes the links and cuts that have
+//! become possible, using `pending` and `run`. The other modules each add one feature.
+//!
+//! Replicas of different releases must apply a log entry identically. So a change of behaviour is
+//! guarded by the rules version that introduced it, as in `self.rules() >= Rules::V8`, and the
+//! older behaviour stays.
 
 pub(super) mod abandoned;
 mod access;

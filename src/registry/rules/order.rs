@@ -1,4 +1,8 @@
-//! Carries out the orders of a back end (rule 38).
+//! Executes the orders of an application's back end: writing a room's state, closing the room, and
+//! bans (rule 38).
+//!
+//! An order needs neither a client nor an epoch, so it also works on an empty chain. Its bans are
+//! stored apart from the room's removals, so that removals cannot displace them.
 
 use std::net::Ipv4Addr;
 
@@ -11,13 +15,14 @@ use crate::{
     registry::{Ban, BanTarget, OrderAction, Registry, Removal, RoomOrder, SecretHash},
 };
 
-/// What a back end's room counts against: a local source, which has no quota.
+/// Returns the source that a room created by a back end is charged to. It is a local address, which
+/// has no quota.
 fn back_end() -> Source {
     Source::of(Ipv4Addr::LOCALHOST.into())
 }
 
 impl Registry {
-    /// Returns the new version of a state, or else 0.
+    /// Executes an order. Returns the new version if it wrote the state, and 0 for any other order.
     pub(in crate::registry) fn execute_order(
         &mut self,
         order: &RoomOrder,
@@ -40,13 +45,14 @@ impl Registry {
             }
             OrderAction::Unban(target) => self.unban(chain, target)?,
         }
-        // The retention begins again.
+        // Every order restarts the retention of an empty room.
         self.edit_room(chain, back_end(), |room| room.empty_until = None);
         self.update_room_retention(chain);
         Ok(version)
     }
 
-    /// Returns the user that a target stands for, or else the client with its secret.
+    /// Resolves whom a ban applies to. A client that has a user stands for that user. A client
+    /// without a user is returned with its secret. Returns `None` for an unknown client.
     fn resolve_target(
         &self,
         chain: &ChainName,
@@ -77,7 +83,7 @@ impl Registry {
         let (target, secret) = self.resolve_target(chain, target).ok_or(RoomError::NoSuchMember)?;
         let present = match &target {
             BanTarget::User(user) => self.index.rooms.clients_of(chain, user).next(),
-            // It may have returned since under another id.
+            // The client may have rejoined under another id, so look it up by its secret.
             BanTarget::Client(_) => secret.and_then(|it| self.index.accounts.with(&it)),
         };
         if ban_ms > 0 {

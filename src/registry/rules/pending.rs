@@ -1,5 +1,10 @@
-//! Pending requests: tracks the sockets that wait for a partner and their connections, and links
-//! two that face each other.
+//! The life cycle of a pending request: it begins, may move to another session, and ends with a
+//! partner, a disconnect or a timeout. The module `settle` decides which two requests match.
+//!
+//! A half-closed client may have exited, so its partner's address is first *offered* to it
+//! (rule 15). The other request gets its response only when the offer is *concluded*. A request is
+//! part of at most one offer. The registry cannot take back an address that the client may have
+//! read, so most changes to either request conclude the offer first.
 
 use std::sync::Arc;
 
@@ -52,7 +57,7 @@ impl Registry {
         });
     }
 
-    /// Returns a new pending request of `session`, for a socket with this past.
+    /// Creates a pending request on `session`. `past` says how the socket lost its last partner.
     pub(in crate::registry) fn new_request(
         &mut self,
         session: SessionId,
@@ -81,8 +86,8 @@ impl Registry {
     ) {
         let past = match self.client(serial).map(|client| client.side(part)) {
             Some(Side::Open(Past::Parted(parting))) if parting.is_reported => match request {
-                // The request is automatic, and there is no link left that it could report (rule
-                // 21).
+                // A protocol 2 client's request is made automatically, and the client has no link
+                // left that it could report. So it inherits the reporter's hold-down (rule 21).
                 Request::Connect
                     if parting.hold_down_ends().is_some() && self.account_of(serial).is_some() =>
                 {
@@ -90,6 +95,7 @@ impl Registry {
                 }
                 // A client that sends a request is alive, even if its partner reported it.
                 Request::Connect => Past::Lost,
+                // A RECONNECT is a report in return, so this socket gets its own hold-down.
                 Request::Reconnect(_) => Past::Parted(parting.at_time(self.now())),
             },
             Some(Side::Open(past)) => *past,
@@ -126,27 +132,30 @@ impl Registry {
         }
     }
 
-    /// Links a request with the partner that it was offered. This precedes any other change to it,
-    /// because it may have read the offer.
+    /// If the request `to` was offered a partner, makes the two partners. Call this before changing
+    /// the request, because its client may have read the offer.
     pub(in crate::registry) fn conclude_offer(&mut self, to: PendingRef) {
         if let Some(ConnectionState::Offered(partner)) = self.ask(to).map(|ask| ask.line.clone()) {
             self.conclude(to, partner, Some(to), LinkedBy::Repair);
         }
     }
 
-    /// The same for the request whose address was offered. Returns whether there was such an offer.
+    /// Like [`Self::conclude_offer_to`], but `at` is the request whose address was offered. Returns
+    /// whether there was such an offer.
     pub(in crate::registry) fn conclude_offer_of(&mut self, at: PendingRef) -> bool {
         let Some(offered) = self.index.offers.get(&at).copied() else { return false };
         self.conclude(offered, at, Some(offered), LinkedBy::Repair);
         true
     }
 
-    /// Links two requests: each gets the other's address, or a half-closed one gets an offer first.
+    /// Makes two matching requests partners. If a connection is half-closed, it only gets an offer
+    /// for now. Does nothing if either request is already part of an offer.
     pub(in crate::registry) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
         }
-        let half_closed = [a.min(b), a.max(b)] // in the order of asks
+        // If both are half-closed, the first in request order gets the offer (rule 15).
+        let half_closed = [a.min(b), a.max(b)]
             .into_iter()
             .find(|at| self.ask(*at).is_some_and(|ask| ask.line == ConnectionState::HalfClosed));
         match half_closed {
@@ -155,6 +164,8 @@ impl Registry {
         }
     }
 
+    /// Returns whether a request is unavailable for matching: it is on either side of an offer, or
+    /// it does not exist.
     pub(in crate::registry) fn is_engaged(&self, at: PendingRef) -> bool {
         let offered = |ask: &PendingRequest| matches!(ask.line, ConnectionState::Offered(_));
         self.index.offers.contains_key(&at) || self.ask(at).is_none_or(offered)
@@ -172,7 +183,9 @@ impl Registry {
         self.tell(session, message, AfterSend::Confirm);
     }
 
-    /// The two are partners from now on. `told` is the one that was offered the other already.
+    /// Makes two requests partners, and sends their responses. They are linked if they face each
+    /// other, and paired otherwise. `told` is the request that already has its response, as an
+    /// offer.
     pub(in crate::registry) fn conclude(
         &mut self,
         a: PendingRef,
@@ -185,8 +198,9 @@ impl Registry {
         let waited_ms = self.now().ms_since(of_a.ask.since.min(of_b.ask.since));
         let is_new = [&of_a, &of_b].iter().any(|party| party.ask.past == Past::New);
         let both_repair = [&of_a, &of_b].iter().all(|party| party.ask.request != Request::Connect);
-        // The recipient of an offer is completed first. Otherwise the earlier client of a
-        // newcomer's link gets its response first, and of any other pair the second caller.
+        // The order of responses is part of the protocol. The recipient of an offer comes first. Of
+        // two RECONNECTs, or in a pair, the later request comes first. In any other link, the head
+        // comes before the tail.
         let a_first = match told {
             Some(offered) => offered == a,
             None if both_repair || !linked => of_a.ask.number > of_b.ask.number,
@@ -196,8 +210,9 @@ impl Registry {
             (Past::Parted(parting), PendingRef::Side(serial, _)) => parting.from == serial,
             (Past::New | Past::Lost | Past::Parted(_), _) => false,
         };
-        // A failure that an absence has explained is not the first of two in a row. Otherwise a
-        // member that returns while its neighbour is briefly silent would be held down.
+        // If a client's absence explains the last failure, the new link is not a relink, so its own
+        // failure causes no hold-down. Otherwise a member that returns while its neighbour is
+        // briefly silent would be held down.
         let is_explained = self.rules() >= Rules::V11
             && [&of_a, &of_b].iter().any(|party| {
                 matches!(party.ask.past, Past::Parted(it) if it.lasted_ms == Parting::EXPLAINED_MS)
@@ -238,12 +253,14 @@ impl Registry {
         Some(Party { at, ask: self.ask(at)?.clone(), socket: self.socket(at)?.clone(), source })
     }
 
-    /// Completes a request with a partner, and records it for the socket and the repair id.
+    /// Ends a request by storing the socket's new partner. The response to a RECONNECT is also
+    /// cached for retries (rule 14). `linked` is `None` for a pair.
     fn settle_party(&mut self, party: &Party, partner: &Socket, linked: Option<LinkedBy>) {
         let now = self.now();
         match party.at {
             PendingRef::Side(serial, part) => self.edit_client(serial, |client| {
                 client.refreshed = now;
+                // A tail that is linked no longer counts as first (rule 12).
                 client.is_marked &= part == Part::Head || linked.is_none();
                 *client.side_mut(part) = match linked {
                     Some(by) => Side::Linked { since: now, by },
@@ -271,11 +288,14 @@ impl Registry {
         }
     }
 
+    /// Sends a legacy client its new partner, unless it `already` got the address as an offer. The
+    /// session closes with its last request.
     fn send_to_party(&mut self, party: &Party, partner: &Socket, already: bool) {
         if let PendingRef::Side(client, _) = party.at
             && self.account_of(client).is_some()
         {
-            return; // its news goes out when all is settled
+            // A protocol 2 client gets its update from `publish_changes`, after settling.
+            return;
         }
         let session = party.ask.session;
         let done = !self.index.has_requests(session);
@@ -287,8 +307,9 @@ impl Registry {
         }
     }
 
-    /// Cancels a pending request. An offer that may have been read stands and the two are linked
-    /// after all, unless the client disconnected, which shows that it did not read the offer.
+    /// Ends a pending request for the reason `why`. If the request is part of an offer, the offer
+    /// may have been read, so the two become partners after all. The exception is a recipient that
+    /// has hung up without accepting the offer.
     pub(in crate::registry) fn withdraw(&mut self, at: PendingRef, why: Ended) {
         if self.conclude_offer_of(at) {
             return;
@@ -302,7 +323,8 @@ impl Registry {
         self.index_request(at, EventKind::Ended(why));
         match at {
             PendingRef::Side(serial, part) => {
-                // A member that is alone in its chain outlasts an outage like any other.
+                // A member that is alone in its chain has never had a partner, but must survive an
+                // outage of the service like any other member (rule 29).
                 let is_detached = self.ask(at).is_some_and(|ask| !self.lives(ask.session));
                 let is_kept = self.rules() >= Rules::V6
                     && self.is_present(serial)
@@ -317,8 +339,9 @@ impl Registry {
         }
     }
 
-    /// Rule 16: removes a client that has no request and no session, and never had a partner.
-    /// One with keys or a user is somebody to others, so it stays like any absent client.
+    /// Rule 16: removes a client that has no request and no session, and has never had a partner. A
+    /// client with keys or a user has an identity that other nodes may know, so it stays like any
+    /// absent client.
     pub(in crate::registry) fn remove_if_never_linked(&mut self, serial: Serial) {
         let has_keys = self.account_of(serial).is_some_and(|account| account.keys.is_some());
         if self.rules() >= Rules::V8 && (has_keys || self.user_of(serial).is_some()) {
@@ -330,7 +353,8 @@ impl Registry {
         }
     }
 
-    /// Opens an asking socket, which remembers its last partner. Returns whether it was asking.
+    /// Drops the pending request of a socket, without an event. The socket still remembers how it
+    /// lost its last partner. Returns whether there was a request.
     pub(in crate::registry) fn cancel_request(&mut self, serial: Serial, part: Part) -> bool {
         let Some(past) = self.ask(PendingRef::Side(serial, part)).map(|ask| ask.past) else {
             return false;
@@ -339,8 +363,10 @@ impl Registry {
         true
     }
 
-    /// A neighbour did not accept the offer of this request. It may have retried elsewhere, and may
-    /// come back; but if the two have parted before, this counts as a report (rule 7).
+    /// Records that the neighbour `other` did not accept the offer of the request `at`. The first
+    /// time, this has no effect on linking, because the neighbour may have retried elsewhere. If
+    /// `at` had lost the same neighbour before, it counts as the report of a short link, which
+    /// causes a hold-down (rules 7 and 15).
     fn part_from_silent(&mut self, at: PendingRef, other: PendingRef) {
         let PendingRef::Side(from, _) = other else { return };
         if !self.face_each_other(at, other) {
@@ -357,11 +383,13 @@ impl Registry {
         });
     }
 
+    /// Handles the end of a session (rule 16).
     pub(in crate::registry) fn disconnect(&mut self, session: SessionId) {
         self.hang_up(session);
         let ends = self.now().plus_ms(RETURN_MS.into());
         for at in self.index.requests_of(session) {
-            // One that has read its offer and one that has exited look alike: it may come back.
+            // A client that closed after reading its offer looks the same as a client that has
+            // exited. So the offer stands a little longer, in case the client reconnects.
             if self.ask(at).is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_))) {
                 self.edit_request(at, |ask| ask.until = ask.until.min(ends));
             } else {
@@ -378,6 +406,7 @@ impl Registry {
         }
     }
 
+    /// Handles the answer to a probe, or the acknowledgement of an offer.
     pub(in crate::registry) fn delivered(&mut self, session: SessionId) {
         if let Some(client) = self.index.accounts.at(session) {
             self.end_probe(client, session);
@@ -412,7 +441,7 @@ impl Registry {
         }
     }
 
-    /// Returns whether two requests are of the facing sockets of neighbours in one chain.
+    /// Returns whether two requests belong to the facing sockets of two neighbours.
     fn face_each_other(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
             (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail))

@@ -1,12 +1,12 @@
 //! Probes: evidence of whether a reported protocol 2 client is running (rule 23).
 //!
-//! A frozen process keeps its TCP connection, so a session alone proves nothing. A client that
-//! answers probes therefore stops asking when it is reported, and asks again when it has answered.
-//! Meanwhile it is silent, and the ordinary rules link its neighbours past it. No timeout is
-//! needed, and the session stays open for the moment that the client wakes up.
+//! A frozen process keeps its TCP connection, so a session alone proves nothing. When a client that
+//! supports probes is reported, its pending requests are therefore cancelled until it answers the
+//! probe. Meanwhile it is silent, and the ordinary rules link its neighbours past it. A probe needs
+//! no timeout, and the session stays open in case the client wakes up.
 //!
 //! Clients that fall silent together do not report each other, so probes spread along the links of
-//! one that does not answer (rule 30).
+//! a client that does not answer (rule 30).
 
 use std::iter::successors;
 
@@ -15,8 +15,9 @@ use crate::{
     registry::{PendingRef, ProbeState, Registry, Rules, Serial},
 };
 
-/// Each round of probes reaches this many times as far as the stretch that is known to be silent,
-/// and at most its square. So a long stretch takes few rounds, and a short one wakes few clients.
+/// A round of probes reaches this many clients for each consecutive client that is already known to
+/// be silent, up to 32 × 32 = 1,024. So a long silent stretch takes few rounds, and a short stretch
+/// wakes few clients.
 const REACH: usize = 32;
 
 /// A client that was active this recently is running, and reports its neighbours by itself.
@@ -51,10 +52,11 @@ impl Registry {
         }
     }
 
-    /// Probes the clients that are still linked with a silent one. If they were running, they would
-    /// have reported it by now.
+    /// Rule 30: probes the clients that are still linked with an unresponsive client. If they were
+    /// running, they would have reported it by now.
     pub(in crate::registry) fn probe_beyond(&mut self, client: Serial) {
-        // Its only neighbour may have fallen silent too, and so report nothing.
+        // A client may be gone without being reported, because its only neighbour may have fallen
+        // silent too.
         let is_gone = || {
             self.rules() >= Rules::V8 && !self.is_present(client)
                 || self.client(client).is_some_and(|it| it.is_reported())
@@ -69,14 +71,15 @@ impl Registry {
         for suspect in suspects.into_iter().flatten() {
             self.begin_probe(suspect);
             self.doubt_reported_member(suspect);
-            // A probe travels with an update, and this client has lost no link.
+            // A probe is sent with an update. This client has lost no link and so has no new
+            // update; resend its current state instead.
             if self.session_of(suspect).is_some() {
                 self.index.accounts.repeat(suspect);
             }
         }
     }
 
-    /// Returns the clients to probe on one side of a silent one.
+    /// Returns the clients to probe on one side of the unresponsive client `silent`.
     fn suspects(&self, silent: Serial, part: Part) -> Vec<Serial> {
         let along = |part| successors(Some(silent), move |at| self.linked_with(*at, part)).skip(1);
         let is_probed = |client: &Serial| self.probe_of(*client) == ProbeState::Pending;

@@ -1,8 +1,9 @@
 //! Extends a recovery while the service is behind (rule 39).
 //!
-//! The grace of rule 29 assumes that a member gets in as soon as it dials. After a large outage
-//! that is false: 100,000 TLS handshakes take minutes. So an instance reports when it is behind,
-//! and the registry then waits longer for the members that have no session.
+//! The grace of rule 29 assumes that a member is served as soon as it reconnects. After a large
+//! outage that is false: 100,000 TLS handshakes take minutes. So an instance reports when it is
+//! behind with its handshakes, and the registry then waits longer for the members that have no
+//! session.
 //!
 //! Waiting has a price, because a dead member keeps its place and its host role meanwhile. An
 //! extension therefore needs two independent signs. An instance must be behind, which a trickle of
@@ -20,7 +21,7 @@ use crate::{
 const CREDIT_PER_RETURN_MS: u64 = 100;
 
 /// No recovery is extended beyond this time after the failure. It is below the default retention,
-/// within which a member may resume with an expired access token (rule 33).
+/// which is how long a member may resume with an expired access token (rule 33).
 const RECOVERY_MAX_MS: u64 = 5 * 60 * 1000;
 
 impl Registry {
@@ -68,7 +69,8 @@ impl Registry {
         }
     }
 
-    /// Returns the awaited member with this secret, and the end of the excuse that it would get.
+    /// If the member with this secret has no session, returns it and the end of the excuse that it
+    /// would get for being turned away at `now`.
     pub(crate) fn excuse_if_turned_away(
         &self,
         secret: &SecretHash,
@@ -86,7 +88,8 @@ impl Registry {
         let recovery = self.image.meta.recovery.filter(|_| self.is_recovering(now))?;
         let current_end = self.image.meta.recovery_until?.max(now);
         let earned = current_end.plus_ms(recovery.returned.saturating_mul(CREDIT_PER_RETURN_MS));
-        // A client that is turned away now may back off for almost a grace, but no longer.
+        // A client that is turned away now retries within one grace, so a longer extension is not
+        // needed.
         let needed = now.plus_ms(self.policy().grace_ms());
         let end = earned.min(needed).min(recovery.began.plus_ms(RECOVERY_MAX_MS));
         (end > current_end).then_some(end)

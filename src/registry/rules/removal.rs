@@ -1,4 +1,8 @@
-//! Removes a member by order of another or of an operator, and keeps it out for a time (rule 34).
+//! Removes a member by order of a host, a moderator or an operator, and bans it for a time
+//! (rule 34).
+//!
+//! The room remembers each removal until both its ban and the retention have passed, so that nodes
+//! that connect later learn of it. It remembers a bounded number of removals.
 
 use crate::{
     base::{
@@ -17,14 +21,15 @@ impl Registry {
         order: &Expulsion,
     ) -> Result<(), RoomError> {
         let target = Serial(order.member);
-        // A retry, whose answer was lost.
+        // The target is already removed, so this is a retry whose response was lost.
         if self.room(chain).is_some_and(|room| room.removals.iter().any(|it| it.client == target)) {
             return Ok(());
         }
         if target == by || self.account_of(target).is_none_or(|it| it.chain != *chain) {
             return Err(RoomError::NoSuchMember);
         }
-        // Its user's other clients would go with it.
+        // Removing a client removes all clients of its user. So only a moderator may remove a
+        // client whose user has a moderator among its clients.
         let is_moderator = |client| self.grants_of(client).is_moderator();
         let is_protected = |user| self.index.rooms.clients_of(chain, user).any(is_moderator);
         if !is_moderator(by) && self.user_of(target).is_some_and(is_protected) {
@@ -35,8 +40,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Removes a client and all others of its user, except the member that has ordered it. Without
-    /// one, an operator has. It looks at every client of the chain.
+    /// Removes a client and all other clients of its user, except the member `by` that gave the
+    /// order. `by` is `None` for an operator or a back end. This visits every client of the chain.
     pub(in crate::registry) fn expel(&mut self, order: &Expulsion, by: Option<Serial>) {
         let target = Serial(order.member);
         let Some(chain) = self.account_of(target).map(|it| it.chain.clone()) else { return };
@@ -60,6 +65,9 @@ impl Registry {
         let account = self.account_of(client)?;
         let source = self.client(by.unwrap_or(client))?.source;
         let (chain, run) = (account.chain.clone(), account.run());
+        // A process that can be recognised is refused for as long as the removal is remembered. A
+        // process that cannot is refused once, and only if it has no session on which to get the
+        // notice now.
         let may_miss_it = run != ProgramRun::UNKNOWN || account.session.is_none();
         let banned_until = self.now().plus_ms(order.ban_ms);
         let removal = Removal {
@@ -76,7 +84,8 @@ impl Registry {
         let notice = self.expulsion_notice(&removal);
         self.edit_room(&chain, source, |room| {
             if room.removals.len() >= REMOVALS_MAX {
-                // A host must not push out an operator's ban with removals of its own.
+                // Forget a host's removals first, so that a host cannot displace an operator's ban
+                // by removing many members.
                 let rank = |it: &Removal| (it.is_by_operator, it.is_by_moderator, it.until);
                 let first = (0..room.removals.len()).min_by_key(|at| rank(&room.removals[*at]));
                 room.removals.remove(first.unwrap_or_default());
@@ -94,7 +103,9 @@ impl Registry {
         RoomNotice::Expelled { reason, is_by_operator: removal.is_by_operator, ban_ms }
     }
 
-    /// A client whose runs all look alike is told of its removal once, or it could not start again.
+    /// Records that a client without any key has been told of its removal. All processes of such a
+    /// client look alike, so it is refused only once; otherwise it could not rejoin even after a
+    /// restart.
     pub(super) fn note_told(&mut self, request: &SignIn) {
         let is_own =
             |it: &Removal| it.secret == request.secret && it.run == Some(ProgramRun::UNKNOWN);

@@ -1,4 +1,9 @@
-//! Handles RECONNECT: a socket has lost its neighbour and asks for a new one.
+//! Handles the legacy RECONNECT: a socket has lost its partner and asks for a new partner (rules 7,
+//! 13 and 14).
+//!
+//! The service cannot tell whether its response arrived, so a retry with the same repair id gets
+//! the cached response and reports nobody. A request affects a chain only if its source owns the
+//! socket. Any other request becomes a *caller*, which can only be paired by its id.
 
 use std::sync::Arc;
 
@@ -21,7 +26,8 @@ impl Registry {
         let owned = self.find_owned(source, orphan);
         if let Some((serial, _)) = owned {
             self.mark_active(serial, session);
-            // It may have begun to wait before it joined its chain.
+            // The socket may have begun to wait as a caller before its client joined. This request
+            // replaces that earlier request (rule 13).
             if let Some((before, _)) = self.caller(id, orphan).filter(|(_, of)| *of == source) {
                 self.give_up(before, Ended::Superseded);
             }
@@ -43,8 +49,8 @@ impl Registry {
         }
     }
 
-    /// Returns the client and the side of a socket, if legacy requests from `source` may speak for
-    /// it.
+    /// Returns the client that has this socket, and whether it is the head or the tail. Returns
+    /// `None` unless `source` owns that client.
     pub(in crate::registry) fn find_owned(
         &self,
         source: Source,
@@ -53,13 +59,14 @@ impl Registry {
         self.find(socket.endpoint()).filter(|(serial, _)| self.owns(source, *serial))
     }
 
-    /// Returns whether a legacy request from this source may speak for a client (rule 1).
+    /// Returns whether legacy requests from `source` may act for a client (rule 1). They never may
+    /// for a protocol 2 client, which belongs to the holder of its secret.
     pub(in crate::registry) fn owns(&self, source: Source, client: Serial) -> bool {
         let is_its = self.client(client).is_some_and(|client| client.source == source);
         is_its && self.account_of(client).is_none()
     }
 
-    /// Returns the wait of a socket that no chain knows under this id, and its owner.
+    /// Returns the caller that waits with this repair id and socket, and the source that owns it.
     pub(in crate::registry) fn caller(
         &self,
         id: &RepairId,
@@ -75,7 +82,9 @@ impl Registry {
         })
     }
 
-    /// Returns the earlier answer to this caller under this id, if it still holds.
+    /// Rule 14: returns the cached partner for a retried RECONNECT. If the socket's partner has
+    /// changed or become suspect since, the cached response is deleted and the request counts as
+    /// new.
     fn replay_response(
         &mut self,
         source: Source,
@@ -97,8 +106,8 @@ impl Registry {
         None
     }
 
-    /// Returns whether the partner of a client's socket was reported by its other neighbour, or cut
-    /// off, since the two are partners.
+    /// Returns whether the partner of a client's socket was reported by its other neighbour, or was
+    /// cut off, since the two became partners.
     pub(in crate::registry) fn is_doubted(&self, serial: Serial, part: Part) -> bool {
         let Some(
             Side::Linked { since: partners_since, .. } | Side::Paired { since: partners_since, .. },
@@ -140,7 +149,8 @@ impl Registry {
         self.begin_request(serial, part, session, request);
     }
 
-    /// A socket that no chain knows waits for the other one with the same id, as in the seed.
+    /// Rule 13: an unknown socket waits for another socket with the same repair id, as in the
+    /// original implementation.
     fn call(&mut self, session: SessionId, source: Source, id: &RepairId, orphan: &Socket) {
         match self.caller(id, orphan) {
             Some((at, owner)) if owner == source => {
@@ -154,7 +164,8 @@ impl Registry {
         self.insert(Record::Caller(Caller { socket: orphan.clone(), source, ask }));
     }
 
-    /// Returns the partner that an id gave to a socket that no chain knew, if it still has it.
+    /// Returns the partner that a socket got by a repair id before its client joined. Returns
+    /// `None` if that partner belongs to a client and is no longer paired with this socket.
     pub(in crate::registry) fn partner_by_id(
         &self,
         socket: &Socket,
@@ -173,7 +184,8 @@ impl Registry {
         holds.then(|| answer.partner.clone())
     }
 
-    /// Ends a pending request without a partner, unless an offer stands.
+    /// Ends a pending request like [`Self::end_request`], and closes its session if that has no
+    /// other request. If an offer is concluded instead, sending the response closes the session.
     pub(in crate::registry) fn give_up(&mut self, at: PendingRef, why: Ended) {
         let Some(session) = self.ask(at).map(|ask| ask.session) else { return };
         let unanswered = why == Ended::HungUp || !self.is_engaged(at);

@@ -1,4 +1,9 @@
-//! A member's data, and the state that the host keeps for its room (rules 35 and 36).
+//! Handles members' requests about their room, and stores its record: member data, the room's state
+//! and its closing (rules 34 to 36).
+//!
+//! A write of the state must name the current version and, if it is a member's, the host's epoch.
+//! So a deposed host cannot overwrite newer state. Versions are serials, and are never reused. A
+//! room with nothing to store has no record.
 
 use crate::{
     base::{
@@ -13,7 +18,7 @@ use crate::{
 };
 
 impl Registry {
-    /// Returns what the hosts of a chain have set, if anything.
+    /// Returns the room of a chain, if it has a state, is closed, or remembers a removal or a ban.
     pub fn room(&self, chain: &ChainName) -> Option<&Room> {
         self.image.records.get(*self.index.rooms.by_chain.get(chain)?)?.room()
     }
@@ -23,12 +28,12 @@ impl Registry {
         self.image.records.get(*self.index.rooms.attributes.get(&client)?)?.attributes()
     }
 
-    /// Returns the chains that have a room, by name, from this one on.
+    /// Returns the chains that have a room, in name order, starting at `first`.
     pub(crate) fn rooms_from(&self, first: &str) -> impl Iterator<Item = &ChainName> + use<'_> {
         self.index.rooms.by_chain.range(ChainName(first.into())..).map(|(chain, _)| chain)
     }
 
-    /// Returns the number of rooms, and the bytes that they count.
+    /// Returns the number of rooms, and the bytes that they count towards the storage limit.
     pub(crate) fn room_totals(&self) -> (u64, u64) {
         (self.index.rooms.by_chain.len() as u64, self.index.rooms.bytes)
     }
@@ -98,7 +103,8 @@ impl Registry {
     ) -> Result<u64, RoomError> {
         let before = self.room(chain).map_or(0, |room| room.state.data.0.len());
         self.check_room_for(chain, source, data.0.len().saturating_sub(before) as u64)?;
-        // A back end may write before anything else has taken a serial, and 0 means no state.
+        // Version 0 means "no state", and a back end may write before any serial was issued. So
+        // skip serial 0.
         self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(1));
         let version = self.next_serial().0;
         self.edit_room(chain, source, |room| {
@@ -124,7 +130,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Checks that a chain's room may grow by `bytes`, or begin with them at `source`.
+    /// Checks that the storage limits allow a chain's room to grow by `bytes`. If the room does not
+    /// exist yet, it would be charged to `source`.
     pub(super) fn check_room_for(
         &self,
         chain: &ChainName,
@@ -138,6 +145,8 @@ impl Registry {
         (bytes == 0 || self.has_room_bytes(source, bytes)).then_some(()).ok_or(RoomError::Full)
     }
 
+    /// Returns whether `bytes` more fit. As in the other tables, the quota of a source applies only
+    /// once half of the total limit is used.
     fn has_room_bytes(&self, source: Source, bytes: u64) -> bool {
         let total = self.index.rooms.bytes + bytes;
         let is_within_quota = |holder: QuotaKey| {
@@ -149,7 +158,8 @@ impl Registry {
             || total <= ROOM_BYTES_MAX && source.holders().all(is_within_quota)
     }
 
-    /// Changes a chain's room, which may end with that, or begin and count against `source`.
+    /// Changes a chain's room. A missing room is created and charged to `source`, and a room that
+    /// is left blank is deleted.
     pub(super) fn edit_room(
         &mut self,
         chain: &ChainName,
@@ -173,7 +183,8 @@ impl Registry {
         }
     }
 
-    /// Follows a chain that has gained or lost a client.
+    /// Starts the retention of a room whose chain has become empty, or cancels it if the chain has
+    /// a client again.
     pub(in crate::registry) fn update_room_retention(&mut self, chain: &ChainName) {
         let Some(room) = self.room(chain) else { return };
         let is_empty = self.clients_of(chain) == 0;
@@ -183,7 +194,8 @@ impl Registry {
         }
     }
 
-    /// Drops what has reached its end in a room.
+    /// Deletes a room's expired removals and bans, and its state if the chain has been empty for
+    /// the retention.
     pub(in crate::registry) fn expire_in_room(&mut self, mut room: Room) {
         let now = self.now();
         room.removals.retain(|removal| now < removal.until);
@@ -206,7 +218,7 @@ impl Registry {
         }
     }
 
-    /// Changes a client's attributes, and has its chain's watchers read them.
+    /// Changes a client's attributes, and notifies the chain's watchers if they can see the change.
     pub(super) fn edit_attributes(&mut self, client: Serial, change: impl FnOnce(&mut Attributes)) {
         let Some(account) = self.account_of(client) else { return };
         let blank = Attributes::blank(client, account.chain.clone());
@@ -233,7 +245,7 @@ impl Registry {
         }
     }
 
-    /// Has the watchers of a member's chain read it again.
+    /// Tells the watchers of a member's chain that the member has changed.
     pub(super) fn announce_update(&mut self, client: Serial) {
         let Some(account) = self.account_of(client) else { return };
         let (chain, membership) = (account.chain.clone(), account.membership);

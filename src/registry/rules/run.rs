@@ -1,6 +1,11 @@
-//! Detaches a run of unresponsive clients from its chain, and reattaches it when it returns. Both
-//! split or join sections and change no client record, so they are O(log n) for a run of any length
-//! (see [`crate::registry::index::sections`]).
+//! Cuts a run of unresponsive clients off from its chain, and reattaches it when it returns.
+//!
+//! Both operations split or join sections instead of moving clients, so they take O(log n) for a
+//! run of any length (see [`crate::registry::index::sections`]). Once the chain has settled:
+//!
+//! - every client is in exactly one section;
+//! - only the open section, which takes newcomers, may be empty;
+//! - the first section of each cut-off run stores why the run was cut off.
 
 use crate::{
     base::ids::{ChainName, Part},
@@ -27,17 +32,19 @@ impl Registry {
         });
     }
 
-    /// Has the run of one section go on with another one, or end with it.
+    /// Sets the section that follows `id` in its run. With `None`, the run ends at `id`.
     fn set_next(&mut self, id: SectionId, next: Option<SectionId>) {
         if self.section(id).is_some_and(|section| section.next != next) {
-            // What came next is a run of its own before something else comes next.
+            // Use two steps, so that the index splits off the old successor before it joins the new
+            // successor.
             self.edit_section(id, |section| section.next = None);
             self.edit_section(id, |section| section.next = next);
         }
     }
 
-    /// Returns the section whose first client is at `first` or behind it. Splits the one that has
-    /// it in its range, unless that would leave a part without a client; `None` if none has it.
+    /// Returns the section that covers the serial `first` and has no client before it. If the
+    /// covering section has earlier clients, it is split at `first`. Returns `None` if no section
+    /// covers that serial.
     fn section_from(&mut self, chain: &ChainName, first: Serial) -> Option<SectionId> {
         if self.chain(chain)?.sections.is_empty() {
             let whole = Section {
@@ -69,8 +76,8 @@ impl Registry {
         Some(rest)
     }
 
-    /// Cuts the clients from `first` to `last` off their run. They are two clients of one run, and
-    /// not linked with those beside them.
+    /// Cuts off the clients from `first` to `last`, which become a run of their own. Both must be
+    /// in the same run, and must not be linked with the clients outside this range.
     pub(in crate::registry) fn cut(
         &mut self,
         chain: &ChainName,
@@ -79,8 +86,8 @@ impl Registry {
         cause: Cause,
     ) {
         let Some(begin) = self.section_from(chain, first) else { return };
-        // The section after the last one, or what is left of its own. A section without a client
-        // would hide those beyond it, and never go; only the one for newcomers may be empty.
+        // Split the section after `last` only if the remainder has a client or is the open section.
+        // Any other empty section would hide the clients beyond it, and would never be removed.
         let beyond = Serial(last.0 + 1);
         let is_within = |chain: &Chain| {
             chain.sections.find(last).is_some_and(|id| {
@@ -105,7 +112,7 @@ impl Registry {
         if let Some(after) = after.filter(|_| before.is_none()) {
             self.edit_section(after, |section| section.cut = was_cut);
         }
-        // What begins a run that is cut off stays so, for the old reason.
+        // The front of a run that was already cut off keeps its original time and cause.
         if before.is_some() || was_cut.is_none() {
             let cut = Cut { since: self.now(), cause };
             self.edit_section(begin, |section| section.cut = Some(cut));
@@ -116,7 +123,7 @@ impl Registry {
         self.drop_if_empty(chain, after);
     }
 
-    /// Puts the run of this client, which is cut off, behind the tip.
+    /// Reattaches the cut-off run that contains the client `of` behind the tip.
     pub(in crate::registry) fn put_back(&mut self, chain: &ChainName, of: Serial) {
         let Some(known) = self.chain(chain) else { return };
         let (Some(section), Some(open)) = (known.sections.find(of), known.sections.open()) else {
@@ -128,7 +135,8 @@ impl Registry {
         let before = match known.sections.own(open).clients {
             0 => known.sections.before(open),
             _ => {
-                // Newcomers are in a new section, behind the run that comes back.
+                // Future newcomers must come after the returning run, so they get a new open
+                // section.
                 let next = self.image.meta.next_serial;
                 self.section_from(chain, next);
                 Some(open)
@@ -150,7 +158,8 @@ impl Registry {
         self.merge_beside(chain, end);
     }
 
-    /// Has the clients at the ends of runs looked at.
+    /// Marks the clients around a cut as unsettled: both ends of the run of `also`, and for each
+    /// section in `ends`, its client nearest to the cut and both ends of its run.
     fn unsettle_ends(
         &mut self,
         chain: &ChainName,
@@ -197,7 +206,8 @@ impl Registry {
         }
     }
 
-    /// Makes one of two sections that follow each other in the run and in the order of serials.
+    /// Merges a section with each section that is adjacent to it both in the run and in the order
+    /// of serials. This keeps the number of sections small.
     fn merge_beside(&mut self, chain: &ChainName, id: SectionId) {
         let merges = |known: &Chain, id: SectionId| {
             let [_, after] = known.sections.beside(known.sections.range(id).0);
@@ -216,13 +226,14 @@ impl Registry {
         let Some(known) = self.chain(chain) else { return };
         let [before, _] = known.sections.beside(first);
         if known.sections.len() == 1 {
-            self.remove(id); // one run in the order of serials
+            // The chain is again a single run in the order of serials, which needs no section.
+            self.remove(id);
         } else if let Some(before) = before.filter(|before| merges(known, *before) == Some(id)) {
             self.merge_beside(chain, before);
         }
     }
 
-    /// Drops what is left of a chain that has no client.
+    /// Removes the remaining sections and the index of a chain that has no client.
     pub(in crate::registry) fn drop_chain(&mut self, chain: &ChainName) {
         while let Some(open) = self.chain(chain).and_then(|known| known.sections.open()) {
             // A cut-off run may have left sections of its own.

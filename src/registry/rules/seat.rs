@@ -1,4 +1,8 @@
-//! One seat for a user: a newer node replaces the older ones, which stay out (rule 37).
+//! Gives an exclusive user a single seat in a chain: the user's newest node replaces the older
+//! nodes (rule 37).
+//!
+//! Replaced processes are remembered and refused. Otherwise a node that slept through its
+//! replacement would wake up and take the seat back.
 
 use std::sync::Arc;
 
@@ -20,7 +24,8 @@ impl Registry {
         self.attributes_of(client).map(|it| it.grants).unwrap_or_default()
     }
 
-    /// Returns the clients that must go when one signs in as this user.
+    /// Returns the clients that a CONNECT of this user replaces. `known` is the client that the
+    /// CONNECT resumes, if any.
     pub(super) fn rivals_of(
         &self,
         chain: &ChainName,
@@ -29,7 +34,7 @@ impl Registry {
     ) -> Vec<Serial> {
         let clients = self.index.rooms.clients_of(chain, user);
         let mut others = clients.filter(|other| Some(*other) != known).peekable();
-        // An exclusive client is its user's only one, so the first decides.
+        // An exclusive client is always its user's only client, so checking the first is enough.
         let is_taken = others.peek().is_some_and(|other| self.grants_of(*other).exclusive);
         if grants.exclusive || is_taken { others.collect() } else { Vec::new() }
     }

@@ -1,6 +1,17 @@
 //! Applies the linking rules (5, 6, 8 to 12 and 31 of `proto-docs/protocol/chains.md`) around every
 //! position that a command has changed, until none applies any more. So each rule is written once,
 //! whichever event triggers it.
+//!
+//! Handlers and the index mark what has changed as *unsettled*. [`Registry::settle`] runs after
+//! each command and each deadline, and leaves nothing unsettled. It goes by priority: runs and gaps
+//! first, then repair ids, then abandoned clients. Updates for protocol 2 clients are sent last.
+//!
+//! Some rules apply only after a delay, called a *window*. Windows are not stored. They are
+//! recomputed from the records whenever a position is settled, so a registry that is loaded from an
+//! image gets the same deadlines.
+//!
+//! In this module, `left` is a client with a waiting head, `right` is a later client with a waiting
+//! tail, and `known` is the index of their chain.
 
 use crate::{
     base::ids::{ChainName, Part, RepairId, Timestamp},
@@ -11,19 +22,22 @@ use crate::{
     },
 };
 
-/// A request that its repair id may pair: the id, its client's chain, and the request.
+/// A request that is *free*, meaning that it may be paired by its repair id (rule 11). The key
+/// holds the id, the chain of the request's client (`None` for a caller), and the request.
 type FreeKey = (RepairId, Option<ChainName>, PendingRef);
 
-/// The most clients that two sockets can have cut off by reporting them, even if those clients are
-/// waiting too.
+/// The most clients in an *obstacle* (rule 8): clients between two waiting sockets that are cut off
+/// even if they are waiting too.
 const HELD_DOWN_MAX: usize = 2;
 
-/// Between absent clients the gather window shrinks by this factor, to a second by default. Those
-/// that are awake have noticed the loss about as soon as the two ends of the gap.
+/// If the clients at both edges of a gap are absent, the gather window is divided by this factor,
+/// which gives one second by default. A short wait is enough, because any running client inside the
+/// gap notices the loss about as soon as the two ends do.
 pub(super) const ABSENT_WINDOW_DIVISOR: u64 = 5;
 
 impl Registry {
-    /// Looks at everything that was touched. Gaps come first: an id pairs what they leave.
+    /// Applies the rules until nothing is unsettled. Gaps come first, and repair ids pair only the
+    /// requests that are left, so that a reused id cannot come between two neighbours.
     pub(in crate::registry) fn settle(&mut self) {
         loop {
             self.settle_accounts();
@@ -47,17 +61,18 @@ impl Registry {
         let asks = std::mem::take(&mut self.index.unsettled_asks);
         let free = asks.into_iter().filter_map(|at| self.settle_free(at));
         let mut free: Vec<_> = free.collect();
-        free.sort_by(|(a, _, _), (b, _, _)| a.cmp(b)); // stable
+        // The sort is stable, so requests with the same id stay in request order.
+        free.sort_by(|(a, _, _), (b, _, _)| a.cmp(b));
         for (n, key) in free.iter().enumerate() {
             if self.pair_by_id(key) {
-                // What concerns runs comes first.
+                // The match may have unsettled a run, and runs have priority. Requeue the rest.
                 self.index.unsettled_asks.extend(free[n + 1..].iter().map(|(_, _, at)| *at));
                 return;
             }
         }
     }
 
-    /// Marks a request and its client's position for another look.
+    /// Marks a request and its client's position as unsettled.
     pub(in crate::registry) fn unsettle(&mut self, at: PendingRef) {
         self.index.unsettled_asks.insert(at);
         if let PendingRef::Side(serial, _) = at {
@@ -65,7 +80,7 @@ impl Registry {
         }
     }
 
-    /// Marks a client's position for another look.
+    /// Marks a client's position as unsettled.
     pub(in crate::registry) fn unsettle_client(&mut self, serial: Serial) {
         if let Some(client) = self.client(serial) {
             let chain = client.chain.clone();
@@ -73,14 +88,16 @@ impl Registry {
         }
     }
 
-    /// Looks at what is around `place`, be there a client or not any more.
+    /// Applies the rules around the position `place`. The client there may have been removed.
     fn settle_place(&mut self, chain: &ChainName, place: Serial) {
-        // A dropped chain goes with its first place, and leaves the windows of the others.
+        // When a whole chain is dropped, settling its first position removes the chain's index. The
+        // other positions may still have windows to close.
         let Some(known) = self.chain(chain) else { return self.close_windows(place) };
         if known.clients.is_empty() {
             self.close_windows(place);
             return self.drop_chain(chain);
         }
+        // The fast path of a join: only the tip's head waits, so nothing can be linked or cut off.
         if let Some(tip) = known.lone_request(place) {
             self.close_windows(place);
             self.close_windows(tip);
@@ -97,6 +114,8 @@ impl Registry {
         self.settle_hold_downs_around(chain, place);
         let Some(known) = self.chain(chain) else { return };
         let (tail, head) = ((place, Part::Tail), (place, Part::Head));
+        // A change here affects this client's waiting sockets, and the nearest waiting socket on
+        // each side.
         let around = [known.next_request(tail, false), known.next_request(head, true)];
         let here = [tail, head].map(|at| known.asks.contains(&at).then_some(at));
         let [before, after] = around;
@@ -110,20 +129,22 @@ impl Registry {
                 Part::Tail => self.settle_tail(chain, serial),
             }
             if self.chain(chain).is_some_and(|known| known.lone_request(place).is_some()) {
-                return; // what was linked is looked at next
+                // The new link has unsettled both of its clients, so they are settled next.
+                return;
             }
             self.recheck(serial, part);
         }
         self.settle_run_end(chain, place);
-        // The runs that wait for the path are known when all that was touched was looked at.
+        // `waiting_runs` is up to date only when every position of this chain is settled.
         let next = self.index.unsettled.range((chain.clone(), Serial(0))..).next();
         if next.is_none_or(|(other, _)| other != chain) {
             self.settle_tip(chain);
         }
     }
 
-    /// Follows a change around a waiting socket. Its reason for being unlinked may have changed,
-    /// and whether it is at the end of a gap decides whether its repair id may pair it.
+    /// Schedules the checks that a change near a waiting socket requires. Its client may need an
+    /// update with a new reason for being unlinked. The socket may also have become or ceased to be
+    /// the end of a gap, which decides whether its repair id may pair it.
     fn recheck(&mut self, serial: Serial, part: Part) {
         self.index.accounts.recheck(serial, part);
         let at = PendingRef::Side(serial, part);
@@ -137,6 +158,7 @@ impl Registry {
         self.index.set_window(Timer::Front(place), None);
     }
 
+    /// Cancels the window of each socket at `place` that is not waiting.
     fn close_windows_of_silent(&mut self, chain: &ChainName, place: Serial) {
         let asks =
             |part| self.chain(chain).is_some_and(|known| known.asks.contains(&(place, part)));
@@ -149,7 +171,8 @@ impl Registry {
         }
     }
 
-    /// Rule 6: the first client has no predecessor, so its joining tail stops waiting.
+    /// Rule 6: the path's first client has no predecessor, so its tail stops waiting by CONNECT. A
+    /// RECONNECT keeps waiting, because its repair id may still match.
     fn exempt_the_first(&mut self, chain: &ChainName) {
         let Some((first, _)) = self.chain(chain).and_then(|known| known.path_ends()) else {
             return;
@@ -169,13 +192,14 @@ impl Registry {
         }
     }
 
-    /// Rules 5, 8 and 9: a waiting head, and the next waiting socket after it.
+    /// Rules 5, 8, 9 and 31: settles a waiting head, and sets or cancels its window.
     fn settle_head(&mut self, chain: &ChainName, left: Serial) {
         let deadline = self.settle_gap(chain, left);
         self.index.set_window(Timer::Gather(left), deadline);
     }
 
-    /// Links the two ends of a gap, or schedules cutting off the clients between them.
+    /// Links the waiting head of `left`, or cuts off the clients after it, if a rule allows that
+    /// now. Otherwise returns the end of its gather window or hold-down, if it has either.
     fn settle_gap(&mut self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
         if self.cut_lost(chain, left, Part::Head) {
             return None;
@@ -185,13 +209,15 @@ impl Registry {
             return self.lost_end_deadline(chain, left);
         };
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
+        // `inner` and `last` are the first and the last client inside the gap.
         let (inner, last) =
             (known.neighbour(left, Part::Head)?, known.neighbour(right, Part::Tail)?);
         let are_two = known.neighbour(inner, Part::Head) == Some(last);
-        // While one has part in an offer, nothing is decided (rule 9).
+        // While either end is part of an offer, there is no window and no cut (rule 9).
         if self.is_engaged(a) || self.is_engaged(b) {
             return None;
         }
+        // The gap is empty: the two sockets face each other (rule 5).
         if inner == right {
             let until = self.hold_down_between(left, right);
             if until.is_none() {
@@ -199,6 +225,7 @@ impl Registry {
             }
             return until;
         }
+        // The client's silence may be the service's fault, so wait for its excuse to end (rule 29).
         if self.is_excused(inner) || self.is_excused(last) {
             return None;
         }
@@ -209,17 +236,19 @@ impl Registry {
                 && self.is_reported(inner, Part::Tail)
                 && self.is_reported(last, Part::Head)
         };
+        // Rule 8: two linked clients that witnesses have reported from both sides are cut off at
+        // once.
         if is_a_sure && is_b_sure && are_two && are_reported() {
             self.cut(chain, inner, last, Cause::Lost);
             return None;
         }
         let window_ms = self.policy().gather_ms;
-        // With evidence about both edges, no witness is needed.
+        // If the clients at both edges are known to be absent, no witness is needed.
         let edges = self.absent_since(inner, Part::Tail).zip(self.absent_since(last, Part::Head));
         if let Some((one, other)) = edges {
             return Some(one.max(other).plus_ms(window_ms / ABSENT_WINDOW_DIVISOR));
         }
-        // A report from one side alone must stand twice as long.
+        // Each request waits for one window, or for two if the other end is not a witness.
         let ends = |ask: &PendingRequest, is_confirmed| {
             let windows = if is_confirmed { 1 } else { 2 };
             ask.since.plus_ms(window_ms.saturating_mul(windows))
@@ -227,8 +256,9 @@ impl Registry {
         Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
     }
 
-    /// Rule 31: returns when a waiting head becomes the tip's, because the rest of the path is
-    /// silent.
+    /// Rule 31: returns when the clients after the waiting head of `left` are cut off, so that
+    /// `left` becomes the tip. That applies if the next client is absent and no later socket of the
+    /// path waits.
     fn lost_end_deadline(&self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
         let known = self.chain(chain).filter(|_| self.rules() >= Rules::V6)?;
         let next = known.neighbour(left, Part::Head)?;
@@ -251,8 +281,9 @@ impl Registry {
         }
     }
 
-    /// Rule 8: cuts off the client beside an asking socket, if it is silent and has lost its
-    /// partners. The first of the path stays: none before it can be linked past it.
+    /// Rule 8: cuts off the client that a waiting socket faces, if that client is *deserted*: it is
+    /// silent, has no partner, and has lost a partner. The path's first client stays, because no
+    /// earlier client could be linked past it. Returns whether the client was cut off.
     fn cut_lost(&mut self, chain: &ChainName, serial: Serial, part: Part) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let Some(lost) = known.neighbour(serial, part) else { return false };
@@ -266,7 +297,8 @@ impl Registry {
         true
     }
 
-    /// Rules 9 and 31: the clients behind a waiting head kept silent for the gather window.
+    /// Handles the end of a waiting head's window (rules 7, 9 and 31): cuts off the silent clients
+    /// after it, and links it with the tail beyond them, if there is such a tail.
     pub(in crate::registry) fn gather(&mut self, left: Serial) {
         self.index.set_window(Timer::Gather(left), None);
         let Some(chain) = self.client(left).map(|client| client.chain.clone()) else { return };
@@ -289,7 +321,8 @@ impl Registry {
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         match self.hold_down_between(left, right) {
             None => self.engage(a, b, LinkedBy::Gather),
-            // They were neighbours before, and a hold-down applies (rule 5).
+            // The two have been neighbours before, and a hold-down keeps them apart (rule 7).
+            // Settling the head again schedules the end of that hold-down.
             Some(_) => self.unsettle(a),
         }
     }
@@ -312,7 +345,8 @@ impl Registry {
         let lasted_ms = if self.rules() >= Rules::V11 { Parting::EXPLAINED_MS } else { u32::MAX };
         for part in [Part::Tail, Part::Head] {
             // A crashed client may be cut off before its membership times out. Its last partner is
-            // then not beside it, but is again when the client returns behind the tip.
+            // then no longer its neighbour, but becomes its neighbour again when the client returns
+            // behind the tip. So that hold-down must end too.
             let former = self.parted_from(absent, part).filter(|_| self.rules() >= Rules::V10);
             let others = self.neighbour(absent, part).into_iter().chain(former);
             let ends = others.flat_map(|it| [(absent, part, it), (it, part.opposite(), absent)]);
@@ -334,7 +368,8 @@ impl Registry {
         }
     }
 
-    /// Returns the client from which a report has parted a socket, if that client still exists.
+    /// Returns a socket's former partner, if a report ended their link and that client still
+    /// exists.
     fn parted_from(&self, serial: Serial, part: Part) -> Option<Serial> {
         let past = match self.client(serial)?.side(part) {
             Side::Open(past) => *past,
@@ -349,9 +384,10 @@ impl Registry {
         self.client(serial).is_some_and(|client| client.side(part).is_reported())
     }
 
-    /// Rules 9 and 10: returns since when a client is known to be absent, as seen from one side. A
-    /// reported protocol 2 client waits again at once, unless it has no session or does not answer
-    /// its probe.
+    /// Rules 9 and 10: returns since when a protocol 2 client has been absent, as seen from the
+    /// side of its socket `part`. A running client starts waiting as soon as it is reported. So a
+    /// socket that is still marked as reported shows that the client has no session or has not
+    /// answered its probe.
     fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
         let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
         let client = self.client(serial).filter(|_| is_v2)?;
@@ -369,8 +405,9 @@ impl Registry {
         let ask = self.ask(PendingRef::Side(serial, part))?;
         let Past::Parted(parting) = ask.past else { return None };
         let is_neighbour = || self.neighbour(serial, part) == Some(parting.from);
-        // The hold-down waits for another partner: the client beyond, or the tip for a run that is
-        // cut off. At an end of the path there is none.
+        // A hold-down gives another partner time to appear: the client beyond the neighbour, or the
+        // tip if this run is cut off. At an end of the path there is no other partner, so waiting
+        // would gain nothing.
         let is_useful = || {
             self.rules() < Rules::V3
                 || self.neighbour(parting.from, part).is_some()
@@ -381,8 +418,9 @@ impl Registry {
             .filter(|until| *until > self.now() && is_neighbour() && is_useful())
     }
 
-    /// Rule 7: a hold-down depends on the client beyond, so a change at `place` can start or end
-    /// one between the two clients on either side.
+    /// Rule 7: a hold-down applies only while there is a client beyond the neighbour. So a change
+    /// at `place` can start or end a hold-down between the two clients before it, or between the
+    /// two clients after it.
     fn settle_hold_downs_around(&mut self, chain: &ChainName, place: Serial) {
         let known = self.chain(chain).filter(|known| known.doubts > 0);
         let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
@@ -400,21 +438,21 @@ impl Registry {
         }
     }
 
-    /// Rule 8: cuts off the clients that two sockets around `place` hold down. A change here can
-    /// complete the condition for any socket that has reported this client or one beside it. Those
-    /// need not be the nearest waiting sockets, because the clients between them may be waiting
-    /// too.
+    /// Rule 8: cuts off an obstacle near `place`, and returns whether there was an obstacle. The
+    /// clients of an obstacle may be waiting themselves, so its ends need not be the nearest
+    /// waiting sockets. Therefore this tries every head that is close enough to be affected.
     fn cut_held_down_around(&mut self, chain: &ChainName, place: Serial) -> bool {
         let Some(known) = self.chain(chain).filter(|known| known.doubts > 0) else { return false };
         let before = std::iter::successors(Some(place), |at| known.neighbour(*at, Part::Tail));
         let heads: Vec<Serial> = before.take(HELD_DOWN_MAX + 2).collect();
-        // Of two that could be cut off, the one nearer to the front is.
+        // If two obstacles overlap, the obstacle nearer to the front is cut off.
         heads.into_iter().rev().any(|head| self.cut_held_down(chain, head))
     }
 
-    /// Rule 8: cuts off the one or two clients behind a head, if this head and the tail beyond have
-    /// both reported them and one has a hold-down. Their own requests do not count: those are what
-    /// kept the two apart.
+    /// Rule 8: cuts off the one or two clients after the head of `left`, if they are an obstacle.
+    /// That requires that this head and the tail beyond have both given up on them, and that at
+    /// least one of the two has a hold-down. It does not matter if the obstacle's clients are
+    /// waiting too: their relinks are what has kept the chain split.
     fn cut_held_down(&mut self, chain: &ChainName, left: Serial) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let behind = |at: Serial| known.neighbour(at, Part::Head);
@@ -435,8 +473,9 @@ impl Registry {
         true
     }
 
-    /// Rule 8: returns whether a client and the next one had long been partners when those beside
-    /// them reported them. Else one of them may not have noticed the other yet.
+    /// Rule 8: returns whether `first` and the next client had been linked for at least 60 s when
+    /// one of the `ends` made its report. With a younger link, a healthy client may not have
+    /// noticed yet that its partner is faulty.
     fn are_old_partners(&self, first: Serial, ends: [(Serial, Part, Serial); 2]) -> bool {
         let Some(Side::Linked { since, .. }) = self.client(first).map(|client| &client.head_side)
         else {
@@ -456,8 +495,9 @@ impl Registry {
             && !(is_linked || asks(first, Part::Head) || asks(last, Part::Tail))
     }
 
-    /// Returns whether a waiting socket that is in no offer has reported the client beside it, or
-    /// waits for it in vain, as newcomers do too.
+    /// Returns whether a waiting socket has given up on its neighbour `of`: it has reported that
+    /// client, or the neighbour's facing socket is not waiting. The second case also holds for
+    /// newcomers. A socket that is part of an offer has not given up.
     fn reports_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
         let at = PendingRef::Side(serial, part);
         let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
@@ -466,12 +506,15 @@ impl Registry {
         is_gone && !self.is_engaged(at)
     }
 
-    /// Rules 10 and 12: a waiting tail with no waiting head right before it.
+    /// Rules 10 and 12: settles a waiting tail, and sets or cancels its window.
     fn settle_tail(&mut self, chain: &ChainName, serial: Serial) {
         let deadline = self.settle_front(chain, serial);
         self.index.set_window(Timer::Front(serial), deadline);
     }
 
+    /// Applies the immediate rules to a waiting tail, and returns the end of its window, if any. A
+    /// tail at the end of a gap normally has no window of its own, because the head's gather window
+    /// closes the gap.
     fn settle_front(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
         let at = PendingRef::Side(serial, Part::Tail);
         if self.ask(at).is_none() || self.cut_lost(chain, serial, Part::Tail) {
@@ -481,6 +524,7 @@ impl Registry {
         let before = known.neighbour(serial, Part::Tail);
         let is_first = before.is_none();
         let is_path = known.is_path(serial);
+        // Rule 10: a cut-off run returns at once when its first tail waits.
         if is_first && !is_path {
             self.put_back(chain, serial);
             return None;
@@ -493,19 +537,22 @@ impl Registry {
             }
             false => true,
         };
-        // A client that wakes up among sleepers need not wait for them.
+        // In a cut-off run, a client that wakes up behind an absent client need not wait for it.
         let is_behind_absent = || before.and_then(|it| self.absent_since(it, Part::Head)).is_some();
         let wait_ms = if !is_path && is_behind_absent() { 0 } else { self.policy().gather_ms };
         let ends = ask.since.plus_ms(wait_ms);
-        // A client at the front of a detached run could send requests for ever and never respond to
-        // its neighbour.
+        // The previous client of a cut-off run could keep its head waiting for ever and never
+        // respond on the link. So a gap does not stop the window if this tail holds that client
+        // down.
         let is_doubt =
             || self.held_down_until(serial, Part::Tail).is_some_and(|until| until >= ends);
         let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());
         (waits && !has_gap).then_some(ends)
     }
 
-    /// Rules 10 and 12: no head asked before this tail for the gather window.
+    /// Handles the end of a waiting tail's window. In the path, its client now counts as first
+    /// (rule 12). In a cut-off run, this client and the later clients return behind the tip
+    /// (rule 10).
     pub(in crate::registry) fn front(&mut self, serial: Serial) {
         self.index.set_window(Timer::Front(serial), None);
         let Some(chain) = self.client(serial).map(|client| client.chain.clone()) else { return };
@@ -528,7 +575,7 @@ impl Registry {
         self.put_back(&chain, serial);
     }
 
-    /// Rule 10: tracks the detached runs whose last head is waiting.
+    /// Rule 10: records whether the client at `place` ends a cut-off run and has a waiting head.
     fn settle_run_end(&mut self, chain: &ChainName, place: Serial) {
         let Some(known) = self.index.chains.get_mut(chain) else { return };
         let waits = known.asks.contains(&(place, Part::Head))
@@ -541,7 +588,8 @@ impl Registry {
         }
     }
 
-    /// Rule 10: reattaches a run whose last head is waiting, unless the tip's head is.
+    /// Rule 10: reattaches a cut-off run whose last head is waiting, unless the tip's head is
+    /// waiting too. A newcomer brings only one tail, so it could not serve both heads.
     fn settle_tip(&mut self, chain: &ChainName) {
         let Some(known) = self.chain(chain) else { return };
         let waiting = known.waiting_run();
@@ -556,8 +604,8 @@ impl Registry {
         }
     }
 
-    /// Opens or closes the grace period of a request, and records whether its repair id may pair
-    /// it.
+    /// Rule 11: decides whether a RECONNECT is free, and returns its key if so. A caller is free at
+    /// once. A client's request becomes free after one gather window, unless it is an end of a gap.
     fn settle_free(&mut self, at: PendingRef) -> Option<FreeKey> {
         let Some(Request::Reconnect(id)) = self.ask(at).map(|ask| ask.request.clone()) else {
             self.index.set_window(Timer::Free(at), None);
@@ -583,8 +631,9 @@ impl Registry {
         Some(key)
     }
 
-    /// Pairs a request with the earliest one that fits it, unless an earlier request fits that one.
-    /// Returns whether there was any.
+    /// Finds the earliest request that matches `key`, and pairs that request with its own earliest
+    /// match. This is usually `key`, but may be an earlier request. Returns whether there was a
+    /// match.
     fn pair_by_id(&mut self, key: &FreeKey) -> bool {
         let Some(other) = self.first_fitting(key) else { return false };
         let Some(first) = self.first_fitting(&other) else { return false };
@@ -592,7 +641,8 @@ impl Registry {
         true
     }
 
-    /// Returns the earliest request that this one's repair id may pair it with.
+    /// Returns the first free request, in request order, that has the same repair id and may be
+    /// paired with the given request. Clients of different chains never match.
     fn first_fitting(&self, (id, chain, at): &FreeKey) -> Option<FreeKey> {
         let from = |chain| (id.clone(), chain, crate::registry::index::LOWEST);
         let strangers = self.index.free.from(from(None));
@@ -606,15 +656,16 @@ impl Registry {
         others.filter(fits).min_by_key(|(_, _, other)| *other)
     }
 
-    /// Rule 11: the grace period of a RECONNECT is over.
+    /// Rule 11: a RECONNECT has waited for its window, so settling may now find it free.
     pub(in crate::registry) fn free(&mut self, at: PendingRef) {
         self.index.set_window(Timer::Free(at), None);
         self.index.unsettled_asks.insert(at);
     }
 
-    /// Returns whether two requests with one repair id are of the same socket or client. A socket
-    /// may have started waiting before it joined its chain, or another source may be waiting in its
-    /// name.
+    /// Returns whether two requests with the same repair id belong to the same socket or client,
+    /// and so must not be paired. A caller can be the same as a client's socket in two ways: the
+    /// socket began to wait before its client joined, or another source is using the socket's
+    /// address.
     fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
         match (a, b) {
             (PendingRef::Side(client, _), PendingRef::Side(other, _)) => client == other,
@@ -629,7 +680,8 @@ impl Registry {
                     holder == client && (other == part || owner.source == caller.source)
                 })
             }
-            (PendingRef::Caller(a), PendingRef::Caller(b)) => a == b, // others have other sockets
+            // Two callers with the same id always have different sockets (rule 13).
+            (PendingRef::Caller(a), PendingRef::Caller(b)) => a == b,
         }
     }
 }

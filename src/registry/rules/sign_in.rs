@@ -1,5 +1,11 @@
 //! Handles the requests of protocol 2 clients, and sends them updates of their sockets' state (rule
 //! 21).
+//!
+//! A protocol 2 client has an [`Account`] beside its client record, and belongs to the holder of
+//! its secret. A session represents at most one client. While a client has a session and is not
+//! being probed, each of its unlinked sockets waits for a partner automatically, except the first
+//! client's tail. Updates are derived from the settled state, and both ends of a link get the same
+//! link number.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,18 +24,18 @@ use crate::{
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
 impl Registry {
-    /// Returns what only protocol 2 knows of a client, if it speaks that.
+    /// Returns the account of a client; `None` unless it is a protocol 2 client.
     pub fn account_of(&self, client: Serial) -> Option<&Account> {
         let record = self.image.records.get(self.index.accounts.of(client)?)?;
         if let Record::Account(account) = record { Some(account) } else { None }
     }
 
-    /// Returns the session of a client of protocol 2, while it has one.
+    /// Returns the session of a protocol 2 client, if it is connected.
     pub(in crate::registry) fn session_of(&self, client: Serial) -> Option<SessionId> {
         self.account_of(client)?.session
     }
 
-    /// Returns the client that a socket of another one is linked with.
+    /// Returns the neighbour that a client's socket is linked with.
     pub(in crate::registry) fn linked_with(&self, client: Serial, part: Part) -> Option<Serial> {
         let is_linked = self.client(client)?.side(part).is_linked();
         self.neighbour(client, part).filter(|_| is_linked)
@@ -48,7 +54,8 @@ impl Registry {
         });
     }
 
-    /// CONNECT: joins, comes back or moves.
+    /// Handles protocol 2's CONNECT: refuses it, resumes the secret's client, or adds a new client.
+    /// The order of the checks decides which refusal a client sees, and is part of the rules.
     pub(in crate::registry) fn sign_in(
         &mut self,
         request: &SignIn,
@@ -63,6 +70,7 @@ impl Registry {
         let newest = account.map(|account| account.seq);
         let user = checked.and_then(CheckedSignIn::holder);
         let rivals = user.map(|user| self.rivals_of(chain, user, known)).unwrap_or_default();
+        // A client that resumes, or replaces another client of its user, adds nobody to the room.
         let has_seat = known.is_some() || !rivals.is_empty();
         let mut predecessors = known.iter().chain(&rivals).filter_map(|it| self.account_of(*it));
         let is_counted = predecessors.any(|it| it.session.is_some() || it.has_reserved_seat());
@@ -90,7 +98,7 @@ impl Registry {
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
             return self.refuse(*session, Refusal::TakenOver { newest }, sockets);
         }
-        // A connection speaks for one client.
+        // A session represents one client, so it ends for any other client that it represented.
         if self.index.accounts.at(*session).is_some_and(|client| Some(client) != known) {
             self.disconnect(*session);
         }
@@ -128,9 +136,10 @@ impl Registry {
         self.list_dismissals(*session, chain);
     }
 
-    /// Returns whether a client yields its sockets to another owner at the same address, as when a
-    /// NAT reassigns a port. One with a pending request or a session is alive, and one that was
-    /// active a moment ago is probably reconnecting.
+    /// Returns whether the sockets of the client `holder` may be taken by a new client from
+    /// `source`, as when a NAT reassigns a port. The holder keeps them if it has a pending request
+    /// or a session, because it is alive. It also keeps them for the resume grace after its last
+    /// activity, because it is probably reconnecting.
     pub(in crate::registry) fn yields_sockets_to(&self, holder: Serial, source: Source) -> bool {
         let is_gone = |client: &Client| {
             let back_until = client.refreshed.plus_ms(self.policy().resume_grace_ms);
@@ -139,8 +148,8 @@ impl Registry {
         self.client(holder).is_some_and(is_gone) && self.session_of(holder).is_none()
     }
 
-    /// A legacy client that would give way to a request for both its sockets is the same program,
-    /// which has learnt protocol 2: it keeps its place and its partners.
+    /// Converts a legacy client to protocol 2, if the request names both of its sockets and may
+    /// take them. It is then the same program, so it keeps its position and its partners (rule 21).
     fn adopt(&mut self, request: &SignIn) -> Option<Serial> {
         let SignIn { source, chain, head, tail, secret, .. } = request;
         let (client, part) = self.find(head.0.endpoint())?;
@@ -169,6 +178,7 @@ impl Registry {
         Some(client)
     }
 
+    /// Adds a new protocol 2 client with its account, and welcomes it.
     fn join_with(
         &mut self,
         request: &SignIn,
@@ -202,8 +212,8 @@ impl Registry {
         self.close_gap(chain, gap, client);
     }
 
-    /// The client has reconnected or moved: it keeps its position and partners, and gets its state
-    /// again.
+    /// Resumes a known client, possibly with new sockets or metadata. It keeps its position and its
+    /// partners, and is sent the state of both sockets again.
     fn return_with(&mut self, client: Serial, request: &SignIn) {
         let (session, until) = (request.session, self.now().plus_ms(self.policy().ask_ms_max));
         let Some(Account { session: before, profile, .. }) = self.account_of(client).cloned()
@@ -211,7 +221,7 @@ impl Registry {
             return;
         };
         self.edit_account(client, |account| {
-            // The capability belongs to the session.
+            // Each session announces anew whether it answers probes.
             let answers = before == Some(session) && account.probe != ProbeState::Unsupported;
             account.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported };
             account.session = Some(session);
@@ -251,8 +261,8 @@ impl Registry {
             });
             self.edit_account(client, |account| account.profile = request.profile.clone());
         }
-        // Its links are new ones. A legacy partner cannot be notified, and sends RECONNECT when it
-        // notices.
+        // With new sockets or metadata, the client's links get new numbers, so that both ends
+        // connect again. A legacy partner cannot be notified, and sends RECONNECT when it notices.
         for part in PARTS.into_iter().filter(|_| has_moved) {
             if self.partner(client, part).is_some() {
                 self.index.accounts.mark_dirty(client, part);
@@ -267,7 +277,8 @@ impl Registry {
         self.send_notification(session, Notification::Welcome { node, chain, is_resumed });
     }
 
-    /// LOST: as RECONNECT (rule 7), if it is about the present partner.
+    /// Handles LOST, which reports the partner as RECONNECT does (rule 7). A report with an
+    /// outdated link number ends no link.
     pub(in crate::registry) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_probe(client, session);
@@ -277,7 +288,7 @@ impl Registry {
         }
     }
 
-    /// LEAVE: those beside it have lost it.
+    /// Handles LEAVE: removes the client, so that its neighbours lose their partner.
     pub(in crate::registry) fn leave(&mut self, session: SessionId) {
         if let Some(client) = self.index.accounts.at(session) {
             self.forget_client(client, Cause::Left, Some(session));
@@ -303,8 +314,8 @@ impl Registry {
         }
     }
 
-    /// The client listens no longer, and was there until now. If its instance is gone, it is likely
-    /// to be well, and to come back.
+    /// Takes the session away from a client, which counts as active until now. If the session ended
+    /// because its instance failed, the client is probably healthy and will resume.
     pub(in crate::registry) fn end_session(&mut self, client: Serial, session: SessionId) {
         self.mark_active(client, session);
         self.edit_account(client, |account| {
@@ -315,7 +326,8 @@ impl Registry {
         self.check_abandonment_around(client);
     }
 
-    /// STATUS: the chain of the client in numbers; without one, the chain of legacy clients.
+    /// Handles STATUS: sends the totals of the session's chain. A session without a client gets the
+    /// totals of the default chain, which legacy clients use.
     pub(in crate::registry) fn count(&mut self, session: SessionId) {
         let client = self.index.accounts.at(session).and_then(|client| self.client(client));
         let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
@@ -323,7 +335,8 @@ impl Registry {
         self.send_notification(session, Notification::Status(totals));
     }
 
-    /// Starts pending requests for changed, unlinked sockets of clients that have a session.
+    /// Goes through the protocol 2 sockets that have changed. If the client is running, its
+    /// unlinked sockets start waiting. If it has no session, it may have become abandoned.
     pub(in crate::registry) fn settle_accounts(&mut self) {
         while let Some((client, _)) = self.index.accounts.next_dirty() {
             match self.account_of(client).map(|account| (account.session, account.probe)) {
@@ -349,6 +362,7 @@ impl Registry {
             if said.contains(&(client, part)) || lack.is_some() && account.session.is_none() {
                 continue;
             }
+            // An unlinked socket gets a new update only if its reason has changed.
             let is_new = match lack {
                 Some(_) => account.word(part).lack != lack,
                 None => changed.contains(&(client, part)),
@@ -362,8 +376,8 @@ impl Registry {
         said.into_iter().for_each(|(client, part)| self.send_update(client, part));
     }
 
-    /// Builds the update for a socket, and for its partner if that uses protocol 2 too. Returns the
-    /// sockets concerned.
+    /// Stores a new update with a new number for a socket, and the same update for its partner if
+    /// that uses protocol 2 too. Returns the sockets at both ends.
     fn socket_update(
         &mut self,
         client: Serial,
@@ -386,7 +400,8 @@ impl Registry {
         }
         if let Some(account) = self.account_of(client).filter(|it| it.probe == ProbeState::Pending)
         {
-            // It is not waiting, so changes around it do not concern it until it has answered.
+            // A probed client is not waiting, so changes around it do not concern it until it has
+            // answered. It keeps its last reason.
             return account.word(part).lack.or(Some(UnlinkedReason::Lost));
         }
         let Some(neighbour) = self.neighbour(client, part) else {

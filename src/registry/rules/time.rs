@@ -1,5 +1,8 @@
 //! Advances log time and expires deadlines, and detaches the sessions of an instance that starts a
 //! new incarnation.
+//!
+//! Log time never goes back. Each deadline is processed at its own time and settled before the next
+//! deadline, so the result does not depend on how often the leader proposes a tick.
 
 use super::members::FAILOVER_GRACE_MS;
 use crate::{
@@ -10,12 +13,13 @@ use crate::{
     },
 };
 
-/// How often one deadline may be due in a row. A few stand for several things, such as a client's
-/// two requests. One that stays would stop every instance that applies the entry.
+/// The most times in a row that the same deadline may be due; debug builds assert this. A few
+/// repeats are normal, because a deadline can stand for several things, such as a client's two
+/// requests. A deadline that never went away would hang every instance that applies the entry.
 const REPEATS_MAX: u32 = 100;
 
 impl Registry {
-    /// Moves log time on and carries out every deadline that has passed, in their order.
+    /// Advances log time to `at`, and processes every deadline up to then, in order.
     pub(in crate::registry) fn advance(&mut self, at: Timestamp) {
         let now = self.now().max(at);
         let (mut last, mut repeats) = (None, 0);
@@ -23,7 +27,8 @@ impl Registry {
             repeats = if last.replace(due) == Some(due) { repeats + 1 } else { 0 };
             debug_assert!(repeats < REPEATS_MAX, "a deadline that is carried out goes: {due:?}");
             self.image.meta.now = self.now().max(deadline);
-            // What is free by now may be paired, before what else is due at the same time.
+            // Requests that become free at this time (rule 11) do so before any other deadline of
+            // the same time is processed.
             let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
             for timer in free.collect::<Vec<_>>() {
                 if let Timer::Free(ask) = timer {
@@ -35,7 +40,8 @@ impl Registry {
                 Timer::Forget(serial) => self.forget(serial),
                 Timer::Gather(left) => self.gather(left),
                 Timer::Front(tail) => self.front(tail),
-                Timer::Free(_) => {} // above
+                // Handled by the loop above.
+                Timer::Free(_) => {}
             }
             self.settle();
             self.extend_feed();
@@ -56,7 +62,8 @@ impl Registry {
         };
         let Some(ask) = self.ask(at) else { return };
         let why = match (&ask.line, &ask.request) {
-            // Its instance would have reported it if the offer had been acknowledged.
+            // The instance is still running, so it would have reported an acknowledgement. The
+            // client has therefore not accepted the offer.
             (ConnectionState::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
             (_, Request::Connect) => Ended::Expired(Asked::Connect),
             (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
@@ -69,10 +76,12 @@ impl Registry {
         self.incarnation(session.instance) <= session.incarnation
     }
 
-    /// A record reaches the end of its time.
+    /// Handles the expiry deadline of a record. A client that is evidently alive is refreshed
+    /// instead of removed.
     fn forget(&mut self, serial: Serial) {
         if let Some(session) = self.session_of(serial) {
-            return self.mark_active(serial, session); // a session that stays is as good as a word
+            // An open session shows that the client is alive.
+            return self.mark_active(serial, session);
         }
         if self.is_vouched_for(serial) {
             let now = self.now();
@@ -89,7 +98,7 @@ impl Registry {
             Some(Record::Account(account)) => return self.time_out_member(account.client),
             Some(Record::Room(room)) => return self.expire_in_room(Room::clone(room)),
             Some(Record::Replaced(_)) => return drop(self.remove(serial)),
-            // They have no end of their own.
+            // These records have no expiry deadline.
             Some(
                 Record::Attributes(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
             )
@@ -99,7 +108,9 @@ impl Registry {
         self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });
     }
 
-    /// Starts a new incarnation of an instance, and detaches all requests of earlier ones.
+    /// Starts a new incarnation of an instance, which ends the sessions of its earlier
+    /// incarnations. Their requests and memberships are kept for a while, so that the clients can
+    /// resume (rules 17, 28 and 29).
     pub(in crate::registry) fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
         let known = self.image.meta.instances.entry(instance).or_default();
         if incarnation <= known.incarnation {
@@ -119,6 +130,7 @@ impl Registry {
         for ask in asks {
             self.detach(ask);
         }
+        // An instance's first start is not a failure.
         if known_life > Incarnation(0) {
             self.begin_recovery();
         }

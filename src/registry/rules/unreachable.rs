@@ -1,7 +1,8 @@
 //! Places a newcomer between two neighbours that cannot reach each other (rule 27).
 //!
-//! Behind the tip it would extend the half of the chain that is split off, and might find no path
-//! to the tip either. In the gap it may reach both. No link ends, so no report displaces a client.
+//! Behind the tip, the newcomer would only extend the half of the chain that is split off, and
+//! might not reach the tip either. In the gap it may reach both neighbours and so reconnect the
+//! chain. No link ends for this, so a false report cannot displace a client.
 
 use crate::{
     base::ids::{ChainName, Part},
@@ -16,8 +17,9 @@ pub(in crate::registry) struct UnreachableGap {
 }
 
 impl Registry {
-    /// If the path's last gap is between unreachable neighbours, cuts off the later one and all
-    /// behind it, so that the next client joins in the gap. [`Self::close_gap`] must follow.
+    /// If the path's last gap is between unreachable neighbours, cuts off the later neighbour and
+    /// all clients behind it, so that the next client joins in the gap. [`Self::close_gap`] must
+    /// follow.
     pub(in crate::registry) fn open_gap(&mut self, chain: &ChainName) -> Option<UnreachableGap> {
         let known = self.chain(chain).filter(|known| known.doubts > 0)?;
         let (_, tip) = known.path_ends()?;

@@ -1,12 +1,15 @@
-//! Golden scripts: each file in `testscripts/` shows one behaviour. A script speaks of clients by
-//! name; `a` owns the sockets `a.head` and `a.tail`. After each line stand the effects, and the
-//! chain as it then is: `a=b` are linked, `a b` are not, `?` marks a socket that asks.
+//! Golden scripts: each file in `testscripts/` shows one behaviour. A script refers to clients by
+//! name; `a` owns the sockets `a.head` and `a.tail`. Each block of commands is followed by its
+//! effects and by a drawing of the chain: `a=b` are linked, `a b` are not, `?` marks a waiting
+//! socket, and `!` a reported socket.
 //!
-//! The scripts of `testscripts/` run under every rules version. Those of `testscripts/rules-2/`
-//! show what only version 2 does, and those of `rules-3/` to `rules-8/` raise the rules
-//! themselves, often after showing the old behaviour.
+//! The scripts directly in `testscripts/` run under every rules version. The scripts in `rules-2/`
+//! show behaviour that only version 2 has. The scripts in any other `rules-N/` show what version N
+//! added. Most start at an earlier version and raise it themselves, often after showing the old
+//! behaviour.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test registry` writes the outputs again; read the difference.
+//! `UPDATE_GOLDENFILES=1 cargo test registry` rewrites the expected outputs. Review the diff
+//! afterwards.
 
 pub(crate) mod recovery;
 mod room;
@@ -24,11 +27,11 @@ struct Script {
     sessions: BTreeMap<SessionId, String>,
     connections: u64,
     incarnation: u64,
-    /// The numbers of links, in the order in which they are told.
+    /// The link numbers, in the order in which they first appeared in the output.
     links: Vec<Serial>,
-    /// The last `seq` of a client.
+    /// The last `seq` or request id that the script has generated.
     seq: u64,
-    /// Those of the last command.
+    /// The effects that have not been printed yet.
     ice_effects: Vec<IceEffect>,
     certifications: Vec<Certification>,
 }
@@ -110,7 +113,8 @@ impl Script {
         self.sockets.get(&ip.endpoint()).cloned().unwrap_or_else(|| ip.to_string())
     }
 
-    /// Returns a short name for a link: the numbers themselves are the registry's own affair.
+    /// Returns a short name for a link, such as `#1`, so that the output does not depend on the
+    /// registry's serials.
     fn link(&mut self, link: Serial) -> String {
         let known = self.links.iter().position(|known| *known == link);
         let place = known.unwrap_or_else(|| {
@@ -342,7 +346,7 @@ impl Script {
         text + "\n"
     }
 
-    /// `presence SESSION`: what PRESENCE tells that session's client.
+    /// `presence SESSION`: prints the response that the session's client would get to PRESENCE.
     fn presence(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<String, Box<dyn Error>> {
         let name = args.next_pos().ok_or("which session?")?;
         let session = self.session(args, name);
@@ -394,8 +398,8 @@ impl Script {
         text
     }
 
-    /// Draws the clients from `first` on: `=` is a link, `?` a socket that asks, `!` one that was
-    /// reported, and `|` stands before a client that counts as first.
+    /// Draws a run, starting at `first`. `=` is a link, `?` a waiting socket and `!` a reported
+    /// socket. `|` precedes a client that counts as first.
     fn draw_run(&self, text: &mut String, chain: &Chain, first: Option<Serial>) {
         let mark = |side: &Side| match side {
             Side::Asking(_) => "?",
@@ -497,7 +501,8 @@ impl goldenscript::Runner for Script {
         };
         args.reject_next()?;
         self.registry.check()?;
-        // Nothing is left to do, so one that begins with the records of this one finds no more.
+        // Loading an image fails if it is not settled, so this checks that the command left no work
+        // undone.
         Registry::from_image(self.registry.image().clone())?;
         Ok(self.effects(&applied))
     }
@@ -527,14 +532,14 @@ fn operator_command(name: &str, operand: &str) -> Result<Command, Box<dyn Error>
     })
 }
 
-/// Stands for the hash of a short text.
+/// Returns a stand-in for the hash of a short text: the text itself, padded with zeros.
 fn hash(text: &str) -> SecretHash {
     let mut hash = [0; 32];
     hash[..text.len()].copy_from_slice(text.as_bytes());
     SecretHash(hash)
 }
 
-/// Returns the settings, with those changed that a line names.
+/// Returns `policy` with the changes that the line's arguments give.
 fn settings(mut policy: Policy, args: &mut ArgumentConsumer<'_>) -> Result<Policy, Box<dyn Error>> {
     while let Some((key, value)) = args.next_key() {
         *match key {
@@ -550,7 +555,8 @@ fn settings(mut policy: Policy, args: &mut ArgumentConsumer<'_>) -> Result<Polic
     Ok(policy)
 }
 
-/// Runs the scripts of a folder from these rules on, and returns how many there are.
+/// Runs the scripts of a folder, each starting at the version `rules`. Returns the number of
+/// scripts.
 fn run_scripts(folder: &str, rules: Rules) -> usize {
     let folder = format!("{}/src/registry/testscripts/{folder}", env!("CARGO_MANIFEST_DIR"));
     let paths = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
@@ -563,7 +569,8 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 
 #[test]
 fn scripts() {
-    // One after the other, because an update rewrites the files.
+    // The versions run one after another in a single test, because `UPDATE_GOLDENFILES` rewrites
+    // the same files for each.
     assert!(run_scripts(".", Rules::V11) > 80);
     assert!(run_scripts(".", Rules::V10) > 80);
     assert!(run_scripts(".", Rules::V9) > 80);
@@ -649,7 +656,8 @@ fn numbered_sign_in(number: u32) -> Command {
     }))
 }
 
-/// Rule 30: rounds of 32 and 1,024 probes, a second apart, and two seconds for the last of them.
+/// Rule 30: two rounds, of 32 and 1,024 probes, begin a second apart. The last round then has two
+/// seconds to answer.
 #[test]
 fn a_thousand_frozen_clients_are_noticed_within_four_seconds_of_one_report() {
     let mut script = Script::new(Rules::V6);
@@ -729,7 +737,7 @@ fn an_instances_batches_apply_once_and_in_order() {
     assert_eq!(apply(2, 1, &[]), Verdict::Applied);
 }
 
-/// The leader ends the lives of these once it does not hear from them.
+/// The leader starts a new incarnation for these instances when it stops hearing from them.
 #[test]
 fn instances_hold_asks_by_the_sessions_of_their_present_life() {
     let mut registry = Registry::default();
@@ -752,7 +760,7 @@ fn instances_hold_asks_by_the_sessions_of_their_present_life() {
         head: HeadAddr(socket(1)),
         tail: TailAddr(socket(2)),
     };
-    // Not the one before it in the order of sessions, nor the one behind it.
+    // Instances 1 and 3, which sort before and after this session's instance, must not be listed.
     assert_eq!(apply(connect), [(InstanceId(2), Incarnation(1))]);
     assert_eq!(apply(start(2, 2)), [], "the ask is of an earlier life");
 }

@@ -1,4 +1,5 @@
-//! The extension of a recovery (rule 39), which needs more members than a script can show.
+//! Tests the extension of a recovery (rule 39), which needs more members than a golden script can
+//! show.
 
 use super::*;
 
@@ -40,8 +41,8 @@ impl RestartedCrowd {
         session
     }
 
-    /// Returns the second of the first departure. In each second, `returning` names the members
-    /// that resume, and then the instance may report that it is behind.
+    /// Returns the second in which the first membership ends. In each second, the members that
+    /// `returning` names resume. Then, if `is_behind`, the instance reports that it is behind.
     fn first_departure<I: Iterator<Item = u32>>(
         mut self,
         is_behind: bool,

@@ -1,4 +1,4 @@
-//! The commands of golden scripts about rooms, and the limits that are too large for a script.
+//! The golden scripts' commands for rooms, and tests of the limits that are too large for a script.
 
 use super::*;
 use crate::base::limits::{
@@ -103,7 +103,7 @@ impl Script {
         text + "\n"
     }
 
-    /// Joins a numbered client, and returns its session and its number in the registry.
+    /// Adds a numbered client, and returns its session and its serial.
     fn join_numbered(&mut self, number: u32, chain: &str, source: [u8; 4]) -> (SessionId, u64) {
         let Command::SignIn(mut request) = numbered_sign_in(number) else { unreachable!("it is") };
         (request.chain, request.source) = (ChainName(chain.into()), Source::of(source.into()));

@@ -1,4 +1,8 @@
 //! The representation of a large set of serials: a sparse bitmap with counts per block.
+//!
+//! A *word* is a `u64` with one bit for each of 64 consecutive serials, and empty words are not
+//! stored. Three levels of *blocks* count the serials in 64, 64² and 64³ words, so that counting a
+//! range adds up a few blocks instead of visiting every word.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -10,15 +14,15 @@ const BITS: u32 = 6;
 /// Levels of blocks above the words.
 const LEVELS: usize = 3;
 
-/// Serials in order, and how many of them each block of serials holds.
+/// An ordered set of serials, with the number of serials in each block.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct Bitmap {
-    /// The word of the newest serials, and its number. It stands apart from the others and is
-    /// counted in no block, because most changes and most questions are about it.
+    /// The number and the bits of the highest word. Most reads and writes concern the newest
+    /// serials, so this word is kept outside `words`, and is not counted in any block.
     newest: (u64, u64),
-    /// The other words that have a bit, by their numbers.
+    /// The other non-empty words, by word number.
     words: BTreeMap<u64, u64>,
-    /// The blocks that hold any, level by level.
+    /// For each level, the number of serials in each non-empty block.
     levels: [BTreeMap<u64, u32>; LEVELS],
     len: u64,
 }
@@ -50,7 +54,7 @@ impl Bitmap {
         })
     }
 
-    /// Returns the first one in a range.
+    /// Returns the lowest serial in a range.
     pub(super) fn first_in(&self, range: Range<Serial>) -> Option<Serial> {
         let first = range.start.0 >> BITS;
         let from_start = u64::MAX << (range.start.0 & 63);
@@ -62,7 +66,7 @@ impl Bitmap {
         older.or_else(newest).filter(|serial| *serial < range.end)
     }
 
-    /// Returns the last one in a range.
+    /// Returns the highest serial in a range.
     pub(super) fn last_in(&self, range: Range<Serial>) -> Option<Serial> {
         let end = range.end.0.checked_sub(1)?;
         let last = end >> BITS;
@@ -73,14 +77,16 @@ impl Bitmap {
         newest.or_else(older).filter(|serial| *serial >= range.start)
     }
 
-    /// Returns the one that has `index` others before it. Looks at no more than one block's worth
-    /// of each level, and at all blocks of the highest one.
+    /// Returns the serial at position `index`, counted from 0. Visits at most 64 entries on each
+    /// lower level, and all blocks of the highest level.
     pub(super) fn nth(&self, mut index: u64) -> Option<Serial> {
         let older = self.len - u64::from(self.newest.1.count_ones());
         let (word, bits) = if index >= older {
             index -= older;
             self.newest
         } else {
+            // Returns true for the block or word that contains the position. Otherwise it subtracts
+            // that entry's count from `index`.
             let mut holds =
                 |count: u32| index.checked_sub(count.into()).map(|rest| index = rest).is_none();
             let mut first = 0;
@@ -93,14 +99,14 @@ impl Bitmap {
         lowest(word, (0..index.min(64)).fold(bits, |bits, _| bits & bits.wrapping_sub(1)))
     }
 
-    /// Returns the first of all.
+    /// Returns the lowest serial.
     pub(super) fn first(&self) -> Option<Serial> {
         let older = self.words.first_key_value().map(|(word, bits)| (*word, *bits));
         let (word, bits) = older.unwrap_or(self.newest);
         lowest(word, bits)
     }
 
-    /// Returns the last of all.
+    /// Returns the highest serial.
     pub(super) fn last(&self) -> Option<Serial> {
         let older = || self.words.last_key_value().and_then(|(word, bits)| highest(*word, *bits));
         highest(self.newest.0, self.newest.1).or_else(older)
@@ -156,14 +162,15 @@ impl Bitmap {
         }
     }
 
-    /// Returns the number in `first..end`. Looks at no more than two blocks' worth of each level,
-    /// and at all blocks of the highest one.
+    /// Returns the number of serials in `first..end`. Visits at most 128 entries on each lower
+    /// level, and all blocks of the highest level.
     pub(super) fn count(&self, first: Serial, end: Serial) -> u64 {
         if first >= end {
             return 0;
         }
-        // As if both began a word: what that counts too little at the end and too much at the
-        // beginning is in their words alone.
+        // Count as if `first` and `end` were both at the start of their words. Then correct the
+        // result: add the bits below `end` in its word, and subtract the bits below `first` in its
+        // word.
         let before = |serial: Serial| {
             u64::from((self.bits(serial.0 >> BITS) & (bit_of(serial) - 1)).count_ones())
         };
@@ -172,8 +179,8 @@ impl Bitmap {
         let newest = if is_newest_whole { self.newest.1.count_ones().into() } else { 0 };
         let mut sum = newest + before(end);
         for level in 0..LEVELS {
-            // What is left of the first whole block above and right of the last one is counted
-            // here, and the whole ones by their sums.
+            // Count the entries at both edges of the range on this level. The whole blocks between
+            // them are left to the next level.
             let (up, down) = (first_block.div_ceil(1 << BITS), end_block >> BITS);
             if up >= down {
                 return sum + self.count_at(level, first_block, end_block) - before(first);
@@ -186,7 +193,7 @@ impl Bitmap {
         sum + self.count_at(LEVELS, first_block, end_block) - before(first)
     }
 
-    /// Counts words, or blocks of a level.
+    /// Returns the number of serials in the entries `first..end` of a level. Level 0 is the words.
     fn count_at(&self, level: usize, first: u64, end: u64) -> u64 {
         match level.checked_sub(1) {
             _ if first >= end => 0,

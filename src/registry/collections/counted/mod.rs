@@ -1,4 +1,4 @@
-//! A set of serials that counts those in a range without visiting each of them.
+//! A set of serials that can count the serials in a range without visiting each of them.
 //!
 //! Every chain has seven such sets, and most hold at most two serials. So, like the containers of a
 //! Roaring bitmap, a set changes its representation with its size.
@@ -10,20 +10,21 @@ use std::ops::Range;
 use crate::registry::Serial;
 use bitmap::Bitmap;
 
-/// The most serials in a list: about the memory of the smallest bitmap that spans two words.
+/// The most serials in a list. A full list takes about as much memory as the smallest bitmap that
+/// spans two words.
 const LIST_MAX: usize = 64;
 
-/// Serials in order.
+/// An ordered set of serials.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) enum CountedSet {
     #[default]
     Empty,
     One(Serial),
     Two([Serial; 2]),
-    /// From three to [`LIST_MAX`].
+    /// From three to [`LIST_MAX`] serials, in order.
     List(Box<[Serial]>),
-    /// More than half of [`LIST_MAX`]; the overlap keeps a set at the limit from being converted
-    /// with every change.
+    /// More than half of [`LIST_MAX`] serials. This range overlaps with that of a list, so that a
+    /// set whose size hovers around the limit is not converted on every change.
     Bitmap(Box<Bitmap>),
 }
 
@@ -86,7 +87,7 @@ impl CountedSet {
         self.list().iter().copied().chain(self.bitmap().into_iter().flat_map(Bitmap::iter))
     }
 
-    /// Returns the first one in a range.
+    /// Returns the lowest serial in a range.
     pub(in crate::registry) fn first_in(&self, range: Range<Serial>) -> Option<Serial> {
         match self.bitmap() {
             Some(bitmap) => bitmap.first_in(range),
@@ -94,7 +95,7 @@ impl CountedSet {
         }
     }
 
-    /// Returns the last one in a range.
+    /// Returns the highest serial in a range.
     pub(in crate::registry) fn last_in(&self, range: Range<Serial>) -> Option<Serial> {
         match self.bitmap() {
             Some(bitmap) => bitmap.last_in(range),
@@ -110,7 +111,7 @@ impl CountedSet {
         self.bitmap().map_or_else(|| self.list().last().copied(), Bitmap::last)
     }
 
-    /// Returns the one that has `index` others before it.
+    /// Returns the serial at position `index`, counted from 0.
     pub(in crate::registry) fn nth(&self, index: u64) -> Option<Serial> {
         match self.bitmap() {
             Some(bitmap) => bitmap.nth(index),
@@ -118,7 +119,7 @@ impl CountedSet {
         }
     }
 
-    /// Returns the number in `first..end`.
+    /// Returns the number of serials in `first..end`.
     pub(in crate::registry) fn count(&self, first: Serial, end: Serial) -> u64 {
         match self.bitmap() {
             Some(bitmap) => bitmap.count(first, end),

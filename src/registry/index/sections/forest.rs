@@ -1,16 +1,16 @@
 //! Sequences of sections as AVL trees with join and split (Blelloch, Ferizovic and Sun, "Just Join
 //! for Parallel Ordered Sets", 2016).
 //!
-//! Balance depends on heights alone. Clients see serials and can steer which ones their sections
-//! get, so nothing that they choose may decide the shape: a tree of n nodes is at most
-//! 1.44 log2(n + 2) high, whatever the order of operations. Replicas may have different shapes; no
-//! answer depends on them.
+//! The trees are balanced by height alone. Clients see serials and can influence which serials
+//! their sections get, so a tree's shape must not depend on them. A tree of n nodes is at most 1.44
+//! log2(n + 2) high, whatever the order of operations. Replicas may have trees of different shapes,
+//! but no result depends on the shape.
 
 use std::ops::{Index, IndexMut};
 
 use super::SectionCounts;
 
-/// The position of a node in the arena. Each node stands for a record, so 32 bits are plenty.
+/// The position of a node in the arena. Each node stands for a record, so 32 bits are enough.
 pub(super) type Slot = u32;
 
 /// Indexes into the children of a node.
@@ -21,14 +21,14 @@ const RIGHT: usize = 1;
 struct TreeNode<T> {
     value: T,
     own: SectionCounts,
-    /// Over the node and its descendants.
+    /// The sum of `own` over this node and its descendants.
     sum: SectionCounts,
     height: u8,
     parent: Option<Slot>,
     children: [Option<Slot>; 2],
 }
 
-/// Trees in one arena, because every query walks from node to node.
+/// A set of trees whose nodes share one vector, so that walking from node to node is cheap.
 #[derive(Clone, Debug)]
 pub(super) struct Forest<T> {
     nodes: Vec<TreeNode<T>>,
@@ -79,7 +79,7 @@ impl<T> Forest<T> {
         Slot::try_from(self.nodes.len() - 1).expect("that many records do not fit into memory")
     }
 
-    /// Removes a node that is a tree of its own.
+    /// Removes a node, which must be a tree of its own.
     pub(super) fn remove(&mut self, slot: Slot) {
         self.vacant.push(slot);
     }
@@ -123,8 +123,9 @@ impl<T> Forest<T> {
         })
     }
 
-    /// Returns the nearest node after this one, or before it, whose sums satisfy `has`. A subtree
-    /// must satisfy it if any of its nodes does.
+    /// Returns the nearest node after `slot` (or before it, unless `forward`) whose own counts
+    /// satisfy `has`. The search skips whole subtrees, so `has` must be true for a subtree's sum if
+    /// it is true for any of its nodes.
     pub(super) fn beyond(
         &self,
         slot: Slot,
@@ -159,7 +160,7 @@ impl<T> Forest<T> {
         }
     }
 
-    /// Appends the tree that `other` is in to the one that ends with `last`.
+    /// Appends the tree that contains `other` to the tree that ends with `last`.
     pub(super) fn append(&mut self, last: Slot, other: Slot) {
         let right = self.root(other);
         // Only a damaged image links a run with itself; the tree must not become a cycle.
@@ -192,7 +193,7 @@ impl<T> Forest<T> {
         parts
     }
 
-    /// Makes one tree of two and a node between them, and returns its root. Takes time in
+    /// Joins two trees with the node `middle` between them, and returns the new root. Takes time in
     /// proportion to the difference of their heights, which adds up to O(log n) over a split.
     fn join(&mut self, mut trees: [Option<Slot>; 2], middle: Slot) -> Slot {
         let Some((side, top)) = self.too_high(trees) else { return self.attach(middle, trees) };

@@ -24,12 +24,12 @@ pub(in crate::registry) type SectionId = Serial;
 struct SectionRange {
     id: SectionId,
     first: Serial,
-    /// `None`: to the end.
+    /// `None` if the range has no end.
     last: Option<Serial>,
 }
 
-/// The sections of a chain; none, as long as all its clients are in the order of their serials.
-/// That holds for most chains, which then pay for one pointer.
+/// The sections of a chain. Most chains are a single run in the order of serials and have no
+/// sections, so this costs them only one pointer.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct Sections(Option<Box<Runs>>);
 
@@ -38,7 +38,8 @@ struct Runs {
     forest: Forest<SectionRange>,
     slots: BTreeMap<SectionId, Slot>,
     by_first: BTreeMap<Serial, Slot>,
-    /// The last of these, which takes newcomers: most questions are about it.
+    /// The last section in `by_first`, which takes newcomers. It is cached because most lookups are
+    /// for it.
     open: Option<Slot>,
     /// The first section of each run.
     fronts: BTreeSet<SectionId>,
@@ -52,7 +53,7 @@ static NO_RUNS: Runs = Runs {
     fronts: BTreeSet::new(),
 };
 
-/// Equal sections in equal runs, whatever the shapes of the trees.
+/// Compares the sections and their order in runs, and ignores the shapes of the trees.
 impl PartialEq for Sections {
     fn eq(&self, other: &Self) -> bool {
         let seen = |sections: &Self| -> Vec<_> {
@@ -86,7 +87,8 @@ impl Sections {
         open.filter(|open| forest[*open].id == id).unwrap_or_else(|| slots[&id])
     }
 
-    /// Returns whether all clients are in the order of their serials.
+    /// Returns whether the chain has no sections, so that its clients are in the order of their
+    /// serials.
     pub(in crate::registry) fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -112,7 +114,8 @@ impl Sections {
         Some(forest[(*open)?].id)
     }
 
-    /// Returns the sections beside this one in the order of serials.
+    /// Returns the sections before and after the section that starts at `first`, in the order of
+    /// serials.
     pub(in crate::registry) fn beside(&self, first: Serial) -> [Option<SectionId>; 2] {
         let Runs { forest, by_first, .. } = self.runs();
         let before = by_first.range(..first).next_back();
@@ -120,12 +123,13 @@ impl Sections {
         [before, after].map(|side| side.map(|(_, slot)| forest[*slot].id))
     }
 
-    /// Returns the range of a section: its first serial, and the first one behind it.
+    /// Returns the half-open range of a section's serials.
     pub(in crate::registry) fn range(&self, id: SectionId) -> (Serial, Serial) {
         let SectionRange { first, last, .. } = self.forest()[self.slot(id)];
         (first, last.map_or(Serial(u64::MAX), |last| Serial(last.0 + 1)))
     }
 
+    /// Returns the counts of this section alone.
     pub(in crate::registry) fn own(&self, id: SectionId) -> SectionCounts {
         self.forest().own(self.slot(id))
     }
@@ -141,7 +145,7 @@ impl Sections {
         fronts.insert(id);
     }
 
-    /// Takes out a section that is a run of its own.
+    /// Removes a section, which must be a run of its own.
     pub(in crate::registry) fn remove(&mut self, id: SectionId) {
         let Runs { forest, slots, fronts, .. } = self.runs_mut();
         slots.remove(&id).inspect(|slot| forest.remove(*slot));
@@ -173,21 +177,21 @@ impl Sections {
         self.runs_mut().forest[slot].last = last;
     }
 
-    /// Sets what a section has.
+    /// Sets the counts of a section.
     pub(in crate::registry) fn set_own(&mut self, id: SectionId, own: SectionCounts) {
         let slot = self.slot(id);
         self.runs_mut().forest.set_own(slot, own);
     }
 
-    /// Has one run go on with another: `last` is the last section of the one, `first` the first of
-    /// the other.
+    /// Appends the run that starts with the section `first` to the run that ends with the section
+    /// `last`.
     pub(in crate::registry) fn link(&mut self, last: SectionId, first: SectionId) {
         let (left, right, runs) = (self.slot(last), self.slot(first), self.runs_mut());
         runs.forest.append(left, right);
         runs.fronts.remove(&first);
     }
 
-    /// Has a run end with this section; what came after it is a run of its own.
+    /// Ends a run after the section `last`. The later sections become a run of their own.
     pub(in crate::registry) fn unlink(&mut self, last: SectionId) {
         let Some(first) = self.after(last) else { return };
         let (slot, runs) = (self.slot(last), self.runs_mut());
@@ -195,7 +199,7 @@ impl Sections {
         runs.fronts.insert(first);
     }
 
-    /// Returns the sums over the run of a section.
+    /// Returns the counts over the whole run that contains a section.
     pub(in crate::registry) fn run(&self, id: SectionId) -> SectionCounts {
         self.forest().total(self.slot(id))
     }
@@ -219,7 +223,8 @@ impl Sections {
         self.beyond(id, false, |_| true)
     }
 
-    /// Returns the next section, or the previous one, in which there is something.
+    /// Returns the nearest section of the run whose counts satisfy `has`, searching after `id` or,
+    /// unless `forward`, before it.
     pub(in crate::registry) fn beyond(
         &self,
         id: SectionId,
@@ -238,8 +243,8 @@ mod tests {
         sections.forest().checked_height(sections.slot(id))
     }
 
-    /// A client that sees serials can pick those of its sections. These ids make a list of a treap
-    /// whose priorities are an unkeyed hash of the id: they are in the order of that hash.
+    /// A client that sees serials can choose the ids of its sections. The ids here are sorted by an
+    /// unkeyed hash, which would degenerate a treap with that hash as its priority into a list.
     #[test]
     fn chosen_ids_do_not_unbalance_a_run() {
         let split_mix = |id: &Serial| {
@@ -271,7 +276,8 @@ mod tests {
         }
     }
 
-    /// Runs as plain lists, changed at random in the same way.
+    /// Applies the same random operations to the trees and to plain lists, and compares the
+    /// results.
     #[test]
     fn trees_are_the_lists_that_they_stand_for() {
         let mut sections = Sections::default();

@@ -1,6 +1,6 @@
 //! The per-section counts that the section trees aggregate.
 
-/// The sums over sections.
+/// Counts of clients, for one section or summed over several sections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct SectionCounts {
     /// Clients.
@@ -18,7 +18,7 @@ impl SectionCounts {
         self.with(other, |one, other| one + other)
     }
 
-    /// Returns the rest without `other`, which is a part of it.
+    /// Subtracts `other`, which must be included in these counts.
     pub(in crate::registry) fn minus(self, other: Self) -> Self {
         self.with(other, |one, other| one - other)
     }

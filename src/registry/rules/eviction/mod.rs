@@ -13,25 +13,25 @@ use crate::{
     },
 };
 
-/// The most entries that give way to one newcomer: one in the common case, and two if a table
-/// holds more than it may, as after a change of settings, so that it comes down to its bound in the
-/// end.
+/// The most entries that one newcomer evicts. Normally one eviction is enough. The second lets a
+/// table that is over its limit, for example after the limit was lowered, shrink gradually.
 const EVICTIONS_MAX: usize = 2;
 
-/// The bound that a newcomer would exceed.
+/// The limit that a newcomer would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Over {
-    /// The share of one source or network.
+    /// The quota of one source or IPv6 /48.
     Share(QuotaKey),
-    /// The table.
+    /// The size limit of the whole table.
     Whole,
 }
 
-/// Returns the bound that one more entry from `source` exceeds, in a table of `whole` entries of
-/// which each source may have `each`. While the table is no more than half full, no source is
-/// bounded. The shares may lack `more` entries of any source.
+/// Returns the limit that one more entry from `source` would exceed, if any. The table may hold
+/// `table_max` entries, and each source `source_max`. Quotas apply only while the table is more
+/// than half full, and never to local sources. `more` is the number of entries, of any source, that
+/// `quotas` may not have counted yet.
 ///
-/// A bound is one at least, so what is over it holds something that can go.
+/// A limit of 0 is treated as 1, so there is always an entry to evict when a limit is exceeded.
 fn over(shares: &Quotas, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
     let (whole, each) = (whole.max(1), each.max(1));
     if !source.is_local() && 2 * (shares.len() + more) > whole {
@@ -50,8 +50,8 @@ fn over(shares: &Quotas, source: Source, (whole, each): (u64, u64), more: u64) -
 }
 
 impl Registry {
-    /// Has entries go until one more from `source` is none too many. `spare` finds what goes, and
-    /// `evict` takes it out.
+    /// Evicts entries until one more entry from `source` fits, but at most [`EVICTIONS_MAX`].
+    /// `victim` chooses an entry, and `evict` removes it.
     fn evict_if_full(
         &mut self,
         source: Source,
@@ -61,6 +61,8 @@ impl Registry {
         evict: impl Fn(&mut Self, Serial),
     ) {
         for _ in 0..EVICTIONS_MAX {
+            // The counts are updated lazily. Skip the update if the entry fits even in the worst
+            // case.
             if over(shares(self), source, bounds, self.unordered()).is_none() {
                 break;
             }
@@ -81,9 +83,9 @@ impl Registry {
         let bounds = (self.policy().clients_max, self.policy().clients_per_source_max);
         let spare = |registry: &Self, over| {
             oldest(&registry.index.abandoned_shares, over, source).or_else(|| match over {
-                // The newest of all: clients that were linked long ago have no connection and are
-                // well, so one that floods the table behind an address of many pushes out what it
-                // has just made.
+                // Evict the newest client. Clients that were linked long ago are probably healthy,
+                // even without a connection. So an attacker who floods the table from a shared
+                // address evicts only its own latest clients.
                 Over::Share(holder) => registry.index.client_shares.spare(holder),
                 Over::Whole => registry.client_to_evict(source, chain),
             })
@@ -95,21 +97,21 @@ impl Registry {
         self.evict_if_full(source, bounds, |it| &it.index.client_shares, spare, evict);
     }
 
-    /// Returns the client to evict when the registry is full: one of the source with the most, so
-    /// that a flood harms only its sender. No other criterion is safe. A few connections can keep
-    /// clients waiting, so silence is no signal, and two hostile ends can get healthy clients
-    /// reported or cut off.
+    /// Returns the client to evict when the registry is full. It comes from the source with the
+    /// most never-linked silent clients, or else with the most clients, so that a flood harms only
+    /// its sender. Other criteria could be abused: a few connections can keep many clients waiting,
+    /// and two hostile clients can get healthy clients reported or cut off.
     fn client_to_evict(&self, source: Source, chain: &ChainName) -> Option<Serial> {
         let shares = &self.index.client_shares;
-        // Where all have one client each the tip is the newest. If it went, no newcomer would ever
-        // be linked with the one before it.
+        // Spare the tip. If every source has one client, the tip is the newest and would always be
+        // evicted, so no newcomer would ever find a client to link with.
         let path = self.index.chains.get(chain).and_then(|chain| chain.path_ends());
         let tip = path.map(|(_, tip)| tip);
         shares.newest_of_most_new(source).or_else(|| shares.newest_of_most(source, tip))
     }
 
-    /// Evicts if necessary for one more request of a socket that no chain knows. The oldest goes,
-    /// because it is the least likely to be answered.
+    /// Evicts if necessary, so that one more caller fits. The oldest caller is evicted, because it
+    /// is the least likely to be matched.
     pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
@@ -119,16 +121,16 @@ impl Registry {
         self.evict_if_full(source, bounds, |it| &it.index.caller_shares, spare, evict);
     }
 
-    /// Evicts if necessary for one more EMNet entry. The oldest goes: an entry is fetched soon
-    /// after its creation, or never.
+    /// Evicts if necessary, so that one more EMNet entry fits. The oldest entry is evicted, because
+    /// an entry is fetched soon after its creation or never.
     pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
         let spare = |registry: &Self, over| oldest(&registry.index.peer_shares, over, source);
         self.evict_if_full(source, bounds, |it| &it.index.peer_shares, spare, Self::evict);
     }
 
-    /// Has answers go until there are no more than may be: always the oldest of the source that
-    /// has the most, so that none pushes out those of others.
+    /// Evicts cached responses until the table is within its limit. Each eviction takes the oldest
+    /// response of the source that has the most, so that a flood evicts only its own responses.
     pub(in crate::registry) fn trim_answers(&mut self) {
         let whole = self.policy().repairs_max.max(1);
         if self.index.answer_shares.len() + self.unordered() > whole {
@@ -142,7 +144,7 @@ impl Registry {
         }
     }
 
-    /// Takes out an answer or an EMNet entry.
+    /// Evicts a cached response or an EMNet entry.
     fn evict(&mut self, serial: Serial) {
         let (about, what) = match self.remove(serial) {
             Some(Record::Answer(answer)) => (Some(answer.socket), Forgotten::Answer),
@@ -167,7 +169,7 @@ impl Registry {
     }
 }
 
-/// Returns the entry to evict where the oldest goes first.
+/// Returns the entry to evict from a table that evicts its oldest entries first.
 fn oldest(shares: &Quotas, over: Over, newcomer: Source) -> Option<Serial> {
     match over {
         Over::Share(holder) => shares.spare(holder),

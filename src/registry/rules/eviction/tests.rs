@@ -1,6 +1,6 @@
-//! One that floods the registry behind an address of many, and one that has a whole IPv6 /48: the
-//! clients that are served meanwhile, and afterwards. `cargo test crowd -- --nocapture` prints the
-//! figures.
+//! Tests eviction under two floods: from an IPv4 address that many honest users share, and from a
+//! whole IPv6 /48. Honest clients must be served during and after the floods.
+//! `cargo test crowd -- --ignored --nocapture` prints the figures.
 
 #![expect(clippy::print_stdout, reason = "the figures are for people")]
 
@@ -16,12 +16,12 @@ use crate::registry::*;
 
 const NAT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
 
-/// Returns a source of one of many other users.
+/// Returns the address of an unrelated user.
 fn elsewhere(number: u32) -> IpAddr {
     Ipv4Addr::from(0x0800_0000 + number).into()
 }
 
-/// Returns a source of the one that has the /48 2001:db8:7::.
+/// Returns an address in the `number`th /64 of the attacker's network, `2001:db8:7::/48`.
 fn of_site(number: u32) -> IpAddr {
     Ipv6Addr::from(0x2001_0db8_0007_0000_0000_0000_0000_0001 + (u128::from(number) << 64)).into()
 }
@@ -37,7 +37,7 @@ struct EvictionQueue {
     clients: u32,
     sessions: u64,
     refused: u64,
-    /// The answers to each client's sockets, by its number.
+    /// The partner that each session was sent, for each socket.
     told: BTreeMap<(SessionId, Part), Socket>,
 }
 
@@ -65,7 +65,7 @@ impl EvictionQueue {
         }
     }
 
-    /// One more client joins.
+    /// Adds a client, and returns its number and its session.
     fn join(&mut self, source: IpAddr) -> (u32, SessionId) {
         let (number, session) = (self.clients, self.session());
         self.clients += 1;
@@ -83,8 +83,8 @@ impl EvictionQueue {
         self.registry.find(socket(number, Part::Head).endpoint()).is_some()
     }
 
-    /// Has the neighbours of a client of the NAT that has died ask for each other; whether they
-    /// are told.
+    /// Makes both neighbours of the dead client `gone` send RECONNECT. Returns whether each was
+    /// sent the other's address.
     fn mend(&mut self, gone: u32) -> bool {
         let sides = [(gone - 1, Part::Head), (gone + 1, Part::Tail)];
         let sessions = sides.map(|(number, part)| {
@@ -108,7 +108,8 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
     let old: Vec<u32> = (0..10_000).map(|_| crowd.join(NAT).0).collect();
     let (mut beside, mut others) = (Vec::new(), Vec::new());
     for n in 0..12_000 {
-        crowd.join(NAT); // the one that floods
+        // The attacker behind the shared address.
+        crowd.join(NAT);
         crowd.join(of_site(n));
         match n % 24 {
             0 => beside.push(crowd.join(NAT)),
