@@ -289,7 +289,7 @@ pub(super) struct Accounts {
     /// Sockets whose state or reason for being unlinked has changed since the last update.
     unpublished: BTreeSet<(Serial, Part)>,
     /// Clients that resumed, and get their state again.
-    again: BTreeSet<Serial>,
+    to_resend: BTreeSet<Serial>,
 }
 
 impl Accounts {
@@ -299,11 +299,11 @@ impl Accounts {
         let has_session = |account: &&Account| account.session.is_some();
         match (old.filter(has_session), new.filter(has_session)) {
             (None, Some(account)) => *self.connected.entry(account.chain.clone()).or_default() += 1,
-            (Some(account), None) => count_out(&mut self.connected, &account.chain),
+            (Some(account), None) => decrement(&mut self.connected, &account.chain),
             (Some(_), Some(_)) | (None, None) => {}
         }
         if let Some(account) = old.filter(|it| it.has_reserved_seat()) {
-            count_out(&mut self.reserved_seats, &account.chain);
+            decrement(&mut self.reserved_seats, &account.chain);
         }
         if let Some(account) = new.filter(|it| it.has_reserved_seat()) {
             *self.reserved_seats.entry(account.chain.clone()).or_default() += 1;
@@ -326,7 +326,7 @@ impl Accounts {
         if was != is {
             if let Some((session, _)) = was {
                 self.by_session.remove(&session);
-                count_out(&mut self.session_counts, &session.instance);
+                decrement(&mut self.session_counts, &session.instance);
             }
             if let Some((session, client)) = is {
                 self.by_session.insert(session, client);
@@ -406,12 +406,12 @@ impl Accounts {
 
     /// Marks a client for a resend of its state.
     pub(super) fn repeat(&mut self, client: Serial) {
-        self.again.insert(client);
+        self.to_resend.insert(client);
     }
 
     /// Returns the sockets that may have changed, and the clients that get their state again.
     pub(super) fn take_unpublished(&mut self) -> (BTreeSet<(Serial, Part)>, BTreeSet<Serial>) {
-        (std::mem::take(&mut self.unpublished), std::mem::take(&mut self.again))
+        (std::mem::take(&mut self.unpublished), std::mem::take(&mut self.to_resend))
     }
 
     /// Discards the queued changes after the index was rebuilt, because the stored state has
@@ -439,16 +439,16 @@ impl Accounts {
     pub(super) fn sessions_of(
         &self,
         instance: InstanceId,
-        life: Incarnation,
+        last_incarnation: Incarnation,
     ) -> impl Iterator<Item = (SessionId, Serial)> {
         let first = |incarnation| SessionId { instance, incarnation, connection: 0 };
-        let sessions = self.by_session.range(first(Incarnation(0))..first(life.next()));
+        let sessions = self.by_session.range(first(Incarnation(0))..first(last_incarnation.next()));
         sessions.map(|(session, client)| (*session, *client))
     }
 }
 
 /// Lowers a count, and removes it at zero.
-fn count_out<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, u64>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
         if *count == 0 {

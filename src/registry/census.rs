@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_are_named_and_the_sum_is_whole() {
+    fn the_largest_chains_are_listed_and_the_rest_are_summed() {
         let registry = chains(&[2, 5, 1, 5, 3]);
         let census = registry.census(3);
         let names: Vec<_> = census.largest.iter().map(|(name, _)| &*name.0).collect();
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_that_are_cut_off_are_counted_with_the_others_and_alone() {
+    fn cut_off_clients_count_both_as_clients_and_as_cut_off() {
         let mut registry = chains(&[4, 2]);
         lose(&mut registry, 0, 0, HEAD);
         lose(&mut registry, 0, 2, TAIL);

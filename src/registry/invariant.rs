@@ -129,12 +129,12 @@ impl Registry {
                 if let (Some(a), Some(b)) = (ask(left, Part::Head), ask(right, Part::Tail)) {
                     let offered =
                         |line: &ConnectionState| matches!(line, ConnectionState::Offered(_));
-                    let doubts = |serial, part| self.held_down_until(serial, part).is_some();
+                    let holds_down = |serial, part| self.held_down_until(serial, part).is_some();
                     let engaged = offered(&a.line)
                         || offered(&b.line)
-                        || self.is_spoken_for(left, right)
-                        || doubts(left, Part::Head)
-                        || doubts(right, Part::Tail);
+                        || self.is_offered_elsewhere(left, right)
+                        || holds_down(left, Part::Head)
+                        || holds_down(right, Part::Tail);
                     require(engaged, "two sockets that face each other do not both wait", left)?;
                 }
             }
@@ -144,7 +144,7 @@ impl Registry {
 
     /// Returns whether one of two facing requests has been offered to a third request with the same
     /// repair id.
-    fn is_spoken_for(&self, left: Serial, right: Serial) -> bool {
+    fn is_offered_elsewhere(&self, left: Serial, right: Serial) -> bool {
         use super::PendingRef::Side;
         self.index.offers.contains_key(&Side(left, Part::Head))
             || self.index.offers.contains_key(&Side(right, Part::Tail))
@@ -152,10 +152,12 @@ impl Registry {
 
     fn offers_are_mutual(&self) -> Result<(), Violation> {
         for (to, from) in &self.index.offers {
-            let held =
-                self.ask(*to).is_some_and(|ask| !matches!(ask.line, ConnectionState::Offered(_)));
-            let offered =
-                self.ask(*from).is_some_and(|ask| ask.line == ConnectionState::Offered(*to));
+            let held = self
+                .pending_request(*to)
+                .is_some_and(|ask| !matches!(ask.line, ConnectionState::Offered(_)));
+            let offered = self
+                .pending_request(*from)
+                .is_some_and(|ask| ask.line == ConnectionState::Offered(*to));
             if !(held && offered) {
                 return Err(Violation::new("what is on offer asks, and is offered once"));
             }

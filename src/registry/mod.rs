@@ -145,7 +145,7 @@ pub struct Registry {
     /// `index::removal_order`).
     touched: ChangedRecords,
     /// A lower bound for the deadlines of the records in `touched`.
-    soonest: Timestamp,
+    earliest_touched_deadline: Timestamp,
     /// The records that have changed since the last [`Self::take_changed`]. A change is first noted
     /// in `touched`, and moves here when the expiry and eviction orders are updated.
     changed: ChangedRecords,
@@ -209,7 +209,7 @@ impl Registry {
         // Settling restores the timers of open windows, which are not stored. A sound image was
         // settled before it was saved, so this must produce no message and no event.
         registry.settle();
-        registry.reorder();
+        registry.update_removal_orders();
         registry.index.rank_changed();
         if registry.applied != Applied::default() {
             return Err(Violation::new("two sockets that face each other ask and are not linked"));
@@ -230,7 +230,7 @@ impl Registry {
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
         self.advance(proposal.at);
-        let verdict = proposal.batch.map_or(Verdict::Applied, |batch| self.admit(batch));
+        let verdict = proposal.batch.map_or(Verdict::Applied, |batch| self.admit_batch(batch));
         if verdict == Verdict::Applied {
             for command in &proposal.commands {
                 // The previous command may have set a deadline that is already due.
@@ -240,7 +240,7 @@ impl Registry {
                 self.extend_feed();
             }
         }
-        self.reorder();
+        self.update_removal_orders();
         self.index.rank_changed();
         self.applied.verdict = verdict;
         ApplyOutcome {
@@ -287,14 +287,14 @@ impl Registry {
     /// its current incarnation.
     pub fn instances_with_sessions(&self) -> Vec<(InstanceId, Incarnation)> {
         let known = self.image.meta.instances.iter();
-        let holds = |id: InstanceId, life: Incarnation| {
-            let first = SessionId { instance: id, incarnation: life, connection: 0 };
+        let holds = |id: InstanceId, incarnation: Incarnation| {
+            let first = SessionId { instance: id, incarnation, connection: 0 };
             let mut later = self.index.sessions.from((first, index::LOWEST));
             later.next().is_some_and(|(session, _)| session.instance == id)
-                || self.index.accounts.sessions_of(id, life).next().is_some()
+                || self.index.accounts.sessions_of(id, incarnation).next().is_some()
         };
-        let lives = known.map(|(id, known)| (*id, known.incarnation));
-        lives.filter(|(id, life)| holds(*id, *life)).collect()
+        let current = known.map(|(id, known)| (*id, known.incarnation));
+        current.filter(|(id, incarnation)| holds(*id, *incarnation)).collect()
     }
 
     /// Returns the time of the next deadline. A [`Command::Tick`] at that time processes it.
@@ -320,7 +320,7 @@ impl Registry {
     /// Accepts a batch only if it is the next batch of its instance's current incarnation, and
     /// records its number. An instance's commands thus take effect exactly once and in the order in
     /// which it proposed them, so a disconnect cannot overtake its CONNECT.
-    fn admit(&mut self, batch: BatchId) -> Verdict {
+    fn admit_batch(&mut self, batch: BatchId) -> Verdict {
         let known = self.image.meta.instances.entry(batch.instance).or_default();
         if batch.incarnation != known.incarnation {
             Verdict::Stale
@@ -348,12 +348,14 @@ impl Registry {
             Command::Connect { session, source, chain, head, tail } => {
                 self.connect(*session, *source, chain, head, tail);
             }
-            Command::Count { session } => self.count(*session),
+            Command::Count { session } => self.send_status(*session),
             Command::Delivered { session } => self.delivered(*session),
             Command::Disconnect { session } => self.disconnect(*session),
             Command::HalfClose { session } => self.half_close(*session),
             Command::Leave { session } => self.leave(*session),
-            Command::Lose { session, part, link } => self.lose(*session, *part, *link),
+            Command::Lose { session, part, link } => {
+                self.report_lost_partner(*session, *part, *link)
+            }
             Command::Reconnect { session, source, id, orphan } => {
                 self.reconnect(*session, *source, id, &orphan.0);
             }
@@ -450,7 +452,7 @@ impl Registry {
     /// Changes the settings or the rules version. The deadlines of all records depend on both, and
     /// such changes are rare, so this simply rebuilds the index.
     fn reconfigure(&mut self, change: impl FnOnce(&mut Meta)) {
-        self.reorder();
+        self.update_removal_orders();
         change(&mut self.image.meta);
         let sockets = std::mem::take(&mut self.index.sockets);
         self.index = Index::build(&self.image, sockets);

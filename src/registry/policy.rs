@@ -110,16 +110,16 @@ impl Default for Rules {
 
 /// An IPv6 /48 gets the quota of this many sources. That is enough for a site whose users have a
 /// /64 each. It also limits an attacker who owns all 65,536 /64s of a /48 to four quotas.
-pub(super) const NETWORK_SHARES: u64 = 4;
+pub(super) const NETWORK_QUOTA_FACTOR: u64 = 4;
 
 /// A relink that is reported as lost within this many milliseconds is *short*, and causes a
 /// hold-down (rule 7). The value follows from how long clients take to detect a loss, so it does
 /// not depend on the gather window.
-pub(super) const SHORT_MS: u32 = 60_000;
+pub(super) const SHORT_LINK_MS: u32 = 60_000;
 
 /// Replaces [`SHORT_LINK_MS`] for the sockets of protocol 2 clients, from rules version 3 on. They
 /// notice a dead link within five seconds, so a link that lasted ten seconds has worked.
-pub(super) const SHORT_V2_MS: u32 = 10_000;
+pub(super) const SHORT_LINK_V2_MS: u32 = 10_000;
 
 /// How much longer a hold-down lasts than the link that caused it (rule 7), in milliseconds.
 pub(super) const HOLD_DOWN_MS: u32 = 5_000;
@@ -131,7 +131,7 @@ pub(super) const OFFER_MS: u32 = 5_000;
 /// How long an offer stands after its recipient's connection was reset (rule 15), in milliseconds.
 /// The client may have read the offer and reconnect. The time is short, because most such clients
 /// have exited, and newcomers wait behind them.
-pub(super) const RETURN_MS: u32 = 2_000;
+pub(super) const OFFER_AFTER_RESET_MS: u32 = 2_000;
 
 impl Policy {
     /// Returns how long a client without a partner is kept after its last request or report.

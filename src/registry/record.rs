@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Account, Attributes, Cause, IssuerSeed, JoinPolicy, LinkedBy, Policy, ReplacedNode, Room,
     Rules, Serial, Table,
-    policy::{HOLD_DOWN_MS, SHORT_MS},
+    policy::{HOLD_DOWN_MS, SHORT_LINK_MS},
 };
 use crate::base::{
     codec,
@@ -405,7 +405,7 @@ impl Client {
     /// Returns how readily the client is evicted (rule 19). Losing a partner does not make eviction
     /// more likely, because an attacker could cause such losses for any number of clients by
     /// getting its own clients evicted.
-    pub(super) fn spare(&self) -> EvictionRank {
+    pub(super) fn eviction_rank(&self) -> EvictionRank {
         let is_lone = |side: &&Side| matches!(side, Side::Open(Past::New)) || side.is_reported();
         if !self.is_silent() {
             EvictionRank::Asks
@@ -449,7 +449,7 @@ impl Parting {
     /// when the second reports. For example, a relink that is reported after 4 s causes a hold-down
     /// of 9 s.
     pub(super) fn hold_down_ends(&self) -> Option<Timestamp> {
-        let is_short = self.lasted_ms < SHORT_MS;
+        let is_short = self.lasted_ms < SHORT_LINK_MS;
         is_short.then(|| self.since.plus_ms((self.lasted_ms + HOLD_DOWN_MS).into()))
     }
 

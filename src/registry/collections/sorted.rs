@@ -207,7 +207,7 @@ mod tests {
         /// up and merge.
         #[test]
         #[ignore = "slow"]
-        fn it_holds_what_a_tree_holds(
+        fn a_sorted_set_behaves_like_a_btree_set(
             runs in prop::collection::vec(
                 (any::<bool>(), 0..3000_u16, 1..700_u16, 1..4_u16), 1..30,
             ),

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_it_is_made_it_is_the_same() {
+    fn insertion_order_does_not_change_a_table() {
         let mut inserted = Table::default();
         for n in 0..2000 {
             inserted.insert(Serial(n), n);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_equal_that_hold_the_same_under_the_same_serials() {
+    fn tables_are_equal_if_their_serials_and_values_are() {
         let table = |pairs: &[(u64, u64)]| -> Table<u64> {
             pairs.iter().map(|(serial, value)| (Serial(*serial), *value)).collect()
         };

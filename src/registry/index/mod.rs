@@ -38,7 +38,7 @@ use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, S
 
 /// The counts that one chain contributes to the rankings and the totals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Ranks {
+struct RankedCounts {
     clients: u64,
     cut_off: u64,
     gaps: u64,
@@ -82,15 +82,15 @@ pub(super) struct Index {
     pub(super) terms: BTreeMap<ChainName, Serial>,
     pub(super) rooms: RoomIndex,
     /// The clients, by source.
-    pub(super) client_shares: Quotas,
+    pub(super) client_quotas: Quotas,
     /// The abandoned clients, by source.
-    pub(super) abandoned_shares: Quotas,
+    pub(super) abandoned_quotas: Quotas,
     /// The callers, by source.
-    pub(super) caller_shares: Quotas,
+    pub(super) caller_quotas: Quotas,
     /// The cached responses, by the source that may retry.
-    pub(super) answer_shares: Quotas,
+    pub(super) answer_quotas: Quotas,
     /// The EMNet entries, by the source that added them.
-    pub(super) peer_shares: Quotas,
+    pub(super) peer_quotas: Quotas,
     pub(super) timers: Timers,
     /// The number of clients that are cut off.
     pub(super) cut_off: u64,
@@ -105,9 +105,9 @@ pub(super) struct Index {
     /// Requests that entered or left an offer since they were last settled.
     pub(super) unsettled_offers: BTreeSet<PendingRef>,
     /// Requests whose possible matches have changed since they were last settled.
-    pub(super) unsettled_asks: BTreeSet<PendingRef>,
+    pub(super) unsettled_requests: BTreeSet<PendingRef>,
     /// The chains that have changed since they were last ranked, each with its counts at that time.
-    unranked: BTreeMap<ChainName, Ranks>,
+    unranked: BTreeMap<ChainName, RankedCounts>,
 }
 
 impl Index {
@@ -126,7 +126,7 @@ impl Index {
                 runs.push((serial, alone, section));
             } else {
                 index.update_all_but_sockets(serial, None, Some(record));
-                index.reorder(serial, None, Some(record), &image.meta);
+                index.update_removal_orders(serial, None, Some(record), &image.meta);
                 index.unsettled.clear();
             }
         }
@@ -134,13 +134,13 @@ impl Index {
             index.change_section(serial, &section.chain, Some(&alone), Some(section));
         }
         index.unranked =
-            index.chains.iter().map(|(name, _)| (name.clone(), Ranks::default())).collect();
+            index.chains.iter().map(|(name, _)| (name.clone(), RankedCounts::default())).collect();
         index.rank_changed();
         index.unsettled_offers.clear();
         index.accounts.mark_published();
         // The image was settled when it was saved. Only the windows are missing, because they are
         // not stored.
-        index.unsettled_asks = index.waiting.iter().map(|(_, at)| *at).collect();
+        index.unsettled_requests = index.waiting.iter().map(|(_, at)| *at).collect();
         for (name, chain) in index.chains.iter() {
             index.unsettled.extend(chain.asks.clients().map(|serial| (name.clone(), serial)));
         }
@@ -163,9 +163,9 @@ impl Index {
     }
 
     /// Returns a chain's current counts, which are zero if the chain does not exist.
-    fn ranks(&self, name: &ChainName) -> Ranks {
+    fn ranks(&self, name: &ChainName) -> RankedCounts {
         let chain = self.chains.get(name);
-        let ranks = |chain: &Chain| Ranks {
+        let ranks = |chain: &Chain| RankedCounts {
             clients: chain.len(),
             cut_off: chain.cut_off(),
             gaps: chain.gaps(),
@@ -175,7 +175,7 @@ impl Index {
     }
 
     /// Replaces a chain's counts `before` by its current counts, in the rankings and the totals.
-    fn rank(&mut self, name: &ChainName, before: Ranks) {
+    fn rank(&mut self, name: &ChainName, before: RankedCounts) {
         let now = self.ranks(name);
         self.cut_off = self.cut_off - before.cut_off + now.cut_off;
         self.gaps = self.gaps - before.gaps + now.gaps;
@@ -234,7 +234,7 @@ impl Index {
 
     /// Returns the number of clients, over all chains.
     pub(super) fn clients(&self) -> u64 {
-        self.client_shares.len()
+        self.client_quotas.len()
     }
 }
 

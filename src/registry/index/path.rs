@@ -24,10 +24,10 @@ pub(in crate::registry) struct Chain {
     /// Its waiting sockets.
     pub(in crate::registry) asks: PendingSockets,
     /// The clients whose heads are not linked. They always include the last client of each run.
-    pub(in crate::registry) loose: CountedSet,
+    pub(in crate::registry) unlinked_heads: CountedSet,
     /// The number of waiting sockets with a current or past hold-down. It is almost always 0, which
     /// lets the rules skip the search for hold-downs.
-    pub(in crate::registry) doubts: u64,
+    pub(in crate::registry) hold_downs: u64,
     /// The clients that count as first (rule 12).
     pub(in crate::registry) marked: CountedSet,
     /// The ranks of its members.
@@ -87,13 +87,13 @@ impl PendingSockets {
 
 /// What one client contributes to the index of its chain. The default value stands for no client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::registry) struct Presence {
-    pub(in crate::registry) is_taken: bool,
-    pub(in crate::registry) is_loose: bool,
+pub(in crate::registry) struct ClientFlags {
+    pub(in crate::registry) exists: bool,
+    pub(in crate::registry) is_head_unlinked: bool,
     pub(in crate::registry) is_marked: bool,
     /// Whether the tail and the head are waiting.
     pub(in crate::registry) asks: [bool; 2],
-    pub(in crate::registry) doubts: u64,
+    pub(in crate::registry) hold_downs: u64,
 }
 
 impl Chain {
@@ -105,7 +105,7 @@ impl Chain {
     /// Returns the tip, if its head is the chain's only waiting socket, and both the tip and
     /// `place` are in the section that takes newcomers. This is the fast path of a join: there is
     /// nothing to link or cut off.
-    pub(in crate::registry) fn lone_request(&self, place: Serial) -> Option<Serial> {
+    pub(in crate::registry) fn sole_waiting_tip(&self, place: Serial) -> Option<Serial> {
         let is_lone = self.asks.tails.is_empty() && self.asks.heads.len() == 1;
         let is_quiet = self.marked.is_empty() && self.waiting_runs.is_empty();
         let tip = self.clients.last().filter(|_| is_lone && is_quiet)?;
@@ -117,7 +117,7 @@ impl Chain {
     fn sums(&self) -> SectionCounts {
         SectionCounts {
             clients: self.clients.len(),
-            loose: self.loose.len(),
+            unlinked_heads: self.unlinked_heads.len(),
             marked: self.marked.len(),
             asking: self.asks.clients.len(),
         }
@@ -141,13 +141,13 @@ impl Chain {
         let path = self.path();
         // An unlinked head is not a broken link if it is the tip's, or precedes a client that
         // counts as first.
-        path.loose.saturating_sub(u64::from(path.clients > 0) + path.marked)
+        path.unlinked_heads.saturating_sub(u64::from(path.clients > 0) + path.marked)
     }
 
     /// Returns the number of links in the path.
     pub(in crate::registry) fn links(&self) -> u64 {
         let path = self.path();
-        path.clients - path.loose
+        path.clients - path.unlinked_heads
     }
 
     pub(in crate::registry) fn totals(&self) -> ChainTotals {
@@ -163,17 +163,17 @@ impl Chain {
     /// Updates the sets for a client whose flags have changed. Its section's counts change by the
     /// same amount as the whole chain's, and applying that difference is much cheaper than
     /// recounting the section.
-    pub(in crate::registry) fn change_presence(
+    pub(in crate::registry) fn change_flags(
         &mut self,
         serial: Serial,
-        old: Presence,
-        new: Presence,
+        old: ClientFlags,
+        new: ClientFlags,
     ) {
         let section = self.sections.find(serial).map(|section| (section, self.sums()));
-        let asks = |seat: Presence| seat.asks.contains(&true);
+        let asks = |flags: ClientFlags| flags.asks.contains(&true);
         for (set, was, is) in [
-            (&mut self.clients, old.is_taken, new.is_taken),
-            (&mut self.loose, old.is_loose, new.is_loose),
+            (&mut self.clients, old.exists, new.exists),
+            (&mut self.unlinked_heads, old.is_head_unlinked, new.is_head_unlinked),
             (&mut self.marked, old.is_marked, new.is_marked),
             (&mut self.asks.tails, old.asks[0], new.asks[0]),
             (&mut self.asks.heads, old.asks[1], new.asks[1]),
@@ -185,7 +185,7 @@ impl Chain {
                 (true, true) | (false, false) => {}
             }
         }
-        self.doubts = self.doubts + new.doubts - old.doubts;
+        self.hold_downs = self.hold_downs + new.hold_downs - old.hold_downs;
         if let Some((section, before)) = section {
             let now = self.sections.own(section).plus(self.sums()).minus(before);
             self.sections.set_own(section, now);
@@ -197,7 +197,7 @@ impl Chain {
         let (first, end) = self.sections.range(section);
         let own = SectionCounts {
             clients: self.clients.count(first, end),
-            loose: self.loose.count(first, end),
+            unlinked_heads: self.unlinked_heads.count(first, end),
             marked: self.marked.count(first, end),
             asking: self.asks.clients.count(first, end),
         };
@@ -212,14 +212,14 @@ impl Chain {
 
     /// Returns the section that covers `serial`. The result is `Some(None)` if the chain has no
     /// sections, and `None` if it has sections but none covers this serial.
-    pub(in crate::registry) fn place_of(&self, serial: Serial) -> Option<Option<SectionId>> {
+    pub(in crate::registry) fn section_of(&self, serial: Serial) -> Option<Option<SectionId>> {
         if self.sections.is_empty() { Some(None) } else { self.sections.find(serial).map(Some) }
     }
 
     /// Returns the next client of the run in the direction that the socket `part` faces. This also
     /// works if the client at `serial` has been removed.
     pub(in crate::registry) fn neighbour(&self, serial: Serial, part: Part) -> Option<Serial> {
-        let section = self.place_of(serial)?;
+        let section = self.section_of(serial)?;
         let (first, end) = self.range(section);
         let here = match part {
             Part::Head => self.clients.first_in(Serial(serial.0 + 1)..end),
@@ -248,7 +248,7 @@ impl Chain {
         at: (Serial, Part),
         forward: bool,
     ) -> Option<(Serial, Part)> {
-        let section = self.place_of(at.0)?;
+        let section = self.section_of(at.0)?;
         let (first, end) = self.range(section);
         let here = match forward {
             true => self.asks.after(at, end),
@@ -266,14 +266,14 @@ impl Chain {
 
     /// Returns the client at the other end of the gap, if the waiting socket `at` is an end of a
     /// gap.
-    pub(in crate::registry) fn across(&self, at: (Serial, Part)) -> Option<Serial> {
+    pub(in crate::registry) fn across_gap(&self, at: (Serial, Part)) -> Option<Serial> {
         let facing = self.next_request(at, at.1 == Part::Head)?;
         (facing.1 == at.1.opposite()).then_some(facing.0)
     }
 
     /// Returns the first and the last client of the run that `serial` belongs to.
     pub(in crate::registry) fn ends(&self, serial: Serial) -> Option<(Serial, Serial)> {
-        let Some(section) = self.place_of(serial)? else {
+        let Some(section) = self.section_of(serial)? else {
             return Some((self.clients.first()?, self.clients.last()?));
         };
         self.run_ends(section)
@@ -302,7 +302,7 @@ impl Chain {
 
     /// Returns whether the position `serial` is in the path.
     pub(in crate::registry) fn is_path(&self, serial: Serial) -> bool {
-        match (self.place_of(serial), self.sections.open()) {
+        match (self.section_of(serial), self.sections.open()) {
             (Some(Some(section)), Some(open)) => self.sections.is_one_run(section, open),
             (Some(None), _) => true,
             (Some(Some(_)) | None, _) => false,

@@ -17,19 +17,19 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ranked(u64);
 
-const SPARE_SHIFT: u32 = 61;
+const RANK_SHIFT: u32 = 61;
 
 impl Ranked {
-    fn new(spare: EvictionRank, serial: Serial) -> Self {
-        Self((spare as u64) << SPARE_SHIFT | serial.0)
+    fn new(rank: EvictionRank, serial: Serial) -> Self {
+        Self((rank as u64) << RANK_SHIFT | serial.0)
     }
 
-    fn is(self, spare: EvictionRank) -> bool {
-        self.0 >> SPARE_SHIFT == spare as u64
+    fn is(self, rank: EvictionRank) -> bool {
+        self.0 >> RANK_SHIFT == rank as u64
     }
 
     fn serial(self) -> Serial {
-        Serial(self.0 & ((1 << SPARE_SHIFT) - 1))
+        Serial(self.0 & ((1 << RANK_SHIFT) - 1))
     }
 }
 
@@ -105,7 +105,7 @@ impl Quota {
 
     /// Returns the entry to evict: the newest client of the highest rank or, in a table without
     /// clients, the oldest entry.
-    fn spare(&self) -> Option<Serial> {
+    fn victim(&self) -> Option<Serial> {
         let all = match self {
             Self::Nothing => return None,
             Self::One(entry) => return Some(entry.serial()),
@@ -131,7 +131,7 @@ impl Quota {
             Self::Many(entries) => (entries.new, entries.all.last()),
         };
         NetworkRanks {
-            most: self.spare().map(|spare| (self.len(), spare)),
+            most: self.victim().map(|victim| (self.len(), victim)),
             most_new: last.filter(|_| new > 0).map(|last| (new, last.serial())),
         }
     }
@@ -165,12 +165,12 @@ impl Quotas {
         self.len = self.len + u64::from(new.is_some()) - u64::from(old.is_some());
         let network = network_of(source);
         for holder in source.holders().map(QuotaKey::number) {
-            let share = self.held.entry(holder).or_default();
-            let before = share.ranks();
-            old.inspect(|spare| share.remove(Ranked::new(*spare, serial)));
-            new.inspect(|spare| share.insert(Ranked::new(*spare, serial)));
-            let now = share.ranks();
-            if share.len() == 0 {
+            let quota = self.held.entry(holder).or_default();
+            let before = quota.ranks();
+            old.inspect(|rank| quota.remove(Ranked::new(*rank, serial)));
+            new.inspect(|rank| quota.insert(Ranked::new(*rank, serial)));
+            let now = quota.ranks();
+            if quota.len() == 0 {
                 self.held.remove(&holder);
             }
             if holder == network {
@@ -186,12 +186,12 @@ impl Quotas {
 
     /// Returns the number of entries under a quota key.
     pub(in crate::registry) fn of(&self, holder: QuotaKey) -> u64 {
-        self.held.get(&holder.number()).map_or(0, |share| share.len().into())
+        self.held.get(&holder.number()).map_or(0, |quota| quota.len().into())
     }
 
     /// Returns the entry to evict under a quota key.
-    pub(in crate::registry) fn spare(&self, holder: QuotaKey) -> Option<Serial> {
-        self.held.get(&holder.number())?.spare()
+    pub(in crate::registry) fn victim(&self, holder: QuotaKey) -> Option<Serial> {
+        self.held.get(&holder.number())?.victim()
     }
 
     /// Returns the victim of the network with the most clients. In a tie, the newcomer's own
@@ -204,7 +204,7 @@ impl Quotas {
     ) -> Option<Serial> {
         let own = self.ranks(newcomer).most;
         let (most, last) = self.most.last()?;
-        let is_other = |(_, spare): &(u32, Serial)| Some(*spare) != tip;
+        let is_other = |(_, victim): &(u32, Serial)| Some(*victim) != tip;
         let mut newest = self.most.from((most, Serial(0))).rev();
         pick(&self.most, own.filter(is_other), newest.find(is_other)).or(Some(last))
     }
@@ -247,7 +247,7 @@ fn pick(
 ) -> Option<Serial> {
     let (most, _) = ranking.last()?;
     let own = own.filter(|(has, _)| *has == most);
-    own.or(other).map(|(_, spare)| spare)
+    own.or(other).map(|(_, victim)| victim)
 }
 
 fn network_of(source: Source) -> u64 {

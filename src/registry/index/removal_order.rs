@@ -50,38 +50,41 @@ impl Registry {
     pub(in crate::registry) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
         let record = self.image.records.get(serial);
         let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
-        self.soonest = deadline.map_or(self.soonest, |(at, _)| self.soonest.min(at));
+        self.earliest_touched_deadline = deadline
+            .map_or(self.earliest_touched_deadline, |(at, _)| {
+                self.earliest_touched_deadline.min(at)
+            });
         if let Some(before) = before {
             self.touched.keep(serial, before);
         }
     }
 
     /// Brings the expiry and eviction orders up to date with all touched records.
-    pub(in crate::registry) fn reorder(&mut self) {
+    pub(in crate::registry) fn update_removal_orders(&mut self) {
         let records = &self.image.records;
         let next = ChangedRecords::since(self.image.meta.next_serial);
         for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
             let now = records.get(serial);
-            self.index.reorder(serial, before.as_deref(), now, &self.image.meta);
+            self.index.update_removal_orders(serial, before.as_deref(), now, &self.image.meta);
             if let Some(before) = before {
                 self.changed.keep(serial, &before);
             }
         }
-        self.soonest = Timestamp(u64::MAX);
+        self.earliest_touched_deadline = Timestamp(u64::MAX);
     }
 
     /// Returns the earliest deadline, if it is due at `now`.
     pub(in crate::registry) fn next_due(&mut self, now: Timestamp) -> Option<(Timestamp, Timer)> {
         let is_due = |first: Option<(Timestamp, _)>| first.is_some_and(|(at, _)| at <= now);
-        if self.soonest <= now || is_due(self.index.timers.first()) {
+        if self.earliest_touched_deadline <= now || is_due(self.index.timers.first()) {
             // A touched record may have gained or lost a deadline that is due.
-            self.reorder();
+            self.update_removal_orders();
         }
         self.index.timers.first().filter(|(at, _)| *at <= now)
     }
 
     /// Returns an upper bound for the number of entries that the quotas have not counted yet.
-    pub(in crate::registry) fn unordered(&self) -> u64 {
+    pub(in crate::registry) fn uncounted_entries_max(&self) -> u64 {
         let new = self.image.meta.next_serial.0 - self.touched.new.0;
         new + self.touched.before.len() as u64
     }
@@ -90,7 +93,7 @@ impl Registry {
 impl Index {
     /// Updates the deadline and the quota entries of one record. `old` is `None` for an insertion,
     /// and `new` for a removal.
-    pub(in crate::registry) fn reorder(
+    pub(in crate::registry) fn update_removal_orders(
         &mut self,
         serial: Serial,
         old: Option<&Record>,
@@ -102,14 +105,14 @@ impl Index {
             was.inspect(|(at, timer)| self.timers.remove(*at, *timer));
             is.inspect(|(at, timer)| self.timers.insert(*at, *timer));
         }
-        let shares = match old.or(new) {
+        let quotas = match old.or(new) {
             Some(Record::Client(_)) => {
-                follow(&mut self.abandoned_shares, serial, [old, new], abandoned_share_of);
-                &mut self.client_shares
+                follow(&mut self.abandoned_quotas, serial, [old, new], abandoned_quota_entry_of);
+                &mut self.client_quotas
             }
-            Some(Record::Caller(_)) => &mut self.caller_shares,
-            Some(Record::Answer(_)) => &mut self.answer_shares,
-            Some(Record::Peer(_)) => &mut self.peer_shares,
+            Some(Record::Caller(_)) => &mut self.caller_quotas,
+            Some(Record::Answer(_)) => &mut self.answer_quotas,
+            Some(Record::Peer(_)) => &mut self.peer_quotas,
             Some(
                 Record::Account(_)
                 | Record::Attributes(_)
@@ -120,25 +123,25 @@ impl Index {
             )
             | None => return,
         };
-        follow(shares, serial, [old, new], share_of);
+        follow(quotas, serial, [old, new], quota_entry_of);
     }
 }
 
 /// Moves a record within `quotas`, given its old and its new value.
 fn follow(
-    shares: &mut Quotas,
+    quotas: &mut Quotas,
     serial: Serial,
     states: [Option<&Record>; 2],
-    share_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,
+    quota_entry_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,
 ) {
-    let [was, is] = states.map(|record| share_of(record?));
+    let [was, is] = states.map(|record| quota_entry_of(record?));
     if was != is {
-        was.inspect(|(source, spare)| shares.change(*source, serial, Some(*spare), None));
-        is.inspect(|(source, spare)| shares.change(*source, serial, None, Some(*spare)));
+        was.inspect(|(source, rank)| quotas.change(*source, serial, Some(*rank), None));
+        is.inspect(|(source, rank)| quotas.change(*source, serial, None, Some(*rank)));
     }
 }
 
-fn abandoned_share_of(record: &Record) -> Option<(Source, EvictionRank)> {
+fn abandoned_quota_entry_of(record: &Record) -> Option<(Source, EvictionRank)> {
     record.client().filter(|client| client.is_abandoned).map(|it| (it.source, EvictionRank::Aging))
 }
 
@@ -171,9 +174,9 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
 }
 
 /// Returns the source whose quota a record counts towards, and the record's eviction rank.
-fn share_of(record: &Record) -> Option<(Source, EvictionRank)> {
+fn quota_entry_of(record: &Record) -> Option<(Source, EvictionRank)> {
     match record {
-        Record::Client(client) => Some((client.source, client.spare())),
+        Record::Client(client) => Some((client.source, client.eviction_rank())),
         Record::Caller(Caller { source, .. })
         | Record::Answer(Answer { source, .. })
         | Record::Peer(Peer { source, .. }) => Some((*source, EvictionRank::Aging)),

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_keep_the_order_of_what_they_stand_for() {
+    fn packed_timers_keep_their_order_and_round_trip() {
         let serials = [Serial(0), Serial(1), Serial(1 << 58)];
         let asks = serials.map(|serial| PendingRef::Side(serial, Part::Tail)).into_iter();
         let asks = asks.chain(serials.map(|serial| PendingRef::Side(serial, Part::Head)));

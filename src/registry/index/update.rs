@@ -1,7 +1,7 @@
 //! Updates the indexes when a record changes. Each index entry is a function of one record, so only
 //! the entries that differ are touched.
 
-use super::{Index, path::Presence, sockets::sockets_of};
+use super::{Index, path::ClientFlags, sockets::sockets_of};
 use crate::{
     base::ids::{ChainName, Part, RepairId},
     registry::{
@@ -125,13 +125,13 @@ impl Index {
         old: Option<&Client>,
         new: Option<&Client>,
     ) {
-        let [was, is] = [old, new].map(|client| client.map(presence_of).unwrap_or_default());
+        let [was, is] = [old, new].map(|client| client.map(flags_of).unwrap_or_default());
         if was != is {
-            self.chains.get_or_make(&client.chain).change_presence(serial, was, is);
-            let asks = |seat: Presence| seat.asks.into_iter().map(u64::from).sum::<u64>();
+            self.chains.get_or_make(&client.chain).change_flags(serial, was, is);
+            let asks = |flags: ClientFlags| flags.asks.into_iter().map(u64::from).sum::<u64>();
             self.asks = self.asks + asks(is) - asks(was);
             // A change in the number of hold-downs alone does not require settling.
-            if (Presence { doubts: 0, ..was }) != (Presence { doubts: 0, ..is }) {
+            if (ClientFlags { hold_downs: 0, ..was }) != (ClientFlags { hold_downs: 0, ..is }) {
                 self.unsettled.insert((client.chain.clone(), serial));
             }
         }
@@ -170,7 +170,7 @@ impl Index {
         }
         is.inspect(|id| self.waiting.insert((RepairId::clone(id), at)));
         if was.or(is).is_some() {
-            self.unsettled_asks.insert(at);
+            self.unsettled_requests.insert(at);
         }
 
         let offered = |ask: &PendingRequest| {
@@ -234,17 +234,17 @@ fn id_of(ask: &PendingRequest) -> Option<&RepairId> {
     if let Request::Reconnect(id) = &ask.request { Some(id) } else { None }
 }
 
-fn presence_of(client: &Client) -> Presence {
+fn flags_of(client: &Client) -> ClientFlags {
     let asks = [Part::Tail, Part::Head].map(|part| client.side(part).ask());
-    let doubts = |ask: &PendingRequest| match ask.past {
+    let holds_down = |ask: &PendingRequest| match ask.past {
         Past::Parted(parting) => parting.hold_down_ends().is_some(),
         Past::New | Past::Lost => false,
     };
-    Presence {
-        is_taken: true,
-        is_loose: !client.head_side.is_linked(),
+    ClientFlags {
+        exists: true,
+        is_head_unlinked: !client.head_side.is_linked(),
         is_marked: client.is_marked,
         asks: asks.map(|ask| ask.is_some()),
-        doubts: asks.into_iter().flatten().filter(|ask| doubts(ask)).count() as u64,
+        hold_downs: asks.into_iter().flatten().filter(|ask| holds_down(ask)).count() as u64,
     }
 }

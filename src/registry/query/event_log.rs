@@ -104,7 +104,7 @@ mod tests {
     use crate::registry::EventKind;
 
     #[test]
-    fn the_oldest_gives_way_and_only_what_concerns_is_told() {
+    fn the_log_drops_its_oldest_event_and_filters_by_socket() {
         let socket = |port| Endpoint { ip: [10, 0, 0, 1].into(), port };
         let note = |port, other| RegistryEvent {
             about: [Some(socket(port)), Some(socket(other))],

@@ -92,7 +92,7 @@ impl Registry {
         let extension_ms = self.recovery_extension_ms();
         let recovery_ms = self.policy().grace_ms().saturating_add(extension_ms);
         let reaches_recovery = |time: Timestamp| time.plus_ms(recovery_ms) >= recovery_end;
-        let is_detached = !self.lives(client.session);
+        let is_detached = !self.is_current_incarnation(client.session);
         let end = match self.last_report_of(serial, client) {
             Some(reported) => reported.plus_ms(REPORTED_GRACE_MS),
             None if is_detached && reaches_recovery(client.refreshed) => {

@@ -14,7 +14,7 @@ use crate::{
 const GAPS_MAX: usize = 200;
 
 /// The most clients with an unlinked head that are examined in the search for gaps.
-const LOOSE_MAX: usize = 10 * GAPS_MAX;
+const UNLINKED_HEADS_MAX: usize = 10 * GAPS_MAX;
 
 /// Selects the part of a chain that a [`Window`] shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl Registry {
             let after = chain.neighbour(*serial, Part::Head);
             after.is_some_and(|after| !chain.marked.contains(after)) && chain.is_path(*serial)
         };
-        chain.loose.iter().take(LOOSE_MAX).filter(is_gap).take(GAPS_MAX).collect()
+        chain.unlinked_heads.iter().take(UNLINKED_HEADS_MAX).filter(is_gap).take(GAPS_MAX).collect()
     }
 
     fn runs_cut_off(&self, chain: &Chain) -> Vec<CutOff> {
@@ -156,7 +156,7 @@ impl Registry {
     pub fn gathering(&self, serial: Serial, part: Part) -> Option<(Serial, Timestamp)> {
         let chain = self.index.chains.get(&self.client(serial)?.chain)?;
         let facing =
-            chain.across((serial, part)).filter(|_| chain.asks.contains(&(serial, part)))?;
+            chain.across_gap((serial, part)).filter(|_| chain.asks.contains(&(serial, part)))?;
         let left = if part == Part::Head { serial } else { facing };
         self.index.windows.get(&Timer::Gather(left)).map(|at| (facing, *at))
     }
@@ -188,7 +188,7 @@ mod tests {
     };
 
     #[test]
-    fn two_that_ask_past_a_silent_one_are_told_until_when() {
+    fn both_ends_of_a_gap_show_the_same_gather_deadline() {
         let mut registry = Registry::default();
         let socket = |client: u64, port| Socket::parse(&format!("10.0.0.{client}:{port}")).unwrap();
         let source = Source::of("10.0.0.9".parse().unwrap());
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_is_cut_from_the_chain_around_before_or_from_a_place() {
+    fn a_window_lists_the_clients_around_before_or_from_a_client() {
         let mut registry = Registry::default();
         for client in 1..=7_u16 {
             let (instance, incarnation) = (InstanceId(1), Incarnation(0));

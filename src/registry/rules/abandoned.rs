@@ -39,7 +39,7 @@ impl Registry {
 
     /// Returns the number of abandoned clients, over all chains.
     pub fn abandoned_clients(&self) -> u64 {
-        self.index.abandoned_shares.len()
+        self.index.abandoned_quotas.len()
     }
 
     pub(in crate::registry) fn set_abandoned_retention(&mut self, ms: u64) {

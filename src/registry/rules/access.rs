@@ -60,7 +60,7 @@ impl Registry {
     /// Returns the notice that refuses a CONNECT because of a missing access token, a ban or a
     /// closed room. `known` is the secret's client. `has_seat` is true if the CONNECT resumes a
     /// client or replaces another client of its user; a closed room admits both.
-    pub(super) fn room_bars(
+    pub(super) fn access_refusal(
         &self,
         request: &SignIn,
         (known, has_seat): (Option<Serial>, bool),
@@ -112,7 +112,8 @@ impl Registry {
     /// after a crash. The search is bounded, and answers true if it reaches its bound.
     fn awaits_members(&self, chain: &ChainName) -> bool {
         let is_recent = |time| self.now().ms_since(time) < FAILOVER_GRACE_MS;
-        let is_awaited = |it: &Client| !self.lives(it.session) && is_recent(it.refreshed);
+        let is_awaited =
+            |it: &Client| !self.is_current_incarnation(it.session) && is_recent(it.refreshed);
         let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
         self.rules() >= Rules::V8
             && self.image.meta.recovery_until.is_some_and(is_recent)
@@ -122,7 +123,7 @@ impl Registry {
     }
 
     /// Refuses a newcomer if the chain already has as many members as its access token allows.
-    pub(super) fn size_bars(&self, chain: &ChainName, access: &TokenAccess) -> Option<Refusal> {
+    pub(super) fn size_refusal(&self, chain: &ChainName, access: &TokenAccess) -> Option<Refusal> {
         let TokenAccess::Granted { size: Some(size), .. } = access else { return None };
         (self.member_count(chain) >= *size).then_some(Refusal::ChainFull)
     }

@@ -11,7 +11,7 @@ use crate::{
     registry::{
         AfterSend, Cause, Client, CloseReason, DepartureReason, EventKind, LinkedBy, Message,
         Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules,
-        Serial, Side, index::path::Chain, policy::SHORT_V2_MS,
+        Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS,
     },
 };
 
@@ -49,14 +49,14 @@ impl Registry {
         }
         self.open_deserted_room(chain);
         // Rule 3: any client that still holds one of these sockets is replaced by the newcomer.
-        let history: BTreeSet<Serial> = holders.into_iter().flatten().collect();
+        let replaced: BTreeSet<Serial> = holders.into_iter().flatten().collect();
         // A replacement frees its own place in the quota, so only a plain join may have to evict.
         let mut partners = [None, None];
-        if history.is_empty() {
+        if replaced.is_empty() {
             self.admit_client(source, session, chain);
             partners = [&tail.0, &head.0].map(|socket| self.partner_by_id(socket, source));
         }
-        for holder in history {
+        for holder in replaced {
             self.forget_client(holder, Cause::Replaced, Some(session));
         }
         // Two unknown sockets with the same repair id may have been paired, and now turn out to
@@ -66,7 +66,7 @@ impl Registry {
         let partners = partners.map(|partner| partner.filter(|ip| !are_own(ip)));
         let gap = self.open_gap(chain);
         let serial = self.join((session, source), chain, (head, tail), partners);
-        self.send_to_partners(serial, session);
+        self.send_known_partners(serial, session);
         self.close_gap(chain, gap, serial);
     }
 
@@ -116,19 +116,19 @@ impl Registry {
     /// and its other sockets wait.
     fn resume(&mut self, serial: Serial, session: SessionId) {
         for part in [Part::Tail, Part::Head] {
-            self.conclude_offer(PendingRef::Side(serial, part));
+            self.conclude_offer_to(PendingRef::Side(serial, part));
         }
         self.mark_active(serial, session);
         self.note_client(serial, Some(session), EventKind::CameBack);
         self.request_if_unlinked(serial, session);
         for part in [Part::Tail, Part::Head] {
-            self.take_over(PendingRef::Side(serial, part), session, Request::Connect);
+            self.move_request(PendingRef::Side(serial, part), session, Request::Connect);
         }
-        self.send_to_partners(serial, session);
+        self.send_known_partners(serial, session);
     }
 
     /// Sends a legacy client the partners that it already has, the tail's partner first.
-    fn send_to_partners(&mut self, serial: Serial, session: SessionId) {
+    fn send_known_partners(&mut self, serial: Serial, session: SessionId) {
         let partner = |part| Some((part, self.partner(serial, part)?.clone()));
         let told: Vec<_> = [Part::Tail, Part::Head].into_iter().filter_map(partner).collect();
         let last = told.len();
@@ -146,10 +146,10 @@ impl Registry {
             let is_open = self
                 .client(serial)
                 .is_some_and(|client| matches!(client.side(part), Side::Open(_)));
-            let may_ask = part == Part::Head
+            let may_wait = part == Part::Head
                 || self.neighbour(serial, Part::Tail).is_some()
                 || !self.is_path(serial);
-            if is_open && may_ask {
+            if is_open && may_wait {
                 self.begin_request(serial, part, session, Request::Connect);
             }
         }
@@ -174,7 +174,7 @@ impl Registry {
     /// Ends the link or the pair of a client's socket on both sides. With `is_report`, the client
     /// has reported its partner as lost (rule 7); otherwise the client itself is being removed.
     /// `session` is the connection whose request caused this.
-    pub(in crate::registry) fn part(
+    pub(in crate::registry) fn end_partnership(
         &mut self,
         serial: Serial,
         part: Part,
@@ -216,7 +216,7 @@ impl Registry {
         let parted = |owner, from, is_reported| {
             // Each socket is judged by the protocol of its own client. Otherwise a hostile reporter
             // could choose the threshold for its victim.
-            let has_worked = (lasted_ms >= SHORT_V2_MS || is_disrupted || has_path)
+            let has_worked = (lasted_ms >= SHORT_LINK_V2_MS || is_disrupted || has_path)
                 && self.rules() >= Rules::V3
                 && self.account_of(owner).is_some();
             let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
@@ -238,7 +238,7 @@ impl Registry {
             self.unsettle_client(other);
             if is_report {
                 self.begin_probe(other);
-                self.doubt_reported_member(other);
+                self.limit_reported_membership(other);
                 self.alert_beyond(other, of);
                 // For a present member, these steps wait for its deadline (`time_out_member`).
                 if !self.is_present(other) {
@@ -290,7 +290,7 @@ impl Registry {
             // Another client may already have read an offer of this socket. Conclude that link
             // first, so that the other client then loses its partner in the normal way.
             self.conclude_offer_of(PendingRef::Side(serial, part));
-            self.part(serial, part, false, session);
+            self.end_partnership(serial, part, false, session);
         }
         let Some(client) = self.client(serial) else { return Vec::new() };
         let asks = [client.tail_side.ask(), client.head_side.ask()].into_iter().flatten();

@@ -32,7 +32,7 @@ impl Registry {
     pub fn leader_changed(&mut self) {
         self.begin_recovery();
         self.settle();
-        self.reorder();
+        self.update_removal_orders();
         self.index.rank_changed();
     }
 

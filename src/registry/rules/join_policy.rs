@@ -44,7 +44,7 @@ impl Registry {
     /// Returns why the chain's join policy refuses a protocol 2 CONNECT, if it does. With
     /// `is_counted`, the client already counts towards the size limit, so that limit does not
     /// apply. With `has_user`, its access token takes the place of the chain's shared token.
-    pub(in crate::registry) fn bars(
+    pub(in crate::registry) fn policy_refusal(
         &self,
         request: &SignIn,
         is_counted: bool,

@@ -64,7 +64,7 @@ impl Registry {
     ) -> bool {
         let Some((serial, part)) = self.find_owned(source, socket) else {
             let wait = self.caller(id, socket).filter(|(_, owner)| *owner == source);
-            let ask = wait.and_then(|(at, _)| self.ask(at));
+            let ask = wait.and_then(|(at, _)| self.pending_request(at));
             return ask.is_some_and(|ask| self.was_made_after(ask, time));
         };
         match self.client(serial).map(|client| client.side(part)) {
@@ -96,7 +96,8 @@ impl Registry {
         let is_superseded = match (self.partner(serial, part), self.client(serial)) {
             // If the other neighbour has reported the partner too, the request is likely to be new.
             (Some(partner), _) => {
-                partner.endpoint() != answer.partner.endpoint() && !self.is_doubted(serial, part)
+                partner.endpoint() != answer.partner.endpoint()
+                    && !self.is_partner_suspect(serial, part)
             }
             (None, client) => client.and_then(|it| it.side(part).ask()).is_some_and(|ask| {
                 matches!(&ask.request, Request::Reconnect(current) if current != id)

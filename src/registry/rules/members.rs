@@ -91,7 +91,7 @@ impl Registry {
     }
 
     /// Shortens the membership deadline of a client that was just reported, unless it is running.
-    pub(in crate::registry) fn doubt_reported_member(&mut self, client: Serial) {
+    pub(in crate::registry) fn limit_reported_membership(&mut self, client: Serial) {
         if !self.is_running(client) {
             self.limit_membership(client, REPORTED_GRACE_MS);
         }
@@ -166,7 +166,7 @@ impl Registry {
         for client in self.clients_where(|account| account.membership.is_some()) {
             self.edit_account(client, |account| account.membership = None);
         }
-        self.reorder();
+        self.update_removal_orders();
     }
 
     fn clients_where(&self, is_wanted: impl Fn(&Account) -> bool) -> Vec<Serial> {

@@ -91,7 +91,7 @@ impl Registry {
             let earlier = bans.iter().find(|it| it.target == target).map(|it| it.until);
             if earlier.is_none() {
                 (bans.len() < BANS_MAX).then_some(()).ok_or(RoomError::Full)?;
-                self.check_room_for(chain, back_end(), Removal::BYTES)?;
+                self.check_room_capacity(chain, back_end(), Removal::BYTES)?;
             }
             let until = self.now().plus_ms(ban_ms).max(earlier.unwrap_or_default());
             self.edit_room(chain, back_end(), |room| {

@@ -14,12 +14,12 @@ use crate::{
         AfterSend, Answer, Client, CloseReason, ConnectionState, DepartureReason, Ended, EventKind,
         LinkedBy, Message, Parting, Past, PendingRef, PendingRequest, Record, Registry,
         RegistryEvent, Request, Rules, Serial, Side,
-        policy::{OFFER_MS, RETURN_MS},
+        policy::{OFFER_AFTER_RESET_MS, OFFER_MS},
     },
 };
 
 impl Registry {
-    pub(in crate::registry) fn ask(&self, at: PendingRef) -> Option<&PendingRequest> {
+    pub(in crate::registry) fn pending_request(&self, at: PendingRef) -> Option<&PendingRequest> {
         match at {
             PendingRef::Side(serial, part) => self.client(serial)?.side(part).ask(),
             PendingRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.ask),
@@ -106,13 +106,13 @@ impl Registry {
     }
 
     /// Moves a pending request to the connection that has retried it.
-    pub(in crate::registry) fn take_over(
+    pub(in crate::registry) fn move_request(
         &mut self,
         at: PendingRef,
         session: SessionId,
         request: Request,
     ) {
-        let Some(ask) = self.ask(at) else { return };
+        let Some(ask) = self.pending_request(at) else { return };
         let (previous, line) = (ask.session, ask.line.clone());
         let until = self.now().plus_ms(self.policy().ask_ms_max);
         self.edit_request(at, |ask| {
@@ -128,15 +128,17 @@ impl Registry {
         }
         // The offer may have been read, so it stands and is sent again.
         if let ConnectionState::Offered(partner) = line {
-            self.conclude(at, partner, None, LinkedBy::Repair);
+            self.make_partners(at, partner, None, LinkedBy::Repair);
         }
     }
 
     /// If the request `to` was offered a partner, makes the two partners. Call this before changing
     /// the request, because its client may have read the offer.
-    pub(in crate::registry) fn conclude_offer(&mut self, to: PendingRef) {
-        if let Some(ConnectionState::Offered(partner)) = self.ask(to).map(|ask| ask.line.clone()) {
-            self.conclude(to, partner, Some(to), LinkedBy::Repair);
+    pub(in crate::registry) fn conclude_offer_to(&mut self, to: PendingRef) {
+        if let Some(ConnectionState::Offered(partner)) =
+            self.pending_request(to).map(|ask| ask.line.clone())
+        {
+            self.make_partners(to, partner, Some(to), LinkedBy::Repair);
         }
     }
 
@@ -144,23 +146,28 @@ impl Registry {
     /// whether there was such an offer.
     pub(in crate::registry) fn conclude_offer_of(&mut self, at: PendingRef) -> bool {
         let Some(offered) = self.index.offers.get(&at).copied() else { return false };
-        self.conclude(offered, at, Some(offered), LinkedBy::Repair);
+        self.make_partners(offered, at, Some(offered), LinkedBy::Repair);
         true
     }
 
     /// Makes two matching requests partners. If a connection is half-closed, it only gets an offer
     /// for now. Does nothing if either request is already part of an offer.
-    pub(in crate::registry) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
+    pub(in crate::registry) fn link_or_offer(
+        &mut self,
+        a: PendingRef,
+        b: PendingRef,
+        by: LinkedBy,
+    ) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
         }
         // If both are half-closed, the first in request order gets the offer (rule 15).
-        let half_closed = [a.min(b), a.max(b)]
-            .into_iter()
-            .find(|at| self.ask(*at).is_some_and(|ask| ask.line == ConnectionState::HalfClosed));
+        let half_closed = [a.min(b), a.max(b)].into_iter().find(|at| {
+            self.pending_request(*at).is_some_and(|ask| ask.line == ConnectionState::HalfClosed)
+        });
         match half_closed {
             Some(first) => self.offer(first, if first == a { b } else { a }),
-            None => self.conclude(a, b, None, by),
+            None => self.make_partners(a, b, None, by),
         }
     }
 
@@ -168,11 +175,13 @@ impl Registry {
     /// it does not exist.
     pub(in crate::registry) fn is_engaged(&self, at: PendingRef) -> bool {
         let offered = |ask: &PendingRequest| matches!(ask.line, ConnectionState::Offered(_));
-        self.index.offers.contains_key(&at) || self.ask(at).is_none_or(offered)
+        self.index.offers.contains_key(&at) || self.pending_request(at).is_none_or(offered)
     }
 
     fn offer(&mut self, to: PendingRef, partner: PendingRef) {
-        let (Some(ask), Some(socket)) = (self.ask(to), self.socket(partner)) else { return };
+        let (Some(ask), Some(socket)) = (self.pending_request(to), self.socket(partner)) else {
+            return;
+        };
         let message = message_for(&ask.request, to, socket.clone());
         let session = ask.session;
         let ends = self.now().plus_ms(OFFER_MS.into());
@@ -186,7 +195,7 @@ impl Registry {
     /// Makes two requests partners, and sends their responses. They are linked if they face each
     /// other, and paired otherwise. `told` is the request that already has its response, as an
     /// offer.
-    pub(in crate::registry) fn conclude(
+    pub(in crate::registry) fn make_partners(
         &mut self,
         a: PendingRef,
         b: PendingRef,
@@ -229,7 +238,7 @@ impl Registry {
             [(&of_b, &of_a), (&of_a, &of_b)]
         };
         for (party, partner) in ordered {
-            self.settle_party(party, &partner.socket, linked.then_some(by));
+            self.record_partner(party, &partner.socket, linked.then_some(by));
         }
         for (party, partner) in ordered {
             self.send_to_party(party, &partner.socket, told == Some(party.at));
@@ -250,12 +259,17 @@ impl Registry {
             PendingRef::Side(serial, _) => self.client(serial)?.source,
             PendingRef::Caller(serial) => self.image.records.get(serial)?.caller()?.source,
         };
-        Some(Party { at, ask: self.ask(at)?.clone(), socket: self.socket(at)?.clone(), source })
+        Some(Party {
+            at,
+            ask: self.pending_request(at)?.clone(),
+            socket: self.socket(at)?.clone(),
+            source,
+        })
     }
 
     /// Ends a request by storing the socket's new partner. The response to a RECONNECT is also
     /// cached for retries (rule 14). `linked` is `None` for a pair.
-    fn settle_party(&mut self, party: &Party, partner: &Socket, linked: Option<LinkedBy>) {
+    fn record_partner(&mut self, party: &Party, partner: &Socket, linked: Option<LinkedBy>) {
         let now = self.now();
         match party.at {
             PendingRef::Side(serial, part) => self.edit_client(serial, |client| {
@@ -310,22 +324,26 @@ impl Registry {
     /// Ends a pending request for the reason `why`. If the request is part of an offer, the offer
     /// may have been read, so the two become partners after all. The exception is a recipient that
     /// has hung up without accepting the offer.
-    pub(in crate::registry) fn withdraw(&mut self, at: PendingRef, why: Ended) {
+    pub(in crate::registry) fn end_request(&mut self, at: PendingRef, why: Ended) {
         if self.conclude_offer_of(at) {
             return;
         }
-        if let Some(ConnectionState::Offered(partner)) = self.ask(at).map(|ask| ask.line.clone()) {
+        if let Some(ConnectionState::Offered(partner)) =
+            self.pending_request(at).map(|ask| ask.line.clone())
+        {
             if why != Ended::HungUp {
-                return self.conclude(at, partner, Some(at), LinkedBy::Repair);
+                return self.make_partners(at, partner, Some(at), LinkedBy::Repair);
             }
-            self.part_from_silent(partner, at);
+            self.record_unaccepted_offer(partner, at);
         }
-        self.index_request(at, EventKind::Ended(why));
+        self.note_request(at, EventKind::Ended(why));
         match at {
             PendingRef::Side(serial, part) => {
                 // A member that is alone in its chain has never had a partner, but must survive an
                 // outage of the service like any other member (rule 29).
-                let is_detached = self.ask(at).is_some_and(|ask| !self.lives(ask.session));
+                let is_detached = self
+                    .pending_request(at)
+                    .is_some_and(|ask| !self.is_current_incarnation(ask.session));
                 let is_kept = self.rules() >= Rules::V6
                     && self.is_present(serial)
                     && (is_detached || self.is_excused(serial));
@@ -356,7 +374,8 @@ impl Registry {
     /// Drops the pending request of a socket, without an event. The socket still remembers how it
     /// lost its last partner. Returns whether there was a request.
     pub(in crate::registry) fn cancel_request(&mut self, serial: Serial, part: Part) -> bool {
-        let Some(past) = self.ask(PendingRef::Side(serial, part)).map(|ask| ask.past) else {
+        let Some(past) = self.pending_request(PendingRef::Side(serial, part)).map(|ask| ask.past)
+        else {
             return false;
         };
         self.edit_client(serial, |client| *client.side_mut(part) = Side::Open(past));
@@ -367,7 +386,7 @@ impl Registry {
     /// time, this has no effect on linking, because the neighbour may have retried elsewhere. If
     /// `at` had lost the same neighbour before, it counts as the report of a short link, which
     /// causes a hold-down (rules 7 and 15).
-    fn part_from_silent(&mut self, at: PendingRef, other: PendingRef) {
+    fn record_unaccepted_offer(&mut self, at: PendingRef, other: PendingRef) {
         let PendingRef::Side(from, _) = other else { return };
         if !self.face_each_other(at, other) {
             return;
@@ -385,22 +404,25 @@ impl Registry {
 
     /// Handles the end of a session (rule 16).
     pub(in crate::registry) fn disconnect(&mut self, session: SessionId) {
-        self.hang_up(session);
-        let ends = self.now().plus_ms(RETURN_MS.into());
+        self.disconnect_account(session);
+        let ends = self.now().plus_ms(OFFER_AFTER_RESET_MS.into());
         for at in self.index.requests_of(session) {
             // A client that closed after reading its offer looks the same as a client that has
             // exited. So the offer stands a little longer, in case the client reconnects.
-            if self.ask(at).is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_))) {
+            if self
+                .pending_request(at)
+                .is_some_and(|ask| matches!(ask.line, ConnectionState::Offered(_)))
+            {
                 self.edit_request(at, |ask| ask.until = ask.until.min(ends));
             } else {
-                self.withdraw(at, Ended::HungUp);
+                self.end_request(at, Ended::HungUp);
             }
         }
     }
 
     pub(in crate::registry) fn half_close(&mut self, session: SessionId) {
         for at in self.index.requests_of(session) {
-            if self.ask(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
+            if self.pending_request(at).is_some_and(|ask| ask.line == ConnectionState::Open) {
                 self.edit_request(at, |ask| ask.line = ConnectionState::HalfClosed);
             }
         }
@@ -412,13 +434,13 @@ impl Registry {
             self.end_probe(client, session);
         }
         for at in self.index.requests_of(session) {
-            self.conclude_offer(at);
+            self.conclude_offer_to(at);
         }
     }
 
     /// The instance that held the request is gone; its client has the resume grace to reconnect.
     pub(in crate::registry) fn detach(&mut self, at: PendingRef) {
-        self.index_request(at, EventKind::Detached);
+        self.note_request(at, EventKind::Detached);
         let grace_ends = self.now().plus_ms(self.policy().resume_grace_ms);
         self.edit_request(at, |ask| {
             ask.until = ask.until.min(grace_ends);
@@ -428,9 +450,9 @@ impl Registry {
         });
     }
 
-    fn index_request(&mut self, at: PendingRef, what: EventKind) {
+    fn note_request(&mut self, at: PendingRef, what: EventKind) {
         let about = [self.socket(at).map(Socket::endpoint), None];
-        let session = self.ask(at).map(|ask| ask.session);
+        let session = self.pending_request(at).map(|ask| ask.session);
         self.note(RegistryEvent { about, session, what });
     }
 

@@ -70,7 +70,7 @@ impl Registry {
         let suspects = [Part::Tail, Part::Head].map(|part| self.suspects(client, part));
         for suspect in suspects.into_iter().flatten() {
             self.begin_probe(suspect);
-            self.doubt_reported_member(suspect);
+            self.limit_reported_membership(suspect);
             // A probe is sent with an update. This client has lost no link and so has no new
             // update; resend its current state instead.
             if self.session_of(suspect).is_some() {

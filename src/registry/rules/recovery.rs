@@ -126,7 +126,7 @@ impl Registry {
     pub(crate) fn returning_client(&self, secret: &SecretHash) -> Option<Serial> {
         self.index.accounts.with(secret).filter(|client| {
             self.account_of(*client).is_some_and(|it| it.membership.is_some())
-                || self.client(*client).is_some_and(|it| !self.lives(it.session))
+                || self.client(*client).is_some_and(|it| !self.is_current_incarnation(it.session))
         })
     }
 }

@@ -35,7 +35,7 @@ impl Registry {
         if !is_moderator(by) && self.user_of(target).is_some_and(is_protected) {
             return Err(RoomError::Forbidden);
         }
-        self.check_room_for(chain, source, Removal::BYTES)?;
+        self.check_room_capacity(chain, source, Removal::BYTES)?;
         self.expel(order, Some(by));
         Ok(())
     }
@@ -106,7 +106,7 @@ impl Registry {
     /// Records that a client without any key has been told of its removal. All processes of such a
     /// client look alike, so it is refused only once; otherwise it could not rejoin even after a
     /// restart.
-    pub(super) fn note_told(&mut self, request: &SignIn) {
+    pub(super) fn note_removal_told(&mut self, request: &SignIn) {
         let is_own =
             |it: &Removal| it.secret == request.secret && it.run == Some(ProgramRun::UNKNOWN);
         if let Some(at) =

@@ -29,7 +29,7 @@ impl Registry {
             // The socket may have begun to wait as a caller before its client joined. This request
             // replaces that earlier request (rule 13).
             if let Some((before, _)) = self.caller(id, orphan).filter(|(_, of)| *of == source) {
-                self.give_up(before, Ended::Superseded);
+                self.end_request_and_release(before, Ended::Superseded);
             }
         }
         if owned.is_some_and(|socket| self.is_superseded_id(source, id, orphan, socket)) {
@@ -45,7 +45,7 @@ impl Registry {
         });
         match owned {
             Some((serial, part)) => self.repair(serial, part, session, id),
-            None => self.call(session, source, id, orphan),
+            None => self.wait_as_caller(session, source, id, orphan),
         }
     }
 
@@ -97,7 +97,8 @@ impl Registry {
         let partner = answer.partner.clone();
         let holds = owned.is_none_or(|(serial, part)| {
             let is_same = |now: &Socket| now.endpoint() == partner.endpoint();
-            self.partner(serial, part).is_some_and(is_same) && !self.is_doubted(serial, part)
+            self.partner(serial, part).is_some_and(is_same)
+                && !self.is_partner_suspect(serial, part)
         });
         if holds {
             return Some(partner);
@@ -108,7 +109,7 @@ impl Registry {
 
     /// Returns whether the partner of a client's socket was reported by its other neighbour, or was
     /// cut off, since the two became partners.
-    pub(in crate::registry) fn is_doubted(&self, serial: Serial, part: Part) -> bool {
+    pub(in crate::registry) fn is_partner_suspect(&self, serial: Serial, part: Part) -> bool {
         let Some(
             Side::Linked { since: partners_since, .. } | Side::Paired { since: partners_since, .. },
         ) = self.client(serial).map(|client| client.side(part))
@@ -142,19 +143,25 @@ impl Registry {
     fn repair(&mut self, serial: Serial, part: Part, session: SessionId, id: &RepairId) {
         let at = PendingRef::Side(serial, part);
         let request = Request::Reconnect(id.clone());
-        if self.ask(at).is_some() {
-            return self.take_over(at, session, request);
+        if self.pending_request(at).is_some() {
+            return self.move_request(at, session, request);
         }
-        self.part(serial, part, true, Some(session));
+        self.end_partnership(serial, part, true, Some(session));
         self.begin_request(serial, part, session, request);
     }
 
     /// Rule 13: an unknown socket waits for another socket with the same repair id, as in the
     /// original implementation.
-    fn call(&mut self, session: SessionId, source: Source, id: &RepairId, orphan: &Socket) {
+    fn wait_as_caller(
+        &mut self,
+        session: SessionId,
+        source: Source,
+        id: &RepairId,
+        orphan: &Socket,
+    ) {
         match self.caller(id, orphan) {
             Some((at, owner)) if owner == source => {
-                return self.take_over(at, session, Request::Reconnect(id.clone()));
+                return self.move_request(at, session, Request::Reconnect(id.clone()));
             }
             Some(_) => return self.refuse(session, Refusal::NotOwner, [Some(orphan), None]),
             None => {}
@@ -186,10 +193,10 @@ impl Registry {
 
     /// Ends a pending request like [`Self::end_request`], and closes its session if that has no
     /// other request. If an offer is concluded instead, sending the response closes the session.
-    pub(in crate::registry) fn give_up(&mut self, at: PendingRef, why: Ended) {
-        let Some(session) = self.ask(at).map(|ask| ask.session) else { return };
+    pub(in crate::registry) fn end_request_and_release(&mut self, at: PendingRef, why: Ended) {
+        let Some(session) = self.pending_request(at).map(|ask| ask.session) else { return };
         let unanswered = why == Ended::HungUp || !self.is_engaged(at);
-        self.withdraw(at, why);
+        self.end_request(at, why);
         if unanswered && !self.index.has_requests(session) {
             self.release(session, why.into());
         }

@@ -13,7 +13,7 @@ use crate::{
     },
     registry::{
         Attributes, FeedEvent, IceEffect, Record, Registry, Room, RoomChange, RoomCommand,
-        RoomNotice, Serial, StoredState, policy::NETWORK_SHARES,
+        RoomNotice, Serial, StoredState, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -102,7 +102,7 @@ impl Registry {
         request: u64,
     ) -> Result<u64, RoomError> {
         let before = self.room(chain).map_or(0, |room| room.state.data.0.len());
-        self.check_room_for(chain, source, data.0.len().saturating_sub(before) as u64)?;
+        self.check_room_capacity(chain, source, data.0.len().saturating_sub(before) as u64)?;
         // Version 0 means "no state", and a back end may write before any serial was issued. So
         // skip serial 0.
         self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(1));
@@ -121,7 +121,7 @@ impl Registry {
         is_closed: bool,
     ) -> Result<(), RoomError> {
         if is_closed {
-            self.check_room_for(chain, source, 0)?;
+            self.check_room_capacity(chain, source, 0)?;
         }
         self.edit_room(chain, source, |room| {
             room.is_closed = is_closed;
@@ -132,7 +132,7 @@ impl Registry {
 
     /// Checks that the storage limits allow a chain's room to grow by `bytes`. If the room does not
     /// exist yet, it would be charged to `source`.
-    pub(super) fn check_room_for(
+    pub(super) fn check_room_capacity(
         &self,
         chain: &ChainName,
         source: Source,
@@ -150,7 +150,8 @@ impl Registry {
     fn has_room_bytes(&self, source: Source, bytes: u64) -> bool {
         let total = self.index.rooms.bytes + bytes;
         let is_within_quota = |holder: QuotaKey| {
-            let shares = if matches!(holder, QuotaKey::Network(_)) { NETWORK_SHARES } else { 1 };
+            let shares =
+                if matches!(holder, QuotaKey::Network(_)) { NETWORK_QUOTA_FACTOR } else { 1 };
             holder.is_local()
                 || self.index.rooms.bytes_of(holder) + bytes <= shares * ROOM_BYTES_PER_SOURCE_MAX
         };

@@ -124,7 +124,7 @@ impl Registry {
     }
 
     /// Reattaches the cut-off run that contains the client `of` behind the tip.
-    pub(in crate::registry) fn put_back(&mut self, chain: &ChainName, of: Serial) {
+    pub(in crate::registry) fn reattach_run(&mut self, chain: &ChainName, of: Serial) {
         let Some(known) = self.chain(chain) else { return };
         let (Some(section), Some(open)) = (known.sections.find(of), known.sections.open()) else {
             return;

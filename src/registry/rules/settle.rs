@@ -18,7 +18,7 @@ use crate::{
     registry::{
         Cause, Client, CloseReason, EventKind, LinkedBy, Parting, Past, PendingRef, PendingRequest,
         Record, Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
-        policy::SHORT_MS,
+        policy::SHORT_LINK_MS,
     },
 };
 
@@ -28,7 +28,7 @@ type FreeKey = (RepairId, Option<ChainName>, PendingRef);
 
 /// The most clients in an *obstacle* (rule 8): clients between two waiting sockets that are cut off
 /// even if they are waiting too.
-const HELD_DOWN_MAX: usize = 2;
+const OBSTACLE_CLIENTS_MAX: usize = 2;
 
 /// If the clients at both edges of a gap are absent, the gather window is divided by this factor,
 /// which gives one second by default. A short wait is enough, because any running client inside the
@@ -46,7 +46,7 @@ impl Registry {
             }
             if let Some((chain, place)) = self.index.unsettled.pop_first() {
                 self.settle_place(&chain, place);
-            } else if !self.index.unsettled_asks.is_empty() {
+            } else if !self.index.unsettled_requests.is_empty() {
                 self.settle_requests();
             } else if !self.abandonment_checks.is_empty() {
                 self.settle_abandonment();
@@ -58,7 +58,7 @@ impl Registry {
 
     /// Rule 11: determines which requests are free, then pairs them id by id, in order.
     fn settle_requests(&mut self) {
-        let asks = std::mem::take(&mut self.index.unsettled_asks);
+        let asks = std::mem::take(&mut self.index.unsettled_requests);
         let free = asks.into_iter().filter_map(|at| self.settle_free(at));
         let mut free: Vec<_> = free.collect();
         // The sort is stable, so requests with the same id stay in request order.
@@ -66,7 +66,7 @@ impl Registry {
         for (n, key) in free.iter().enumerate() {
             if self.pair_by_id(key) {
                 // The match may have unsettled a run, and runs have priority. Requeue the rest.
-                self.index.unsettled_asks.extend(free[n + 1..].iter().map(|(_, _, at)| *at));
+                self.index.unsettled_requests.extend(free[n + 1..].iter().map(|(_, _, at)| *at));
                 return;
             }
         }
@@ -74,7 +74,7 @@ impl Registry {
 
     /// Marks a request and its client's position as unsettled.
     pub(in crate::registry) fn unsettle(&mut self, at: PendingRef) {
-        self.index.unsettled_asks.insert(at);
+        self.index.unsettled_requests.insert(at);
         if let PendingRef::Side(serial, _) = at {
             self.unsettle_client(serial);
         }
@@ -98,7 +98,7 @@ impl Registry {
             return self.drop_chain(chain);
         }
         // The fast path of a join: only the tip's head waits, so nothing can be linked or cut off.
-        if let Some(tip) = known.lone_request(place) {
+        if let Some(tip) = known.sole_waiting_tip(place) {
             self.close_windows(place);
             self.close_windows(tip);
             return self.recheck(tip, Part::Head);
@@ -107,7 +107,7 @@ impl Registry {
         self.drop_if_empty(chain, section);
         self.close_windows_of_silent(chain, place);
         self.exempt_the_first(chain);
-        if self.cut_held_down_around(chain, place) {
+        if self.cut_obstacle_around(chain, place) {
             self.index.unsettled.insert((chain.clone(), place));
             return;
         }
@@ -128,7 +128,7 @@ impl Registry {
                 }
                 Part::Tail => self.settle_tail(chain, serial),
             }
-            if self.chain(chain).is_some_and(|known| known.lone_request(place).is_some()) {
+            if self.chain(chain).is_some_and(|known| known.sole_waiting_tip(place).is_some()) {
                 // The new link has unsettled both of its clients, so they are settled next.
                 return;
             }
@@ -148,8 +148,8 @@ impl Registry {
     fn recheck(&mut self, serial: Serial, part: Part) {
         self.index.accounts.recheck(serial, part);
         let at = PendingRef::Side(serial, part);
-        if self.ask(at).is_some_and(|ask| ask.request != Request::Connect) {
-            self.index.unsettled_asks.insert(at);
+        if self.pending_request(at).is_some_and(|ask| ask.request != Request::Connect) {
+            self.index.unsettled_requests.insert(at);
         }
     }
 
@@ -181,7 +181,7 @@ impl Registry {
             self.edit_client(first, |client| client.is_marked = false);
         }
         let at = PendingRef::Side(first, Part::Tail);
-        let Some(ask) = self.ask(at) else { return };
+        let Some(ask) = self.pending_request(at) else { return };
         if ask.request != Request::Connect || self.is_engaged(at) {
             return;
         }
@@ -201,11 +201,11 @@ impl Registry {
     /// Links the waiting head of `left`, or cuts off the clients after it, if a rule allows that
     /// now. Otherwise returns the end of its gather window or hold-down, if it has either.
     fn settle_gap(&mut self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
-        if self.cut_lost(chain, left, Part::Head) {
+        if self.cut_deserted(chain, left, Part::Head) {
             return None;
         }
         let known = self.chain(chain)?;
-        let Some(right) = known.across((left, Part::Head)) else {
+        let Some(right) = known.across_gap((left, Part::Head)) else {
             return self.lost_end_deadline(chain, left);
         };
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
@@ -221,7 +221,7 @@ impl Registry {
         if inner == right {
             let until = self.hold_down_between(left, right);
             if until.is_none() {
-                self.engage(a, b, LinkedBy::Join);
+                self.link_or_offer(a, b, LinkedBy::Join);
             }
             return until;
         }
@@ -229,8 +229,8 @@ impl Registry {
         if self.is_excused(inner) || self.is_excused(last) {
             return None;
         }
-        let (a, b) = (self.ask(a)?, self.ask(b)?);
-        let (is_a_sure, is_b_sure) = (self.is_witness(a), self.is_witness(b));
+        let (a, b) = (self.pending_request(a)?, self.pending_request(b)?);
+        let (is_a_witness, is_b_witness) = (self.is_witness(a), self.is_witness(b));
         let are_reported = || {
             self.client(inner).is_some_and(|client| client.head_side.is_linked())
                 && self.is_reported(inner, Part::Tail)
@@ -238,7 +238,7 @@ impl Registry {
         };
         // Rule 8: two linked clients that witnesses have reported from both sides are cut off at
         // once.
-        if is_a_sure && is_b_sure && are_two && are_reported() {
+        if is_a_witness && is_b_witness && are_two && are_reported() {
             self.cut(chain, inner, last, Cause::Lost);
             return None;
         }
@@ -253,7 +253,7 @@ impl Registry {
             let windows = if is_confirmed { 1 } else { 2 };
             ask.since.plus_ms(window_ms.saturating_mul(windows))
         };
-        Some(ends(a, is_b_sure).max(ends(b, is_a_sure)))
+        Some(ends(a, is_b_witness).max(ends(b, is_a_witness)))
     }
 
     /// Rule 31: returns when the clients after the waiting head of `left` are cut off, so that
@@ -268,7 +268,9 @@ impl Registry {
             && !self.is_engaged(at)
             && known.is_path(left)
             && known.next_request((left, Part::Head), true).is_none();
-        self.ask(at).filter(|_| is_lost).map(|ask| ask.since.plus_ms(self.policy().gather_ms))
+        self.pending_request(at)
+            .filter(|_| is_lost)
+            .map(|ask| ask.since.plus_ms(self.policy().gather_ms))
     }
 
     /// Rule 9: returns whether a request is a credible report that a client is gone. A newcomer
@@ -284,7 +286,7 @@ impl Registry {
     /// Rule 8: cuts off the client that a waiting socket faces, if that client is *deserted*: it is
     /// silent, has no partner, and has lost a partner. The path's first client stays, because no
     /// earlier client could be linked past it. Returns whether the client was cut off.
-    fn cut_lost(&mut self, chain: &ChainName, serial: Serial, part: Part) -> bool {
+    fn cut_deserted(&mut self, chain: &ChainName, serial: Serial, part: Part) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let Some(lost) = known.neighbour(serial, part) else { return false };
         let is_lost = self.client(lost).is_some_and(|client| client.is_idle() && !client.is_new());
@@ -299,11 +301,11 @@ impl Registry {
 
     /// Handles the end of a waiting head's window (rules 7, 9 and 31): cuts off the silent clients
     /// after it, and links it with the tail beyond them, if there is such a tail.
-    pub(in crate::registry) fn gather(&mut self, left: Serial) {
+    pub(in crate::registry) fn expire_head_window(&mut self, left: Serial) {
         self.index.set_window(Timer::Gather(left), None);
         let Some(chain) = self.client(left).map(|client| client.chain.clone()) else { return };
         let Some(known) = self.chain(&chain) else { return };
-        let Some(right) = known.across((left, Part::Head)) else {
+        let Some(right) = known.across_gap((left, Part::Head)) else {
             if self.lost_end_deadline(&chain, left).is_some()
                 && let Some((next, (_, tip))) =
                     known.neighbour(left, Part::Head).zip(known.path_ends())
@@ -320,7 +322,7 @@ impl Registry {
         }
         let (a, b) = (PendingRef::Side(left, Part::Head), PendingRef::Side(right, Part::Tail));
         match self.hold_down_between(left, right) {
-            None => self.engage(a, b, LinkedBy::Gather),
+            None => self.link_or_offer(a, b, LinkedBy::Gather),
             // The two have been neighbours before, and a hold-down keeps them apart (rule 7).
             // Settling the head again schedules the end of that hold-down.
             Some(_) => self.unsettle(a),
@@ -402,7 +404,7 @@ impl Registry {
         serial: Serial,
         part: Part,
     ) -> Option<Timestamp> {
-        let ask = self.ask(PendingRef::Side(serial, part))?;
+        let ask = self.pending_request(PendingRef::Side(serial, part))?;
         let Past::Parted(parting) = ask.past else { return None };
         let is_neighbour = || self.neighbour(serial, part) == Some(parting.from);
         // A hold-down gives another partner time to appear: the client beyond the neighbour, or the
@@ -422,13 +424,14 @@ impl Registry {
     /// at `place` can start or end a hold-down between the two clients before it, or between the
     /// two clients after it.
     fn settle_hold_downs_around(&mut self, chain: &ChainName, place: Serial) {
-        let known = self.chain(chain).filter(|known| known.doubts > 0);
+        let known = self.chain(chain).filter(|known| known.hold_downs > 0);
         let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
         let before = known.neighbour(place, Part::Tail);
         let further = before.and_then(|before| known.neighbour(before, Part::Tail));
         for left in [further, known.neighbour(place, Part::Head)].into_iter().flatten() {
             let right = self.neighbour(left, Part::Head);
-            let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
+            let asks =
+                |serial, part| self.pending_request(PendingRef::Side(serial, part)).is_some();
             if let Some(right) = right.filter(|it| asks(left, Part::Head) && asks(*it, Part::Tail))
             {
                 self.recheck(left, Part::Head);
@@ -441,29 +444,32 @@ impl Registry {
     /// Rule 8: cuts off an obstacle near `place`, and returns whether there was an obstacle. The
     /// clients of an obstacle may be waiting themselves, so its ends need not be the nearest
     /// waiting sockets. Therefore this tries every head that is close enough to be affected.
-    fn cut_held_down_around(&mut self, chain: &ChainName, place: Serial) -> bool {
-        let Some(known) = self.chain(chain).filter(|known| known.doubts > 0) else { return false };
+    fn cut_obstacle_around(&mut self, chain: &ChainName, place: Serial) -> bool {
+        let Some(known) = self.chain(chain).filter(|known| known.hold_downs > 0) else {
+            return false;
+        };
         let before = std::iter::successors(Some(place), |at| known.neighbour(*at, Part::Tail));
-        let heads: Vec<Serial> = before.take(HELD_DOWN_MAX + 2).collect();
+        let heads: Vec<Serial> = before.take(OBSTACLE_CLIENTS_MAX + 2).collect();
         // If two obstacles overlap, the obstacle nearer to the front is cut off.
-        heads.into_iter().rev().any(|head| self.cut_held_down(chain, head))
+        heads.into_iter().rev().any(|head| self.cut_obstacle(chain, head))
     }
 
     /// Rule 8: cuts off the one or two clients after the head of `left`, if they are an obstacle.
     /// That requires that this head and the tail beyond have both given up on them, and that at
     /// least one of the two has a hold-down. It does not matter if the obstacle's clients are
     /// waiting too: their relinks are what has kept the chain split.
-    fn cut_held_down(&mut self, chain: &ChainName, left: Serial) -> bool {
+    fn cut_obstacle(&mut self, chain: &ChainName, left: Serial) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let behind = |at: Serial| known.neighbour(at, Part::Head);
         let Some(first) = behind(left) else { return false };
-        let mut lasts = std::iter::successors(Some(first), |at| behind(*at)).take(HELD_DOWN_MAX);
+        let mut lasts =
+            std::iter::successors(Some(first), |at| behind(*at)).take(OBSTACLE_CLIENTS_MAX);
         let last = lasts.find(|last| {
             let Some(right) = behind(*last) else { return false };
             let ends = [(left, Part::Head, first), (right, Part::Tail, *last)];
-            let doubts = |(end, part, _)| self.held_down_until(end, part).is_some();
-            ends.into_iter().all(|(end, part, of)| self.reports_gone(end, part, of))
-                && ends.into_iter().any(doubts)
+            let holds_down = |(end, part, _)| self.held_down_until(end, part).is_some();
+            ends.into_iter().all(|(end, part, of)| self.has_given_up_on(end, part, of))
+                && ends.into_iter().any(holds_down)
                 && (first == *last
                     || self.are_old_partners(first, ends)
                     || self.want_other_partners(first, *last))
@@ -481,14 +487,15 @@ impl Registry {
         else {
             return false;
         };
-        let old = since.plus_ms(SHORT_MS.into());
-        let past = |(end, part, _)| self.ask(PendingRef::Side(end, part)).map(|ask| ask.past);
+        let old = since.plus_ms(SHORT_LINK_MS.into());
+        let past =
+            |(end, part, _)| self.pending_request(PendingRef::Side(end, part)).map(|ask| ask.past);
         ends.into_iter().any(|end| matches!(past(end), Some(Past::Parted(it)) if it.since >= old))
     }
 
     /// Rule 8: returns whether two neighbours wait for other partners, and not for each other.
     fn want_other_partners(&self, first: Serial, last: Serial) -> bool {
-        let asks = |serial, part| self.ask(PendingRef::Side(serial, part)).is_some();
+        let asks = |serial, part| self.pending_request(PendingRef::Side(serial, part)).is_some();
         let is_linked = self.client(first).is_some_and(|client| client.head_side.is_linked());
         asks(first, Part::Tail)
             && asks(last, Part::Head)
@@ -498,26 +505,26 @@ impl Registry {
     /// Returns whether a waiting socket has given up on its neighbour `of`: it has reported that
     /// client, or the neighbour's facing socket is not waiting. The second case also holds for
     /// newcomers. A socket that is part of an offer has not given up.
-    fn reports_gone(&self, serial: Serial, part: Part, of: Serial) -> bool {
+    fn has_given_up_on(&self, serial: Serial, part: Part, of: Serial) -> bool {
         let at = PendingRef::Side(serial, part);
-        let Some(past) = self.ask(at).map(|ask| ask.past) else { return false };
-        let is_away = self.ask(PendingRef::Side(of, part.opposite())).is_none();
+        let Some(past) = self.pending_request(at).map(|ask| ask.past) else { return false };
+        let is_away = self.pending_request(PendingRef::Side(of, part.opposite())).is_none();
         let is_gone = is_away || matches!(past, Past::Parted(parting) if parting.from == of);
         is_gone && !self.is_engaged(at)
     }
 
     /// Rules 10 and 12: settles a waiting tail, and sets or cancels its window.
     fn settle_tail(&mut self, chain: &ChainName, serial: Serial) {
-        let deadline = self.settle_front(chain, serial);
+        let deadline = self.settle_tail_window(chain, serial);
         self.index.set_window(Timer::Front(serial), deadline);
     }
 
     /// Applies the immediate rules to a waiting tail, and returns the end of its window, if any. A
     /// tail at the end of a gap normally has no window of its own, because the head's gather window
     /// closes the gap.
-    fn settle_front(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
+    fn settle_tail_window(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
         let at = PendingRef::Side(serial, Part::Tail);
-        if self.ask(at).is_none() || self.cut_lost(chain, serial, Part::Tail) {
+        if self.pending_request(at).is_none() || self.cut_deserted(chain, serial, Part::Tail) {
             return None;
         }
         let known = self.chain(chain)?;
@@ -526,10 +533,11 @@ impl Registry {
         let is_path = known.is_path(serial);
         // Rule 10: a cut-off run returns at once when its first tail waits.
         if is_first && !is_path {
-            self.put_back(chain, serial);
+            self.reattach_run(chain, serial);
             return None;
         }
-        let ask = self.ask(at).filter(|_| !before.is_some_and(|it| self.is_excused(it)))?;
+        let ask =
+            self.pending_request(at).filter(|_| !before.is_some_and(|it| self.is_excused(it)))?;
         let waits = match is_path {
             true => {
                 let is_front_gone = |before| ask.past != Past::New || self.is_abandoned(before);
@@ -544,16 +552,17 @@ impl Registry {
         // The previous client of a cut-off run could keep its head waiting for ever and never
         // respond on the link. So a gap does not stop the window if this tail holds that client
         // down.
-        let is_doubt =
+        let is_held_down =
             || self.held_down_until(serial, Part::Tail).is_some_and(|until| until >= ends);
-        let has_gap = known.across((serial, Part::Tail)).is_some() && (is_path || !is_doubt());
+        let has_gap =
+            known.across_gap((serial, Part::Tail)).is_some() && (is_path || !is_held_down());
         (waits && !has_gap).then_some(ends)
     }
 
     /// Handles the end of a waiting tail's window. In the path, its client now counts as first
     /// (rule 12). In a cut-off run, this client and the later clients return behind the tip
     /// (rule 10).
-    pub(in crate::registry) fn front(&mut self, serial: Serial) {
+    pub(in crate::registry) fn expire_tail_window(&mut self, serial: Serial) {
         self.index.set_window(Timer::Front(serial), None);
         let Some(chain) = self.client(serial).map(|client| client.chain.clone()) else { return };
         let Some(known) = self.chain(&chain) else { return };
@@ -572,7 +581,7 @@ impl Registry {
             return;
         };
         self.cut(&chain, first, before, Cause::Silent);
-        self.put_back(&chain, serial);
+        self.reattach_run(&chain, serial);
     }
 
     /// Rule 10: records whether the client at `place` ends a cut-off run and has a waiting head.
@@ -594,20 +603,21 @@ impl Registry {
         let Some(known) = self.chain(chain) else { return };
         let waiting = known.waiting_run();
         let Some((_, tip)) = known.path_ends() else {
-            waiting.into_iter().for_each(|of| self.put_back(chain, of));
+            waiting.into_iter().for_each(|of| self.reattach_run(chain, of));
             return;
         };
         if !known.asks.contains(&(tip, Part::Head))
             && let Some(of) = waiting
         {
-            self.put_back(chain, of);
+            self.reattach_run(chain, of);
         }
     }
 
     /// Rule 11: decides whether a RECONNECT is free, and returns its key if so. A caller is free at
     /// once. A client's request becomes free after one gather window, unless it is an end of a gap.
     fn settle_free(&mut self, at: PendingRef) -> Option<FreeKey> {
-        let Some(Request::Reconnect(id)) = self.ask(at).map(|ask| ask.request.clone()) else {
+        let Some(Request::Reconnect(id)) = self.pending_request(at).map(|ask| ask.request.clone())
+        else {
             self.index.set_window(Timer::Free(at), None);
             return None;
         };
@@ -616,8 +626,8 @@ impl Registry {
             PendingRef::Caller(_) => (None, Some(now)),
             PendingRef::Side(serial, part) => {
                 let chain = self.client(serial)?.chain.clone();
-                let has_gap = self.chain(&chain)?.across((serial, part)).is_some();
-                let free_at = self.ask(at)?.since.plus_ms(self.policy().gather_ms);
+                let has_gap = self.chain(&chain)?.across_gap((serial, part)).is_some();
+                let free_at = self.pending_request(at)?.since.plus_ms(self.policy().gather_ms);
                 (Some(chain), (!has_gap).then_some(free_at))
             }
         };
@@ -635,31 +645,31 @@ impl Registry {
     /// match. This is usually `key`, but may be an earlier request. Returns whether there was a
     /// match.
     fn pair_by_id(&mut self, key: &FreeKey) -> bool {
-        let Some(other) = self.first_fitting(key) else { return false };
-        let Some(first) = self.first_fitting(&other) else { return false };
-        self.engage(first.2, other.2, LinkedBy::Repair);
+        let Some(other) = self.first_match(key) else { return false };
+        let Some(first) = self.first_match(&other) else { return false };
+        self.link_or_offer(first.2, other.2, LinkedBy::Repair);
         true
     }
 
     /// Returns the first free request, in request order, that has the same repair id and may be
     /// paired with the given request. Clients of different chains never match.
-    fn first_fitting(&self, (id, chain, at): &FreeKey) -> Option<FreeKey> {
+    fn first_match(&self, (id, chain, at): &FreeKey) -> Option<FreeKey> {
         let from = |chain| (id.clone(), chain, crate::registry::index::LOWEST);
-        let strangers = self.index.free.from(from(None));
-        let strangers = strangers.take_while(|(of, chain, _)| of == id && chain.is_none());
+        let callers = self.index.free.from(from(None));
+        let callers = callers.take_while(|(of, chain, _)| of == id && chain.is_none());
         let clients = chain.clone().unwrap_or_default();
         let clients = self.index.free.from(from(Some(clients)));
         let clients =
             clients.take_while(|(of, other, _)| of == id && (chain.is_none() || other == chain));
-        let others = clients.chain(strangers);
+        let others = clients.chain(callers);
         let fits = |(_, _, other): &FreeKey| other != at && !self.is_same_party(*at, *other);
         others.filter(fits).min_by_key(|(_, _, other)| *other)
     }
 
     /// Rule 11: a RECONNECT has waited for its window, so settling may now find it free.
-    pub(in crate::registry) fn free(&mut self, at: PendingRef) {
+    pub(in crate::registry) fn expire_id_window(&mut self, at: PendingRef) {
         self.index.set_window(Timer::Free(at), None);
-        self.index.unsettled_asks.insert(at);
+        self.index.unsettled_requests.insert(at);
     }
 
     /// Returns whether two requests with the same repair id belong to the same socket or client,

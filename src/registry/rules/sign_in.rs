@@ -75,16 +75,16 @@ impl Registry {
         let mut predecessors = known.iter().chain(&rivals).filter_map(|it| self.account_of(*it));
         let is_counted = predecessors.any(|it| it.session.is_some() || it.has_reserved_seat());
         let has_user = user.is_some() || known.is_some_and(|it| self.user_of(it).is_some());
-        let is_full = || self.size_bars(chain, &checked.filter(|_| !has_seat)?.access);
+        let is_full = || self.size_refusal(chain, &checked.filter(|_| !has_seat)?.access);
         let dismissal = self.dismissal_of(request, keys);
         if let Some(notice) =
-            dismissal.or_else(|| self.room_bars(request, (known, has_seat), checked))
+            dismissal.or_else(|| self.access_refusal(request, (known, has_seat), checked))
         {
-            self.note_told(request);
+            self.note_removal_told(request);
             self.note_refusal(*session, Refusal::BadToken, sockets);
             return self.notify(*session, notice);
         }
-        if let Some(why) = self.bars(request, is_counted, has_user).or_else(is_full) {
+        if let Some(why) = self.policy_refusal(request, is_counted, has_user).or_else(is_full) {
             return self.refuse(*session, why, sockets);
         }
         if self.is_strict(chain) && keys.is_none() {
@@ -102,8 +102,8 @@ impl Registry {
         if self.index.accounts.at(*session).is_some_and(|client| Some(client) != known) {
             self.disconnect(*session);
         }
-        let known = known.or_else(|| self.adopt(request));
-        let mut history = BTreeSet::new();
+        let known = known.or_else(|| self.adopt_legacy_client(request));
+        let mut replaced = BTreeSet::new();
         for (part, socket) in [(Part::Head, &head.0), (Part::Tail, &tail.0)] {
             let holder = self.find(socket.endpoint()).map(|(holder, _)| holder);
             let is_stranger = |it: &Serial| Some(*it) != known && !rivals.contains(it);
@@ -111,16 +111,16 @@ impl Registry {
             if !self.yields_sockets_to(holder, *source) {
                 return self.refuse(*session, Refusal::AddressTaken(part), sockets);
             }
-            history.insert(holder);
+            replaced.insert(holder);
         }
         if known.is_none() && rivals.is_empty() {
             self.open_deserted_room(chain);
-            if history.is_empty() {
+            if replaced.is_empty() {
                 self.admit_client(*source, *session, chain);
             }
         }
         self.dismiss(chain, rivals, Self::remember_replacement);
-        for holder in history {
+        for holder in replaced {
             self.forget_client(holder, Cause::Replaced, Some(*session));
         }
         match known {
@@ -129,9 +129,9 @@ impl Registry {
                 let is_same = |it: &Account| it.profile.is_same_program(&request.profile);
                 let is_restarted = has_new_keys || !self.account_of(client).is_some_and(is_same);
                 self.resume_attributes(client, user, is_restarted);
-                self.return_with(client, request);
+                self.resume_account(client, request);
             }
-            None => self.join_with(request, keys, user),
+            None => self.join_with_account(request, keys, user),
         }
         self.list_dismissals(*session, chain);
     }
@@ -150,7 +150,7 @@ impl Registry {
 
     /// Converts a legacy client to protocol 2, if the request names both of its sockets and may
     /// take them. It is then the same program, so it keeps its position and its partners (rule 21).
-    fn adopt(&mut self, request: &SignIn) -> Option<Serial> {
+    fn adopt_legacy_client(&mut self, request: &SignIn) -> Option<Serial> {
         let SignIn { source, chain, head, tail, secret, .. } = request;
         let (client, part) = self.find(head.0.endpoint())?;
         let is_same = part == Part::Head
@@ -179,7 +179,7 @@ impl Registry {
     }
 
     /// Adds a new protocol 2 client with its account, and welcomes it.
-    fn join_with(
+    fn join_with_account(
         &mut self,
         request: &SignIn,
         keys: Option<BoundKeys>,
@@ -214,7 +214,7 @@ impl Registry {
 
     /// Resumes a known client, possibly with new sockets or metadata. It keeps its position and its
     /// partners, and is sent the state of both sockets again.
-    fn return_with(&mut self, client: Serial, request: &SignIn) {
+    fn resume_account(&mut self, client: Serial, request: &SignIn) {
         let (session, until) = (request.session, self.now().plus_ms(self.policy().ask_ms_max));
         let Some(Account { session: before, profile, .. }) = self.account_of(client).cloned()
         else {
@@ -279,12 +279,17 @@ impl Registry {
 
     /// Handles LOST, which reports the partner as RECONNECT does (rule 7). A report with an
     /// outdated link number ends no link.
-    pub(in crate::registry) fn lose(&mut self, session: SessionId, part: Part, link: Serial) {
+    pub(in crate::registry) fn report_lost_partner(
+        &mut self,
+        session: SessionId,
+        part: Part,
+        link: Serial,
+    ) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.end_probe(client, session);
         if self.account_of(client).is_some_and(|account| account.has_link(part, link)) {
             self.mark_active(client, session);
-            self.part(client, part, true, Some(session));
+            self.end_partnership(client, part, true, Some(session));
         }
     }
 
@@ -296,7 +301,7 @@ impl Registry {
     }
 
     /// A client's session has ended without LEAVE: its neighbours get a hint to check on it.
-    pub(in crate::registry) fn hang_up(&mut self, session: SessionId) {
+    pub(in crate::registry) fn disconnect_account(&mut self, session: SessionId) {
         let Some(client) = self.index.accounts.at(session) else { return };
         self.excuse_aborted_handshake(client);
         self.excuse_in_extended_recovery(client);
@@ -328,7 +333,7 @@ impl Registry {
 
     /// Handles STATUS: sends the totals of the session's chain. A session without a client gets the
     /// totals of the default chain, which legacy clients use.
-    pub(in crate::registry) fn count(&mut self, session: SessionId) {
+    pub(in crate::registry) fn send_status(&mut self, session: SessionId) {
         let client = self.index.accounts.at(session).and_then(|client| self.client(client));
         let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
         let totals = self.chain(&chain).map(Chain::totals).unwrap_or_default();
@@ -350,16 +355,16 @@ impl Registry {
     /// Sends clients the new state of their sockets once everything has settled, so that
     /// intermediate states are never sent.
     pub(in crate::registry) fn publish_changes(&mut self) {
-        let (changed, again) = self.index.accounts.take_unpublished();
-        if changed.is_empty() && again.is_empty() {
+        let (changed, to_resend) = self.index.accounts.take_unpublished();
+        if changed.is_empty() && to_resend.is_empty() {
             return;
         }
-        let repeated = again.iter().flat_map(|client| PARTS.map(|part| (*client, part)));
-        let mut said = BTreeSet::new();
+        let repeated = to_resend.iter().flat_map(|client| PARTS.map(|part| (*client, part)));
+        let mut to_send = BTreeSet::new();
         for (client, part) in changed.iter().copied().chain(repeated).collect::<BTreeSet<_>>() {
             let Some(account) = self.account_of(client) else { continue };
             let lack = self.lack(client, part);
-            if said.contains(&(client, part)) || lack.is_some() && account.session.is_none() {
+            if to_send.contains(&(client, part)) || lack.is_some() && account.session.is_none() {
                 continue;
             }
             // An unlinked socket gets a new update only if its reason has changed.
@@ -368,12 +373,12 @@ impl Registry {
                 None => changed.contains(&(client, part)),
             };
             if is_new {
-                said.extend(self.socket_update(client, part, lack));
-            } else if again.contains(&client) {
-                said.insert((client, part));
+                to_send.extend(self.socket_update(client, part, lack));
+            } else if to_resend.contains(&client) {
+                to_send.insert((client, part));
             }
         }
-        said.into_iter().for_each(|(client, part)| self.send_update(client, part));
+        to_send.into_iter().for_each(|(client, part)| self.send_update(client, part));
     }
 
     /// Stores a new update with a new number for a socket, and the same update for its partner if
@@ -412,10 +417,10 @@ impl Registry {
             });
         };
         let ends = [(client, part), (neighbour, part.opposite())];
-        let asks = |(client, part)| self.ask(PendingRef::Side(client, part)).is_some();
-        let doubts = |(client, part)| self.held_down_until(client, part).is_some();
+        let asks = |(client, part)| self.pending_request(PendingRef::Side(client, part)).is_some();
+        let holds_down = |(client, part)| self.held_down_until(client, part).is_some();
         let is_new = |client: &Client| client.side(part).is_new();
-        Some(if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
+        Some(if ends.into_iter().all(asks) && ends.into_iter().any(holds_down) {
             UnlinkedReason::Unreachable
         } else if part == Part::Tail
             && self.client(client).is_some_and(|client| client.is_marked)

@@ -32,14 +32,14 @@ impl Registry {
             let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
             for timer in free.collect::<Vec<_>>() {
                 if let Timer::Free(ask) = timer {
-                    self.free(ask);
+                    self.expire_id_window(ask);
                 }
             }
             match timer {
-                Timer::Ask(ask) => self.expire(ask),
-                Timer::Forget(serial) => self.forget(serial),
-                Timer::Gather(left) => self.gather(left),
-                Timer::Front(tail) => self.front(tail),
+                Timer::Ask(ask) => self.expire_request(ask),
+                Timer::Forget(serial) => self.expire_record(serial),
+                Timer::Gather(left) => self.expire_head_window(left),
+                Timer::Front(tail) => self.expire_tail_window(tail),
                 // Handled by the loop above.
                 Timer::Free(_) => {}
             }
@@ -50,35 +50,38 @@ impl Registry {
     }
 
     /// A pending request times out. A client has one deadline for both of its requests.
-    fn expire(&mut self, at: PendingRef) {
+    fn expire_request(&mut self, at: PendingRef) {
         let at = match at {
             PendingRef::Side(serial, _) => {
                 let asks = [Part::Tail, Part::Head].map(|part| PendingRef::Side(serial, part));
-                let until =
-                    |at: &PendingRef| self.ask(*at).map_or(Timestamp(u64::MAX), |ask| ask.until);
+                let until = |at: &PendingRef| {
+                    self.pending_request(*at).map_or(Timestamp(u64::MAX), |ask| ask.until)
+                };
                 asks.into_iter().min_by_key(until).unwrap_or(at)
             }
             PendingRef::Caller(_) => at,
         };
-        let Some(ask) = self.ask(at) else { return };
+        let Some(ask) = self.pending_request(at) else { return };
         let why = match (&ask.line, &ask.request) {
             // The instance is still running, so it would have reported an acknowledgement. The
             // client has therefore not accepted the offer.
-            (ConnectionState::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
+            (ConnectionState::Offered(_), _) if self.is_current_incarnation(ask.session) => {
+                Ended::HungUp
+            }
             (_, Request::Connect) => Ended::Expired(Asked::Connect),
             (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
         };
-        self.give_up(at, why);
+        self.end_request_and_release(at, why);
     }
 
     /// Returns whether a session belongs to the current incarnation of its instance.
-    pub(in crate::registry) fn lives(&self, session: SessionId) -> bool {
+    pub(in crate::registry) fn is_current_incarnation(&self, session: SessionId) -> bool {
         self.incarnation(session.instance) <= session.incarnation
     }
 
     /// Handles the expiry deadline of a record. A client that is evidently alive is refreshed
     /// instead of removed.
-    fn forget(&mut self, serial: Serial) {
+    fn expire_record(&mut self, serial: Serial) {
         if let Some(session) = self.session_of(serial) {
             // An open session shows that the client is alive.
             return self.mark_active(serial, session);
@@ -116,7 +119,7 @@ impl Registry {
         if incarnation <= known.incarnation {
             return;
         }
-        let known_life = std::mem::replace(&mut known.incarnation, incarnation);
+        let previous_incarnation = std::mem::replace(&mut known.incarnation, incarnation);
         known.batches_through = 0;
         let first = SessionId { instance, incarnation: Incarnation(0), connection: 0 };
         let asks: Vec<_> = self
@@ -131,10 +134,10 @@ impl Registry {
             self.detach(ask);
         }
         // An instance's first start is not a failure.
-        if known_life > Incarnation(0) {
+        if previous_incarnation > Incarnation(0) {
             self.begin_recovery();
         }
-        let gone = self.index.accounts.sessions_of(instance, known_life);
+        let gone = self.index.accounts.sessions_of(instance, previous_incarnation);
         for (session, client) in gone.collect::<Vec<_>>() {
             self.end_session(client, session);
             self.excuse(client, self.grace_end());

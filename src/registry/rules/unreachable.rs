@@ -21,13 +21,13 @@ impl Registry {
     /// all clients behind it, so that the next client joins in the gap. [`Self::close_gap`] must
     /// follow.
     pub(in crate::registry) fn open_gap(&mut self, chain: &ChainName) -> Option<UnreachableGap> {
-        let known = self.chain(chain).filter(|known| known.doubts > 0)?;
+        let known = self.chain(chain).filter(|known| known.hold_downs > 0)?;
         let (_, tip) = known.path_ends()?;
         let (later, Part::Tail) = known.next_request((tip, Part::Head), false)? else {
             return None;
         };
         let earlier = known.neighbour(later, Part::Tail)?;
-        self.ask(PendingRef::Side(earlier, Part::Head))?;
+        self.pending_request(PendingRef::Side(earlier, Part::Head))?;
         self.hold_down_between(earlier, later)?;
         if !self.has_ice(earlier) && !self.has_ice(later) {
             return None;
@@ -45,7 +45,7 @@ impl Registry {
     ) {
         let Some(UnreachableGap { earlier, later }) = gap else { return };
         let head = PendingRef::Side(earlier, Part::Head);
-        self.engage(head, PendingRef::Side(newcomer, Part::Tail), LinkedBy::Join);
-        self.put_back(chain, later);
+        self.link_or_offer(head, PendingRef::Side(newcomer, Part::Tail), LinkedBy::Join);
+        self.reattach_run(chain, later);
     }
 }

@@ -679,7 +679,7 @@ fn a_thousand_frozen_clients_are_noticed_within_four_seconds_of_one_report() {
 }
 
 #[test]
-fn presence_assumes_the_best_of_what_lies_beyond_its_bound() {
+fn presence_assumes_somebody_is_present_beyond_its_search_limit() {
     let company_behind = |crashed: u32| {
         let mut script = Script::new(Rules::V6);
         let mut sessions: Vec<_> = (0..=crashed)
@@ -739,7 +739,7 @@ fn an_instances_batches_apply_once_and_in_order() {
 
 /// The leader starts a new incarnation for these instances when it stops hearing from them.
 #[test]
-fn instances_hold_asks_by_the_sessions_of_their_present_life() {
+fn instances_are_listed_only_for_sessions_of_their_current_incarnation() {
     let mut registry = Registry::default();
     let mut apply = |command| {
         let at = Timestamp(0);

@@ -79,7 +79,7 @@ fn memberships_last_until_a_grace_after_the_last_return() {
 }
 
 #[test]
-fn neither_a_flood_nor_a_trickle_nor_reconnecting_members_keep_the_dead() {
+fn floods_trickles_and_repeated_resumes_keep_no_dead_member() {
     let crowd = RestartedCrowd::new(401, Rules::V9);
     assert_eq!(crowd.clone().first_departure(true, |_| 0..0), 30, "a flood");
     assert_eq!(crowd.clone().first_departure(false, ten_a_second(401)), 30, "no overload");

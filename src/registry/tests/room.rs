@@ -124,7 +124,7 @@ impl Script {
 
 #[test]
 #[ignore = "slow"]
-fn one_address_takes_half_of_all_room_data_and_all_addresses_no_more_than_all() {
+fn room_storage_is_limited_per_address_and_in_total() {
     let (mut script, data) = (Script::new(Rules::V7), vec![0; ROOM_STATE_BYTES_MAX].into());
     let policy = Policy { clients_per_source_max: u64::MAX / 8, ..Policy::default() };
     script.apply(Command::SetPolicy(policy));

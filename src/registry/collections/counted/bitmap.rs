@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_are_those_of_a_look_at_each() {
+    fn range_queries_match_a_linear_scan() {
         let mut bitmap = Bitmap::default();
         let serials = |n: u64| Serial(n * n * 7919 % 2_000_003);
         for n in 0..3000 {

@@ -279,7 +279,7 @@ mod tests {
     /// Applies the same random operations to the trees and to plain lists, and compares the
     /// results.
     #[test]
-    fn trees_are_the_lists_that_they_stand_for() {
+    fn section_trees_behave_like_lists() {
         let mut sections = Sections::default();
         let mut runs: Vec<Vec<Serial>> = Vec::new();
         let mut owns = BTreeMap::<Serial, SectionCounts>::new();

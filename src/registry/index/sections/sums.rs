@@ -6,7 +6,7 @@ pub(in crate::registry) struct SectionCounts {
     /// Clients.
     pub(in crate::registry) clients: u64,
     /// Clients whose heads are not linked.
-    pub(in crate::registry) loose: u64,
+    pub(in crate::registry) unlinked_heads: u64,
     /// Clients that count as first.
     pub(in crate::registry) marked: u64,
     /// Clients with a pending request.
@@ -26,7 +26,7 @@ impl SectionCounts {
     fn with(self, other: Self, of: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             clients: of(self.clients, other.clients),
-            loose: of(self.loose, other.loose),
+            unlinked_heads: of(self.unlinked_heads, other.unlinked_heads),
             marked: of(self.marked, other.marked),
             asking: of(self.asking, other.asking),
         }

@@ -9,7 +9,7 @@ use crate::{
     base::ids::{ChainName, QuotaKey, SessionId, Source},
     registry::{
         Cause, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent, Serial,
-        index::quotas::Quotas, policy::NETWORK_SHARES,
+        index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -19,11 +19,11 @@ const EVICTIONS_MAX: usize = 2;
 
 /// The limit that a newcomer would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Over {
+enum ExceededLimit {
     /// The quota of one source or IPv6 /48.
-    Share(QuotaKey),
+    Quota(QuotaKey),
     /// The size limit of the whole table.
-    Whole,
+    Table,
 }
 
 /// Returns the limit that one more entry from `source` would exceed, if any. The table may hold
@@ -32,21 +32,27 @@ enum Over {
 /// `quotas` may not have counted yet.
 ///
 /// A limit of 0 is treated as 1, so there is always an entry to evict when a limit is exceeded.
-fn over(shares: &Quotas, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
-    let (whole, each) = (whole.max(1), each.max(1));
-    if !source.is_local() && 2 * (shares.len() + more) > whole {
+fn exceeded_limit(
+    quotas: &Quotas,
+    source: Source,
+    (table_max, source_max): (u64, u64),
+    more: u64,
+) -> Option<ExceededLimit> {
+    let (table_max, source_max) = (table_max.max(1), source_max.max(1));
+    if !source.is_local() && 2 * (quotas.len() + more) > table_max {
         let narrow = QuotaKey::Source(source);
-        if shares.of(narrow) + more >= each {
-            return Some(Over::Share(narrow));
+        if quotas.of(narrow) + more >= source_max {
+            return Some(ExceededLimit::Quota(narrow));
         }
         let wide = source.site().map(QuotaKey::Network);
-        let is_full =
-            |wide: &QuotaKey| shares.of(*wide) + more >= each.saturating_mul(NETWORK_SHARES);
+        let is_full = |wide: &QuotaKey| {
+            quotas.of(*wide) + more >= source_max.saturating_mul(NETWORK_QUOTA_FACTOR)
+        };
         if let Some(wide) = wide.filter(is_full) {
-            return Some(Over::Share(wide));
+            return Some(ExceededLimit::Quota(wide));
         }
     }
-    (shares.len() + more >= whole).then_some(Over::Whole)
+    (quotas.len() + more >= table_max).then_some(ExceededLimit::Table)
 }
 
 impl Registry {
@@ -56,20 +62,21 @@ impl Registry {
         &mut self,
         source: Source,
         bounds: (u64, u64),
-        shares: fn(&Self) -> &Quotas,
-        spare: impl Fn(&Self, Over) -> Option<Serial>,
+        quotas: fn(&Self) -> &Quotas,
+        victim: impl Fn(&Self, ExceededLimit) -> Option<Serial>,
         evict: impl Fn(&mut Self, Serial),
     ) {
         for _ in 0..EVICTIONS_MAX {
             // The counts are updated lazily. Skip the update if the entry fits even in the worst
             // case.
-            if over(shares(self), source, bounds, self.unordered()).is_none() {
+            if exceeded_limit(quotas(self), source, bounds, self.uncounted_entries_max()).is_none()
+            {
                 break;
             }
-            self.reorder();
-            let over = over(shares(self), source, bounds, 0);
-            let Some(spare) = over.and_then(|over| spare(self, over)) else { break };
-            evict(self, spare);
+            self.update_removal_orders();
+            let limit = exceeded_limit(quotas(self), source, bounds, 0);
+            let Some(victim) = limit.and_then(|limit| victim(self, limit)) else { break };
+            evict(self, victim);
         }
     }
 
@@ -81,20 +88,20 @@ impl Registry {
         chain: &ChainName,
     ) {
         let bounds = (self.policy().clients_max, self.policy().clients_per_source_max);
-        let spare = |registry: &Self, over| {
-            oldest(&registry.index.abandoned_shares, over, source).or_else(|| match over {
+        let victim = |registry: &Self, limit| {
+            oldest(&registry.index.abandoned_quotas, limit, source).or_else(|| match limit {
                 // Evict the newest client. Clients that were linked long ago are probably healthy,
                 // even without a connection. So an attacker who floods the table from a shared
                 // address evicts only its own latest clients.
-                Over::Share(holder) => registry.index.client_shares.spare(holder),
-                Over::Whole => registry.client_to_evict(source, chain),
+                ExceededLimit::Quota(holder) => registry.index.client_quotas.victim(holder),
+                ExceededLimit::Table => registry.client_to_evict(source, chain),
             })
         };
-        let evict = |registry: &mut Self, spare| {
-            registry.forget_client(spare, Cause::MadeRoom, Some(session));
+        let evict = |registry: &mut Self, victim| {
+            registry.forget_client(victim, Cause::MadeRoom, Some(session));
             registry.settle();
         };
-        self.evict_if_full(source, bounds, |it| &it.index.client_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.client_quotas, victim, evict);
     }
 
     /// Returns the client to evict when the registry is full. It comes from the source with the
@@ -102,45 +109,45 @@ impl Registry {
     /// its sender. Other criteria could be abused: a few connections can keep many clients waiting,
     /// and two hostile clients can get healthy clients reported or cut off.
     fn client_to_evict(&self, source: Source, chain: &ChainName) -> Option<Serial> {
-        let shares = &self.index.client_shares;
+        let quotas = &self.index.client_quotas;
         // Spare the tip. If every source has one client, the tip is the newest and would always be
         // evicted, so no newcomer would ever find a client to link with.
         let path = self.index.chains.get(chain).and_then(|chain| chain.path_ends());
         let tip = path.map(|(_, tip)| tip);
-        shares.newest_of_most_new(source).or_else(|| shares.newest_of_most(source, tip))
+        quotas.newest_of_most_new(source).or_else(|| quotas.newest_of_most(source, tip))
     }
 
     /// Evicts if necessary, so that one more caller fits. The oldest caller is evicted, because it
     /// is the least likely to be matched.
     pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
-        let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
-        let evict = |registry: &mut Self, spare| {
-            registry.give_up(PendingRef::Caller(spare), Ended::MadeRoom);
+        let victim = |registry: &Self, limit| oldest(&registry.index.caller_quotas, limit, source);
+        let evict = |registry: &mut Self, victim| {
+            registry.end_request_and_release(PendingRef::Caller(victim), Ended::MadeRoom);
         };
-        self.evict_if_full(source, bounds, |it| &it.index.caller_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.caller_quotas, victim, evict);
     }
 
     /// Evicts if necessary, so that one more EMNet entry fits. The oldest entry is evicted, because
     /// an entry is fetched soon after its creation or never.
     pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
-        let spare = |registry: &Self, over| oldest(&registry.index.peer_shares, over, source);
-        self.evict_if_full(source, bounds, |it| &it.index.peer_shares, spare, Self::evict);
+        let victim = |registry: &Self, limit| oldest(&registry.index.peer_quotas, limit, source);
+        self.evict_if_full(source, bounds, |it| &it.index.peer_quotas, victim, Self::evict);
     }
 
     /// Evicts cached responses until the table is within its limit. Each eviction takes the oldest
     /// response of the source that has the most, so that a flood evicts only its own responses.
     pub(in crate::registry) fn trim_answers(&mut self) {
-        let whole = self.policy().repairs_max.max(1);
-        if self.index.answer_shares.len() + self.unordered() > whole {
-            self.reorder();
+        let table_max = self.policy().repairs_max.max(1);
+        if self.index.answer_quotas.len() + self.uncounted_entries_max() > table_max {
+            self.update_removal_orders();
         }
-        while self.index.answer_shares.len() > whole
-            && let Some(spare) = self.index.answer_shares.oldest_of_most(None)
+        while self.index.answer_quotas.len() > table_max
+            && let Some(victim) = self.index.answer_quotas.oldest_of_most(None)
         {
-            self.evict(spare);
-            self.reorder();
+            self.evict(victim);
+            self.update_removal_orders();
         }
     }
 
@@ -170,10 +177,10 @@ impl Registry {
 }
 
 /// Returns the entry to evict from a table that evicts its oldest entries first.
-fn oldest(shares: &Quotas, over: Over, newcomer: Source) -> Option<Serial> {
-    match over {
-        Over::Share(holder) => shares.spare(holder),
-        Over::Whole => shares.oldest_of_most(Some(newcomer)),
+fn oldest(quotas: &Quotas, limit: ExceededLimit, newcomer: Source) -> Option<Serial> {
+    match limit {
+        ExceededLimit::Quota(holder) => quotas.victim(holder),
+        ExceededLimit::Table => quotas.oldest_of_most(Some(newcomer)),
     }
 }
 

@@ -32,7 +32,7 @@ fn socket(number: u32, part: Part) -> Socket {
 }
 
 #[derive(Default)]
-struct EvictionQueue {
+struct FloodedRegistry {
     registry: Registry,
     clients: u32,
     sessions: u64,
@@ -41,7 +41,7 @@ struct EvictionQueue {
     told: BTreeMap<(SessionId, Part), Socket>,
 }
 
-impl EvictionQueue {
+impl FloodedRegistry {
     fn session(&mut self) -> SessionId {
         self.sessions += 1;
         let (instance, incarnation) = (InstanceId(1), Incarnation(0));
@@ -102,7 +102,7 @@ impl EvictionQueue {
 #[test]
 #[ignore = "slow"]
 fn a_crowd_behind_one_address_is_served_beside_floods() {
-    let mut crowd = EvictionQueue::default();
+    let mut crowd = FloodedRegistry::default();
     let policy = Policy { clients_max: 40_000, clients_per_source_max: 2_048, ..Policy::default() };
     crowd.apply(Command::SetPolicy(policy));
     let old: Vec<u32> = (0..10_000).map(|_| crowd.join(NAT).0).collect();
@@ -118,13 +118,13 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
         }
     }
     crowd.registry.check().unwrap();
-    let linked = |crowd: &EvictionQueue, newcomers: &[(u32, SessionId)]| {
+    let linked = |crowd: &FloodedRegistry, newcomers: &[(u32, SessionId)]| {
         let both = [Part::Tail, Part::Head];
         let has_both =
             |session: SessionId| both.iter().all(|part| crowd.told.contains_key(&(session, *part)));
         newcomers.iter().filter(|(_, session)| has_both(*session)).count()
     };
-    let known = |crowd: &EvictionQueue, numbers: &[u32]| {
+    let known = |crowd: &FloodedRegistry, numbers: &[u32]| {
         numbers.iter().filter(|number| crowd.is_known(**number)).count()
     };
     let numbers = |newcomers: &[(u32, SessionId)]| -> Vec<u32> {
@@ -132,10 +132,10 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
     };
     let (of_nat, elsewhere) = (linked(&crowd, &beside), linked(&crowd, &others));
     let kept = [&old, &numbers(&beside), &numbers(&others)].map(|numbers| known(&crowd, numbers));
-    let shares = &crowd.registry.index.client_shares;
+    let quotas = &crowd.registry.index.client_quotas;
     let held = [NAT, of_site(0)].map(|source| {
         let source = Source::of(source);
-        shares.of(source.site().map_or(QuotaKey::Source(source), QuotaKey::Network))
+        quotas.of(source.site().map_or(QuotaKey::Source(source), QuotaKey::Network))
     });
     let mended = (1..500).filter(|n| crowd.mend(n * 20)).count();
     println!(
