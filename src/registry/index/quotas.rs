@@ -1,5 +1,9 @@
 //! Counts the entries of each source address and network, and keeps them in eviction order (see
 //! [`crate::registry::rules::eviction`]).
+//!
+//! An IPv6 entry counts twice: towards its source (a /64) and towards its /48. In the rankings, a
+//! *network* is an IPv6 /48 or a single IPv4 address. The *victim* of a source or network is the
+//! entry that it would lose next.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +17,19 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ranked(u64);
 
-const SPARE_SHIFT: u32 = 61;
+const RANK_SHIFT: u32 = 61;
 
 impl Ranked {
-    fn new(spare: EvictionRank, serial: Serial) -> Self {
-        Self((spare as u64) << SPARE_SHIFT | serial.0)
+    fn new(rank: EvictionRank, serial: Serial) -> Self {
+        Self((rank as u64) << RANK_SHIFT | serial.0)
     }
 
-    fn is(self, spare: EvictionRank) -> bool {
-        self.0 >> SPARE_SHIFT == spare as u64
+    fn is(self, rank: EvictionRank) -> bool {
+        self.0 >> RANK_SHIFT == rank as u64
     }
 
     fn serial(self) -> Serial {
-        Serial(self.0 & ((1 << SPARE_SHIFT) - 1))
+        Serial(self.0 & ((1 << RANK_SHIFT) - 1))
     }
 }
 
@@ -34,7 +38,7 @@ impl Ranked {
 enum Quota {
     #[default]
     Nothing,
-    /// Most have one entry, which needs no allocation.
+    /// Most sources have a single entry, which needs no allocation.
     One(Ranked),
     Many(Box<Entries>),
 }
@@ -47,11 +51,12 @@ struct Entries {
     new: u32,
 }
 
-/// Networks by how much they have, and by the age of what they would give: each is found by the
-/// entry that would go. An address decides nothing, so none is made up to have others go.
+/// Networks ordered by their number of entries, and then by the serial of their victim. The address
+/// is not part of the key, so an attacker cannot choose an address that makes other networks lose
+/// ties.
 type NetworkRanking = SortedSet<(u32, Serial)>;
 
-/// The place of a network in the two rankings.
+/// The keys of one network in the two rankings of [`Quotas`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct NetworkRanks {
     most: Option<(u32, Serial)>,
@@ -100,7 +105,7 @@ impl Quota {
 
     /// Returns the entry to evict: the newest client of the highest rank or, in a table without
     /// clients, the oldest entry.
-    fn spare(&self) -> Option<Serial> {
+    fn victim(&self) -> Option<Serial> {
         let all = match self {
             Self::Nothing => return None,
             Self::One(entry) => return Some(entry.serial()),
@@ -113,7 +118,7 @@ impl Quota {
         if !last.is(EvictionRank::New) {
             return Some(last.serial());
         }
-        // One that was reported goes as readily as a new one, so the newer of the two goes.
+        // Reported and new clients have the same priority, so evict whichever is newer.
         let before = all.before(Ranked::new(EvictionRank::New, Serial(0)));
         let reported = before.filter(|entry| entry.is(EvictionRank::Reported));
         Some(reported.map_or(last.serial(), |reported| last.serial().max(reported.serial())))
@@ -126,20 +131,20 @@ impl Quota {
             Self::Many(entries) => (entries.new, entries.all.last()),
         };
         NetworkRanks {
-            most: self.spare().map(|spare| (self.len(), spare)),
+            most: self.victim().map(|victim| (self.len(), victim)),
             most_new: last.filter(|_| new > 0).map(|last| (new, last.serial())),
         }
     }
 }
 
-/// The entries of one table.
+/// The entries of one table, grouped by source and network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Quotas {
-    /// By the number of their quota key.
+    /// The entries of each source and network, by [`QuotaKey::number`].
     held: BTreeMap<u64, Quota>,
-    /// The networks by all that they have.
+    /// The networks, by their number of entries.
     most: NetworkRanking,
-    /// The networks by their clients that are silent and never had a partner.
+    /// The networks, by their number of silent clients that have never had a partner.
     most_new: NetworkRanking,
     len: u64,
 }
@@ -160,12 +165,12 @@ impl Quotas {
         self.len = self.len + u64::from(new.is_some()) - u64::from(old.is_some());
         let network = network_of(source);
         for holder in source.holders().map(QuotaKey::number) {
-            let share = self.held.entry(holder).or_default();
-            let before = share.ranks();
-            old.inspect(|spare| share.remove(Ranked::new(*spare, serial)));
-            new.inspect(|spare| share.insert(Ranked::new(*spare, serial)));
-            let now = share.ranks();
-            if share.len() == 0 {
+            let quota = self.held.entry(holder).or_default();
+            let before = quota.ranks();
+            old.inspect(|rank| quota.remove(Ranked::new(*rank, serial)));
+            new.inspect(|rank| quota.insert(Ranked::new(*rank, serial)));
+            let now = quota.ranks();
+            if quota.len() == 0 {
                 self.held.remove(&holder);
             }
             if holder == network {
@@ -181,17 +186,17 @@ impl Quotas {
 
     /// Returns the number of entries under a quota key.
     pub(in crate::registry) fn of(&self, holder: QuotaKey) -> u64 {
-        self.held.get(&holder.number()).map_or(0, |share| share.len().into())
+        self.held.get(&holder.number()).map_or(0, |quota| quota.len().into())
     }
 
     /// Returns the entry to evict under a quota key.
-    pub(in crate::registry) fn spare(&self, holder: QuotaKey) -> Option<Serial> {
-        self.held.get(&holder.number())?.spare()
+    pub(in crate::registry) fn victim(&self, holder: QuotaKey) -> Option<Serial> {
+        self.held.get(&holder.number())?.victim()
     }
 
-    /// Returns the client to evict from the network with the most. Ties go to the newcomer's
-    /// network, then to the one with the newest client. The `tip` that the newcomer will link to is
-    /// spared while another network has as many.
+    /// Returns the victim of the network with the most clients. In a tie, the newcomer's own
+    /// network loses a client, or else the network whose victim is newest. The `tip`, which the
+    /// newcomer will link with, is spared if another network has as many clients.
     pub(in crate::registry) fn newest_of_most(
         &self,
         newcomer: Source,
@@ -199,21 +204,21 @@ impl Quotas {
     ) -> Option<Serial> {
         let own = self.ranks(newcomer).most;
         let (most, last) = self.most.last()?;
-        let is_other = |(_, spare): &(u32, Serial)| Some(*spare) != tip;
+        let is_other = |(_, victim): &(u32, Serial)| Some(*victim) != tip;
         let mut newest = self.most.from((most, Serial(0))).rev();
         pick(&self.most, own.filter(is_other), newest.find(is_other)).or(Some(last))
     }
 
-    /// Returns the newest client that is silent and never had a partner, of the network that has
-    /// the most such ones; of equal ones of that of the newcomer, or else of the one whose client
-    /// is the newest.
+    /// Returns the newest silent client that has never had a partner, from the network with the
+    /// most such clients. Ties are broken as in [`Self::newest_of_most`], without regard to the
+    /// tip.
     pub(in crate::registry) fn newest_of_most_new(&self, newcomer: Source) -> Option<Serial> {
         let own = self.ranks(newcomer).most_new;
         pick(&self.most_new, own, self.most_new.last())
     }
 
-    /// Returns the entry to evict from a table without clients: the oldest of the network with the
-    /// most. Ties go to the newcomer's network, then to the oldest entry.
+    /// Returns the oldest entry of the network with the most entries. In a tie, the newcomer's own
+    /// network loses an entry, or else the network whose entry is oldest.
     pub(in crate::registry) fn oldest_of_most(&self, newcomer: Option<Source>) -> Option<Serial> {
         let own = newcomer.and_then(|newcomer| self.ranks(newcomer).most);
         let (most, _) = self.most.last()?;
@@ -233,8 +238,8 @@ fn replace(
     }
 }
 
-/// Returns the offer of the newcomer's own network, if that is among those that have the most, or
-/// else the offer of this other one.
+/// Returns the victim of the newcomer's `own` network if that network ties for the most entries,
+/// and otherwise the victim in `other`.
 fn pick(
     ranking: &NetworkRanking,
     own: Option<(u32, Serial)>,
@@ -242,7 +247,7 @@ fn pick(
 ) -> Option<Serial> {
     let (most, _) = ranking.last()?;
     let own = own.filter(|(has, _)| *has == most);
-    own.or(other).map(|(_, spare)| spare)
+    own.or(other).map(|(_, victim)| victim)
 }
 
 fn network_of(source: Source) -> u64 {

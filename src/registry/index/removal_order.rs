@@ -16,14 +16,14 @@ use crate::{
 /// The records that have changed since some moment.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct ChangedRecords {
-    /// Those of before, as they were then.
+    /// The changed records that already existed at that moment, with their values at that moment.
     before: BTreeMap<Serial, Box<Record>>,
     /// Records from this serial on are new.
     new: Serial,
 }
 
 impl ChangedRecords {
-    /// Begins where `next` is the serial of the next record.
+    /// Starts tracking. `next` is the serial that the next new record will get.
     pub(in crate::registry) fn since(next: Serial) -> Self {
         Self { before: BTreeMap::new(), new: next }
     }
@@ -35,7 +35,7 @@ impl ChangedRecords {
         }
     }
 
-    /// Returns each record as it was; `None` for one that is new.
+    /// Returns each changed record with its earlier value, or with `None` if the record is new.
     pub(in crate::registry) fn all(
         self,
         records: &Table<Record>,
@@ -46,49 +46,54 @@ impl ChangedRecords {
 }
 
 impl Registry {
-    /// Notes that a record has changed, and how it was before if it is not new.
+    /// Notes that a record has changed. `before` is its previous value, or `None` if it is new.
     pub(in crate::registry) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
         let record = self.image.records.get(serial);
         let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
-        self.soonest = deadline.map_or(self.soonest, |(at, _)| self.soonest.min(at));
+        self.earliest_touched_deadline = deadline
+            .map_or(self.earliest_touched_deadline, |(at, _)| {
+                self.earliest_touched_deadline.min(at)
+            });
         if let Some(before) = before {
             self.touched.keep(serial, before);
         }
     }
 
-    /// Has the orders follow all that was touched.
-    pub(in crate::registry) fn reorder(&mut self) {
+    /// Brings the expiry and eviction orders up to date with all touched records.
+    pub(in crate::registry) fn update_removal_orders(&mut self) {
         let records = &self.image.records;
         let next = ChangedRecords::since(self.image.meta.next_serial);
         for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
             let now = records.get(serial);
-            self.index.reorder(serial, before.as_deref(), now, &self.image.meta);
+            self.index.update_removal_orders(serial, before.as_deref(), now, &self.image.meta);
             if let Some(before) = before {
                 self.changed.keep(serial, &before);
             }
         }
-        self.soonest = Timestamp(u64::MAX);
+        self.earliest_touched_deadline = Timestamp(u64::MAX);
     }
 
-    /// Returns the first deadline up to `now`.
+    /// Returns the earliest deadline, if it is due at `now`.
     pub(in crate::registry) fn next_due(&mut self, now: Timestamp) -> Option<(Timestamp, Timer)> {
         let is_due = |first: Option<(Timestamp, _)>| first.is_some_and(|(at, _)| at <= now);
-        if self.soonest <= now || is_due(self.index.timers.first()) {
-            self.reorder(); // it may have moved
+        if self.earliest_touched_deadline <= now || is_due(self.index.timers.first()) {
+            // A touched record may have gained or lost a deadline that is due.
+            self.update_removal_orders();
         }
         self.index.timers.first().filter(|(at, _)| *at <= now)
     }
 
-    /// Returns the most entries that a share may lack, because it has not followed yet.
-    pub(in crate::registry) fn unordered(&self) -> u64 {
+    /// Returns an upper bound for the number of entries that the quotas have not counted yet.
+    pub(in crate::registry) fn uncounted_entries_max(&self) -> u64 {
         let new = self.image.meta.next_serial.0 - self.touched.new.0;
         new + self.touched.before.len() as u64
     }
 }
 
 impl Index {
-    /// Follows the change of one record; `None` stands for "not there".
-    pub(in crate::registry) fn reorder(
+    /// Updates the deadline and the quota entries of one record. `old` is `None` for an insertion,
+    /// and `new` for a removal.
+    pub(in crate::registry) fn update_removal_orders(
         &mut self,
         serial: Serial,
         old: Option<&Record>,
@@ -100,14 +105,14 @@ impl Index {
             was.inspect(|(at, timer)| self.timers.remove(*at, *timer));
             is.inspect(|(at, timer)| self.timers.insert(*at, *timer));
         }
-        let shares = match old.or(new) {
+        let quotas = match old.or(new) {
             Some(Record::Client(_)) => {
-                follow(&mut self.abandoned_shares, serial, [old, new], abandoned_share_of);
-                &mut self.client_shares
+                follow(&mut self.abandoned_quotas, serial, [old, new], abandoned_quota_entry_of);
+                &mut self.client_quotas
             }
-            Some(Record::Caller(_)) => &mut self.caller_shares,
-            Some(Record::Answer(_)) => &mut self.answer_shares,
-            Some(Record::Peer(_)) => &mut self.peer_shares,
+            Some(Record::Caller(_)) => &mut self.caller_quotas,
+            Some(Record::Answer(_)) => &mut self.answer_quotas,
+            Some(Record::Peer(_)) => &mut self.peer_quotas,
             Some(
                 Record::Account(_)
                 | Record::Attributes(_)
@@ -118,25 +123,25 @@ impl Index {
             )
             | None => return,
         };
-        follow(shares, serial, [old, new], share_of);
+        follow(quotas, serial, [old, new], quota_entry_of);
     }
 }
 
-/// Moves a record within `shares`, given its old and its new state.
+/// Moves a record within `quotas`, given its old and its new value.
 fn follow(
-    shares: &mut Quotas,
+    quotas: &mut Quotas,
     serial: Serial,
     states: [Option<&Record>; 2],
-    share_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,
+    quota_entry_of: impl Fn(&Record) -> Option<(Source, EvictionRank)>,
 ) {
-    let [was, is] = states.map(|record| share_of(record?));
+    let [was, is] = states.map(|record| quota_entry_of(record?));
     if was != is {
-        was.inspect(|(source, spare)| shares.change(*source, serial, Some(*spare), None));
-        is.inspect(|(source, spare)| shares.change(*source, serial, None, Some(*spare)));
+        was.inspect(|(source, rank)| quotas.change(*source, serial, Some(*rank), None));
+        is.inspect(|(source, rank)| quotas.change(*source, serial, None, Some(*rank)));
     }
 }
 
-fn abandoned_share_of(record: &Record) -> Option<(Source, EvictionRank)> {
+fn abandoned_quota_entry_of(record: &Record) -> Option<(Source, EvictionRank)> {
     record.client().filter(|client| client.is_abandoned).map(|it| (it.source, EvictionRank::Aging))
 }
 
@@ -168,10 +173,10 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
     }
 }
 
-/// Returns the source that a record counts against, and its rank among those of that source.
-fn share_of(record: &Record) -> Option<(Source, EvictionRank)> {
+/// Returns the source whose quota a record counts towards, and the record's eviction rank.
+fn quota_entry_of(record: &Record) -> Option<(Source, EvictionRank)> {
     match record {
-        Record::Client(client) => Some((client.source, client.spare())),
+        Record::Client(client) => Some((client.source, client.eviction_rank())),
         Record::Caller(Caller { source, .. })
         | Record::Answer(Answer { source, .. })
         | Record::Peer(Peer { source, .. }) => Some((*source, EvictionRank::Aging)),

@@ -1,5 +1,8 @@
 //! Advances log time and expires deadlines, and detaches the sessions of an instance that starts a
 //! new incarnation.
+//!
+//! Log time never goes back. Each deadline is processed at its own time and settled before the next
+//! deadline, so the result does not depend on how often the leader proposes a tick.
 
 use super::members::FAILOVER_GRACE_MS;
 use crate::{
@@ -10,12 +13,13 @@ use crate::{
     },
 };
 
-/// How often one deadline may be due in a row. A few stand for several things, such as a client's
-/// two requests. One that stays would stop every instance that applies the entry.
+/// The most times in a row that the same deadline may be due; debug builds assert this. A few
+/// repeats are normal, because a deadline can stand for several things, such as a client's two
+/// requests. A deadline that never went away would hang every instance that applies the entry.
 const REPEATS_MAX: u32 = 100;
 
 impl Registry {
-    /// Moves log time on and carries out every deadline that has passed, in their order.
+    /// Advances log time to `at`, and processes every deadline up to then, in order.
     pub(in crate::registry) fn advance(&mut self, at: Timestamp) {
         let now = self.now().max(at);
         let (mut last, mut repeats) = (None, 0);
@@ -23,19 +27,21 @@ impl Registry {
             repeats = if last.replace(due) == Some(due) { repeats + 1 } else { 0 };
             debug_assert!(repeats < REPEATS_MAX, "a deadline that is carried out goes: {due:?}");
             self.image.meta.now = self.now().max(deadline);
-            // What is free by now may be paired, before what else is due at the same time.
+            // Requests that become free at this time (rule 11) do so before any other deadline of
+            // the same time is processed.
             let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
             for timer in free.collect::<Vec<_>>() {
                 if let Timer::Free(ask) = timer {
-                    self.free(ask);
+                    self.expire_id_window(ask);
                 }
             }
             match timer {
-                Timer::Ask(ask) => self.expire(ask),
-                Timer::Forget(serial) => self.forget(serial),
-                Timer::Gather(left) => self.gather(left),
-                Timer::Front(tail) => self.front(tail),
-                Timer::Free(_) => {} // above
+                Timer::Ask(ask) => self.expire_request(ask),
+                Timer::Forget(serial) => self.expire_record(serial),
+                Timer::Gather(left) => self.expire_head_window(left),
+                Timer::Front(tail) => self.expire_tail_window(tail),
+                // Handled by the loop above.
+                Timer::Free(_) => {}
             }
             self.settle();
             self.extend_feed();
@@ -44,35 +50,41 @@ impl Registry {
     }
 
     /// A pending request times out. A client has one deadline for both of its requests.
-    fn expire(&mut self, at: PendingRef) {
+    fn expire_request(&mut self, at: PendingRef) {
         let at = match at {
             PendingRef::Side(serial, _) => {
                 let asks = [Part::Tail, Part::Head].map(|part| PendingRef::Side(serial, part));
-                let until =
-                    |at: &PendingRef| self.ask(*at).map_or(Timestamp(u64::MAX), |ask| ask.until);
+                let until = |at: &PendingRef| {
+                    self.pending_request(*at).map_or(Timestamp(u64::MAX), |ask| ask.until)
+                };
                 asks.into_iter().min_by_key(until).unwrap_or(at)
             }
             PendingRef::Caller(_) => at,
         };
-        let Some(ask) = self.ask(at) else { return };
+        let Some(ask) = self.pending_request(at) else { return };
         let why = match (&ask.line, &ask.request) {
-            // Its instance would have reported it if the offer had been acknowledged.
-            (ConnectionState::Offered(_), _) if self.lives(ask.session) => Ended::HungUp,
+            // The instance is still running, so it would have reported an acknowledgement. The
+            // client has therefore not accepted the offer.
+            (ConnectionState::Offered(_), _) if self.is_current_incarnation(ask.session) => {
+                Ended::HungUp
+            }
             (_, Request::Connect) => Ended::Expired(Asked::Connect),
             (_, Request::Reconnect(_)) => Ended::Expired(Asked::Reconnect),
         };
-        self.give_up(at, why);
+        self.end_request_and_release(at, why);
     }
 
     /// Returns whether a session belongs to the current incarnation of its instance.
-    pub(in crate::registry) fn lives(&self, session: SessionId) -> bool {
+    pub(in crate::registry) fn is_current_incarnation(&self, session: SessionId) -> bool {
         self.incarnation(session.instance) <= session.incarnation
     }
 
-    /// A record reaches the end of its time.
-    fn forget(&mut self, serial: Serial) {
+    /// Handles the expiry deadline of a record. A client that is evidently alive is refreshed
+    /// instead of removed.
+    fn expire_record(&mut self, serial: Serial) {
         if let Some(session) = self.session_of(serial) {
-            return self.mark_active(serial, session); // a session that stays is as good as a word
+            // An open session shows that the client is alive.
+            return self.mark_active(serial, session);
         }
         if self.is_vouched_for(serial) {
             let now = self.now();
@@ -89,7 +101,7 @@ impl Registry {
             Some(Record::Account(account)) => return self.time_out_member(account.client),
             Some(Record::Room(room)) => return self.expire_in_room(Room::clone(room)),
             Some(Record::Replaced(_)) => return drop(self.remove(serial)),
-            // They have no end of their own.
+            // These records have no expiry deadline.
             Some(
                 Record::Attributes(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
             )
@@ -99,13 +111,15 @@ impl Registry {
         self.note(RegistryEvent { about, session: None, what: EventKind::Forgotten(what) });
     }
 
-    /// Starts a new incarnation of an instance, and detaches all requests of earlier ones.
+    /// Starts a new incarnation of an instance, which ends the sessions of its earlier
+    /// incarnations. Their requests and memberships are kept for a while, so that the clients can
+    /// resume (rules 17, 28 and 29).
     pub(in crate::registry) fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
         let known = self.image.meta.instances.entry(instance).or_default();
         if incarnation <= known.incarnation {
             return;
         }
-        let known_life = std::mem::replace(&mut known.incarnation, incarnation);
+        let previous_incarnation = std::mem::replace(&mut known.incarnation, incarnation);
         known.batches_through = 0;
         let first = SessionId { instance, incarnation: Incarnation(0), connection: 0 };
         let asks: Vec<_> = self
@@ -119,10 +133,11 @@ impl Registry {
         for ask in asks {
             self.detach(ask);
         }
-        if known_life > Incarnation(0) {
+        // An instance's first start is not a failure.
+        if previous_incarnation > Incarnation(0) {
             self.begin_recovery();
         }
-        let gone = self.index.accounts.sessions_of(instance, known_life);
+        let gone = self.index.accounts.sessions_of(instance, previous_incarnation);
         for (session, client) in gone.collect::<Vec<_>>() {
             self.end_session(client, session);
             self.excuse(client, self.grace_end());

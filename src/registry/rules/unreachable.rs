@@ -1,7 +1,8 @@
 //! Places a newcomer between two neighbours that cannot reach each other (rule 27).
 //!
-//! Behind the tip it would extend the half of the chain that is split off, and might find no path
-//! to the tip either. In the gap it may reach both. No link ends, so no report displaces a client.
+//! Behind the tip, the newcomer would only extend the half of the chain that is split off, and
+//! might not reach the tip either. In the gap it may reach both neighbours and so reconnect the
+//! chain. No link ends for this, so a false report cannot displace a client.
 
 use crate::{
     base::ids::{ChainName, Part},
@@ -16,16 +17,17 @@ pub(in crate::registry) struct UnreachableGap {
 }
 
 impl Registry {
-    /// If the path's last gap is between unreachable neighbours, cuts off the later one and all
-    /// behind it, so that the next client joins in the gap. [`Self::close_gap`] must follow.
+    /// If the path's last gap is between unreachable neighbours, cuts off the later neighbour and
+    /// all clients behind it, so that the next client joins in the gap. [`Self::close_gap`] must
+    /// follow.
     pub(in crate::registry) fn open_gap(&mut self, chain: &ChainName) -> Option<UnreachableGap> {
-        let known = self.chain(chain).filter(|known| known.doubts > 0)?;
+        let known = self.chain(chain).filter(|known| known.hold_downs > 0)?;
         let (_, tip) = known.path_ends()?;
         let (later, Part::Tail) = known.next_request((tip, Part::Head), false)? else {
             return None;
         };
         let earlier = known.neighbour(later, Part::Tail)?;
-        self.ask(PendingRef::Side(earlier, Part::Head))?;
+        self.pending_request(PendingRef::Side(earlier, Part::Head))?;
         self.hold_down_between(earlier, later)?;
         if !self.has_ice(earlier) && !self.has_ice(later) {
             return None;
@@ -43,7 +45,7 @@ impl Registry {
     ) {
         let Some(UnreachableGap { earlier, later }) = gap else { return };
         let head = PendingRef::Side(earlier, Part::Head);
-        self.engage(head, PendingRef::Side(newcomer, Part::Tail), LinkedBy::Join);
-        self.put_back(chain, later);
+        self.link_or_offer(head, PendingRef::Side(newcomer, Part::Tail), LinkedBy::Join);
+        self.reattach_run(chain, later);
     }
 }

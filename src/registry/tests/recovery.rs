@@ -1,4 +1,5 @@
-//! The extension of a recovery (rule 39), which needs more members than a script can show.
+//! Tests the extension of a recovery (rule 39), which needs more members than a golden script can
+//! show.
 
 use super::*;
 
@@ -40,8 +41,8 @@ impl RestartedCrowd {
         session
     }
 
-    /// Returns the second of the first departure. In each second, `returning` names the members
-    /// that resume, and then the instance may report that it is behind.
+    /// Returns the second in which the first membership ends. In each second, the members that
+    /// `returning` names resume. Then, if `is_behind`, the instance reports that it is behind.
     fn first_departure<I: Iterator<Item = u32>>(
         mut self,
         is_behind: bool,
@@ -78,7 +79,7 @@ fn memberships_last_until_a_grace_after_the_last_return() {
 }
 
 #[test]
-fn neither_a_flood_nor_a_trickle_nor_reconnecting_members_keep_the_dead() {
+fn floods_trickles_and_repeated_resumes_keep_no_dead_member() {
     let crowd = RestartedCrowd::new(401, Rules::V9);
     assert_eq!(crowd.clone().first_departure(true, |_| 0..0), 30, "a flood");
     assert_eq!(crowd.clone().first_departure(false, ten_a_second(401)), 30, "no overload");

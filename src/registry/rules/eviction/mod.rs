@@ -9,65 +9,74 @@ use crate::{
     base::ids::{ChainName, QuotaKey, SessionId, Source},
     registry::{
         Cause, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent, Serial,
-        index::quotas::Quotas, policy::NETWORK_SHARES,
+        index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
-/// The most entries that give way to one newcomer: one in the common case, and two if a table
-/// holds more than it may, as after a change of settings, so that it comes down to its bound in the
-/// end.
+/// The most entries that one newcomer evicts. Normally one eviction is enough. The second lets a
+/// table that is over its limit, for example after the limit was lowered, shrink gradually.
 const EVICTIONS_MAX: usize = 2;
 
-/// The bound that a newcomer would exceed.
+/// The limit that a newcomer would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Over {
-    /// The share of one source or network.
-    Share(QuotaKey),
-    /// The table.
-    Whole,
+enum ExceededLimit {
+    /// The quota of one source or IPv6 /48.
+    Quota(QuotaKey),
+    /// The size limit of the whole table.
+    Table,
 }
 
-/// Returns the bound that one more entry from `source` exceeds, in a table of `whole` entries of
-/// which each source may have `each`. While the table is no more than half full, no source is
-/// bounded. The shares may lack `more` entries of any source.
+/// Returns the limit that one more entry from `source` would exceed, if any. The table may hold
+/// `table_max` entries, and each source `source_max`. Quotas apply only while the table is more
+/// than half full, and never to local sources. `more` is the number of entries, of any source, that
+/// `quotas` may not have counted yet.
 ///
-/// A bound is one at least, so what is over it holds something that can go.
-fn over(shares: &Quotas, source: Source, (whole, each): (u64, u64), more: u64) -> Option<Over> {
-    let (whole, each) = (whole.max(1), each.max(1));
-    if !source.is_local() && 2 * (shares.len() + more) > whole {
+/// A limit of 0 is treated as 1, so there is always an entry to evict when a limit is exceeded.
+fn exceeded_limit(
+    quotas: &Quotas,
+    source: Source,
+    (table_max, source_max): (u64, u64),
+    more: u64,
+) -> Option<ExceededLimit> {
+    let (table_max, source_max) = (table_max.max(1), source_max.max(1));
+    if !source.is_local() && 2 * (quotas.len() + more) > table_max {
         let narrow = QuotaKey::Source(source);
-        if shares.of(narrow) + more >= each {
-            return Some(Over::Share(narrow));
+        if quotas.of(narrow) + more >= source_max {
+            return Some(ExceededLimit::Quota(narrow));
         }
         let wide = source.site().map(QuotaKey::Network);
-        let is_full =
-            |wide: &QuotaKey| shares.of(*wide) + more >= each.saturating_mul(NETWORK_SHARES);
+        let is_full = |wide: &QuotaKey| {
+            quotas.of(*wide) + more >= source_max.saturating_mul(NETWORK_QUOTA_FACTOR)
+        };
         if let Some(wide) = wide.filter(is_full) {
-            return Some(Over::Share(wide));
+            return Some(ExceededLimit::Quota(wide));
         }
     }
-    (shares.len() + more >= whole).then_some(Over::Whole)
+    (quotas.len() + more >= table_max).then_some(ExceededLimit::Table)
 }
 
 impl Registry {
-    /// Has entries go until one more from `source` is none too many. `spare` finds what goes, and
-    /// `evict` takes it out.
+    /// Evicts entries until one more entry from `source` fits, but at most [`EVICTIONS_MAX`].
+    /// `victim` chooses an entry, and `evict` removes it.
     fn evict_if_full(
         &mut self,
         source: Source,
         bounds: (u64, u64),
-        shares: fn(&Self) -> &Quotas,
-        spare: impl Fn(&Self, Over) -> Option<Serial>,
+        quotas: fn(&Self) -> &Quotas,
+        victim: impl Fn(&Self, ExceededLimit) -> Option<Serial>,
         evict: impl Fn(&mut Self, Serial),
     ) {
         for _ in 0..EVICTIONS_MAX {
-            if over(shares(self), source, bounds, self.unordered()).is_none() {
+            // The counts are updated lazily. Skip the update if the entry fits even in the worst
+            // case.
+            if exceeded_limit(quotas(self), source, bounds, self.uncounted_entries_max()).is_none()
+            {
                 break;
             }
-            self.reorder();
-            let over = over(shares(self), source, bounds, 0);
-            let Some(spare) = over.and_then(|over| spare(self, over)) else { break };
-            evict(self, spare);
+            self.update_removal_orders();
+            let limit = exceeded_limit(quotas(self), source, bounds, 0);
+            let Some(victim) = limit.and_then(|limit| victim(self, limit)) else { break };
+            evict(self, victim);
         }
     }
 
@@ -79,70 +88,70 @@ impl Registry {
         chain: &ChainName,
     ) {
         let bounds = (self.policy().clients_max, self.policy().clients_per_source_max);
-        let spare = |registry: &Self, over| {
-            oldest(&registry.index.abandoned_shares, over, source).or_else(|| match over {
-                // The newest of all: clients that were linked long ago have no connection and are
-                // well, so one that floods the table behind an address of many pushes out what it
-                // has just made.
-                Over::Share(holder) => registry.index.client_shares.spare(holder),
-                Over::Whole => registry.client_to_evict(source, chain),
+        let victim = |registry: &Self, limit| {
+            oldest(&registry.index.abandoned_quotas, limit, source).or_else(|| match limit {
+                // Evict the newest client. Clients that were linked long ago are probably healthy,
+                // even without a connection. So an attacker who floods the table from a shared
+                // address evicts only its own latest clients.
+                ExceededLimit::Quota(holder) => registry.index.client_quotas.victim(holder),
+                ExceededLimit::Table => registry.client_to_evict(source, chain),
             })
         };
-        let evict = |registry: &mut Self, spare| {
-            registry.forget_client(spare, Cause::MadeRoom, Some(session));
+        let evict = |registry: &mut Self, victim| {
+            registry.forget_client(victim, Cause::MadeRoom, Some(session));
             registry.settle();
         };
-        self.evict_if_full(source, bounds, |it| &it.index.client_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.client_quotas, victim, evict);
     }
 
-    /// Returns the client to evict when the registry is full: one of the source with the most, so
-    /// that a flood harms only its sender. No other criterion is safe. A few connections can keep
-    /// clients waiting, so silence is no signal, and two hostile ends can get healthy clients
-    /// reported or cut off.
+    /// Returns the client to evict when the registry is full. It comes from the source with the
+    /// most never-linked silent clients, or else with the most clients, so that a flood harms only
+    /// its sender. Other criteria could be abused: a few connections can keep many clients waiting,
+    /// and two hostile clients can get healthy clients reported or cut off.
     fn client_to_evict(&self, source: Source, chain: &ChainName) -> Option<Serial> {
-        let shares = &self.index.client_shares;
-        // Where all have one client each the tip is the newest. If it went, no newcomer would ever
-        // be linked with the one before it.
+        let quotas = &self.index.client_quotas;
+        // Spare the tip. If every source has one client, the tip is the newest and would always be
+        // evicted, so no newcomer would ever find a client to link with.
         let path = self.index.chains.get(chain).and_then(|chain| chain.path_ends());
         let tip = path.map(|(_, tip)| tip);
-        shares.newest_of_most_new(source).or_else(|| shares.newest_of_most(source, tip))
+        quotas.newest_of_most_new(source).or_else(|| quotas.newest_of_most(source, tip))
     }
 
-    /// Evicts if necessary for one more request of a socket that no chain knows. The oldest goes,
-    /// because it is the least likely to be answered.
+    /// Evicts if necessary, so that one more caller fits. The oldest caller is evicted, because it
+    /// is the least likely to be matched.
     pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
-        let spare = |registry: &Self, over| oldest(&registry.index.caller_shares, over, source);
-        let evict = |registry: &mut Self, spare| {
-            registry.give_up(PendingRef::Caller(spare), Ended::MadeRoom);
+        let victim = |registry: &Self, limit| oldest(&registry.index.caller_quotas, limit, source);
+        let evict = |registry: &mut Self, victim| {
+            registry.end_request_and_release(PendingRef::Caller(victim), Ended::MadeRoom);
         };
-        self.evict_if_full(source, bounds, |it| &it.index.caller_shares, spare, evict);
+        self.evict_if_full(source, bounds, |it| &it.index.caller_quotas, victim, evict);
     }
 
-    /// Evicts if necessary for one more EMNet entry. The oldest goes: an entry is fetched soon
-    /// after its creation, or never.
+    /// Evicts if necessary, so that one more EMNet entry fits. The oldest entry is evicted, because
+    /// an entry is fetched soon after its creation or never.
     pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
-        let spare = |registry: &Self, over| oldest(&registry.index.peer_shares, over, source);
-        self.evict_if_full(source, bounds, |it| &it.index.peer_shares, spare, Self::evict);
+        let victim = |registry: &Self, limit| oldest(&registry.index.peer_quotas, limit, source);
+        self.evict_if_full(source, bounds, |it| &it.index.peer_quotas, victim, Self::evict);
     }
 
-    /// Has answers go until there are no more than may be: always the oldest of the source that
-    /// has the most, so that none pushes out those of others.
+    /// Evicts cached responses until the table is within its limit. Each eviction takes the oldest
+    /// response of the source that has the most, so that a flood evicts only its own responses.
     pub(in crate::registry) fn trim_answers(&mut self) {
-        let whole = self.policy().repairs_max.max(1);
-        if self.index.answer_shares.len() + self.unordered() > whole {
-            self.reorder();
+        let table_max = self.policy().repairs_max.max(1);
+        if self.index.answer_quotas.len() + self.uncounted_entries_max() > table_max {
+            self.update_removal_orders();
         }
-        while self.index.answer_shares.len() > whole
-            && let Some(spare) = self.index.answer_shares.oldest_of_most(None)
+        while self.index.answer_quotas.len() > table_max
+            && let Some(victim) = self.index.answer_quotas.oldest_of_most(None)
         {
-            self.evict(spare);
-            self.reorder();
+            self.evict(victim);
+            self.update_removal_orders();
         }
     }
 
-    /// Takes out an answer or an EMNet entry.
+    /// Evicts a cached response or an EMNet entry.
     fn evict(&mut self, serial: Serial) {
         let (about, what) = match self.remove(serial) {
             Some(Record::Answer(answer)) => (Some(answer.socket), Forgotten::Answer),
@@ -167,11 +176,11 @@ impl Registry {
     }
 }
 
-/// Returns the entry to evict where the oldest goes first.
-fn oldest(shares: &Quotas, over: Over, newcomer: Source) -> Option<Serial> {
-    match over {
-        Over::Share(holder) => shares.spare(holder),
-        Over::Whole => shares.oldest_of_most(Some(newcomer)),
+/// Returns the entry to evict from a table that evicts its oldest entries first.
+fn oldest(quotas: &Quotas, limit: ExceededLimit, newcomer: Source) -> Option<Serial> {
+    match limit {
+        ExceededLimit::Quota(holder) => quotas.victim(holder),
+        ExceededLimit::Table => quotas.oldest_of_most(Some(newcomer)),
     }
 }
 

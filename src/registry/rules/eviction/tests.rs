@@ -1,6 +1,6 @@
-//! One that floods the registry behind an address of many, and one that has a whole IPv6 /48: the
-//! clients that are served meanwhile, and afterwards. `cargo test crowd -- --nocapture` prints the
-//! figures.
+//! Tests eviction under two floods: from an IPv4 address that many honest users share, and from a
+//! whole IPv6 /48. Honest clients must be served during and after the floods.
+//! `cargo test crowd -- --ignored --nocapture` prints the figures.
 
 #![expect(clippy::print_stdout, reason = "the figures are for people")]
 
@@ -16,12 +16,12 @@ use crate::registry::*;
 
 const NAT: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 7));
 
-/// Returns a source of one of many other users.
+/// Returns the address of an unrelated user.
 fn elsewhere(number: u32) -> IpAddr {
     Ipv4Addr::from(0x0800_0000 + number).into()
 }
 
-/// Returns a source of the one that has the /48 2001:db8:7::.
+/// Returns an address in the `number`th /64 of the attacker's network, `2001:db8:7::/48`.
 fn of_site(number: u32) -> IpAddr {
     Ipv6Addr::from(0x2001_0db8_0007_0000_0000_0000_0000_0001 + (u128::from(number) << 64)).into()
 }
@@ -32,16 +32,16 @@ fn socket(number: u32, part: Part) -> Socket {
 }
 
 #[derive(Default)]
-struct EvictionQueue {
+struct FloodedRegistry {
     registry: Registry,
     clients: u32,
     sessions: u64,
     refused: u64,
-    /// The answers to each client's sockets, by its number.
+    /// The partner that each session was sent, for each socket.
     told: BTreeMap<(SessionId, Part), Socket>,
 }
 
-impl EvictionQueue {
+impl FloodedRegistry {
     fn session(&mut self) -> SessionId {
         self.sessions += 1;
         let (instance, incarnation) = (InstanceId(1), Incarnation(0));
@@ -65,7 +65,7 @@ impl EvictionQueue {
         }
     }
 
-    /// One more client joins.
+    /// Adds a client, and returns its number and its session.
     fn join(&mut self, source: IpAddr) -> (u32, SessionId) {
         let (number, session) = (self.clients, self.session());
         self.clients += 1;
@@ -83,8 +83,8 @@ impl EvictionQueue {
         self.registry.find(socket(number, Part::Head).endpoint()).is_some()
     }
 
-    /// Has the neighbours of a client of the NAT that has died ask for each other; whether they
-    /// are told.
+    /// Makes both neighbours of the dead client `gone` send RECONNECT. Returns whether each was
+    /// sent the other's address.
     fn mend(&mut self, gone: u32) -> bool {
         let sides = [(gone - 1, Part::Head), (gone + 1, Part::Tail)];
         let sessions = sides.map(|(number, part)| {
@@ -102,13 +102,14 @@ impl EvictionQueue {
 #[test]
 #[ignore = "slow"]
 fn a_crowd_behind_one_address_is_served_beside_floods() {
-    let mut crowd = EvictionQueue::default();
+    let mut crowd = FloodedRegistry::default();
     let policy = Policy { clients_max: 40_000, clients_per_source_max: 2_048, ..Policy::default() };
     crowd.apply(Command::SetPolicy(policy));
     let old: Vec<u32> = (0..10_000).map(|_| crowd.join(NAT).0).collect();
     let (mut beside, mut others) = (Vec::new(), Vec::new());
     for n in 0..12_000 {
-        crowd.join(NAT); // the one that floods
+        // The attacker behind the shared address.
+        crowd.join(NAT);
         crowd.join(of_site(n));
         match n % 24 {
             0 => beside.push(crowd.join(NAT)),
@@ -117,13 +118,13 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
         }
     }
     crowd.registry.check().unwrap();
-    let linked = |crowd: &EvictionQueue, newcomers: &[(u32, SessionId)]| {
+    let linked = |crowd: &FloodedRegistry, newcomers: &[(u32, SessionId)]| {
         let both = [Part::Tail, Part::Head];
         let has_both =
             |session: SessionId| both.iter().all(|part| crowd.told.contains_key(&(session, *part)));
         newcomers.iter().filter(|(_, session)| has_both(*session)).count()
     };
-    let known = |crowd: &EvictionQueue, numbers: &[u32]| {
+    let known = |crowd: &FloodedRegistry, numbers: &[u32]| {
         numbers.iter().filter(|number| crowd.is_known(**number)).count()
     };
     let numbers = |newcomers: &[(u32, SessionId)]| -> Vec<u32> {
@@ -131,10 +132,10 @@ fn a_crowd_behind_one_address_is_served_beside_floods() {
     };
     let (of_nat, elsewhere) = (linked(&crowd, &beside), linked(&crowd, &others));
     let kept = [&old, &numbers(&beside), &numbers(&others)].map(|numbers| known(&crowd, numbers));
-    let shares = &crowd.registry.index.client_shares;
+    let quotas = &crowd.registry.index.client_quotas;
     let held = [NAT, of_site(0)].map(|source| {
         let source = Source::of(source);
-        shares.of(source.site().map_or(QuotaKey::Source(source), QuotaKey::Network))
+        quotas.of(source.site().map_or(QuotaKey::Source(source), QuotaKey::Network))
     });
     let mended = (1..500).filter(|n| crowd.mend(n * 20)).count();
     println!(
