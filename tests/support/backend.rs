@@ -15,14 +15,14 @@ use super::{PATIENCE, Service, proofs::write_token};
 
 const SECRET: &str = "the secret of a back end, in a test";
 
-/// Writes the file of keys into a folder, and returns its path.
+/// Writes the file of access keys into a directory, and returns its path.
 pub fn keys_file(dir: &Path) -> String {
     let path = dir.join("access.keys");
     write_token(&path, SECRET);
     path.display().to_string()
 }
 
-/// Signs claims, by default for an hour.
+/// Returns an access token with these claims. It expires in an hour unless they set `exp`.
 pub fn sign(mut claims: Value) -> String {
     claims.as_object_mut().unwrap().entry("exp").or_insert(json!(clock::unix_seconds() + 3600));
     let parts = [json!({"alg": "HS256"}), claims];
@@ -31,6 +31,7 @@ pub fn sign(mut claims: Value) -> String {
     format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
 }
 
+/// Returns a back end's token for managing a chain, or all chains with `*`.
 pub fn manage(chain: &str) -> String {
     sign(json!({"chain": chain, "emnet": {"manage": true}}))
 }
@@ -59,7 +60,8 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Asks as another host does. With HTTP/1.0, a stream comes without chunks.
+    /// Sends a request with a foreign `Host` header, as a remote back end does. It uses HTTP/1.0,
+    /// so that a stream arrives without chunked encoding.
     pub fn to(at: SocketAddr, request: &str, token: &str, last_id: &str, body: &Value) -> Self {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let bearer = if token.is_empty() { "x-none:" } else { "authorization: Bearer" };
@@ -102,7 +104,7 @@ impl Reply {
         }
     }
 
-    /// Returns the next event that is no heartbeat, which must have this name.
+    /// Returns the next event other than a heartbeat, and asserts that it has this name.
     #[track_caller]
     pub fn expect(&mut self, name: &str) -> Value {
         let events = std::iter::from_fn(|| self.event()).take(15);
@@ -122,7 +124,8 @@ pub fn call(service: &Service, path: &str, body: &Value) -> (u16, Value) {
     Reply::to(service.address("HTTP"), &request, &manage("*"), "", body).json()
 }
 
-/// A keep-alive connection of a back end's pool. A lost connection is an error, and no panic.
+/// A keep-alive connection, as in a back end's pool. Its methods return an error if the connection
+/// is lost, instead of panicking.
 #[derive(Debug)]
 pub struct HttpConnection {
     stream: BufReader<TcpStream>,
@@ -170,7 +173,7 @@ impl HttpConnection {
     }
 }
 
-/// A client of protocol 2 with an access token. Its number stands for its secret and sockets.
+/// A protocol 2 client with an access token. Its secret and sockets are derived from a number.
 #[derive(Debug)]
 pub struct Player {
     pub id: String,
@@ -194,7 +197,7 @@ impl Player {
         Ok(player)
     }
 
-    /// Returns the next message of a kind, or the code of an error before it.
+    /// Returns the next message of this kind, or the code of an ERROR that arrives first.
     pub fn hear(&mut self, kind: &str) -> Result<Value, String> {
         loop {
             let message: Value = read_line(&mut self.stream).ok_or("closed")?.parse().unwrap();

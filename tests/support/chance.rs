@@ -1,34 +1,34 @@
-//! Chance that can be repeated.
+//! A seeded random number generator, so that a failing test can be replayed.
 
-/// A small generator of chance that its seed determines.
+/// A small pseudorandom generator (splitmix64). The same seed always gives the same numbers.
 #[derive(Clone, Debug)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// From `EMNETCHAIN_TEST_SEED`, or a new one; the seed is printed.
+    /// Uses the seed in `EMNETCHAIN_TEST_SEED`, or else a random seed, and prints it.
     pub fn new() -> Self {
         let seed = Self::given_seed().unwrap_or_else(Self::any_seed);
         eprintln!("EMNETCHAIN_TEST_SEED={seed}");
         Self(seed)
     }
 
-    /// From a seed that the caller prints.
+    /// Uses this seed without printing it.
     pub fn from_seed(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The seed in `EMNETCHAIN_TEST_SEED`.
+    /// Returns the seed in `EMNETCHAIN_TEST_SEED`, if that is set.
     pub fn given_seed() -> Option<u64> {
         let text = std::env::var("EMNETCHAIN_TEST_SEED").ok()?;
         Some(text.parse().expect("a number"))
     }
 
-    /// A seed that is drawn.
+    /// Returns a random seed from the operating system.
     pub fn any_seed() -> u64 {
         getrandom::u64().expect("the system has random numbers")
     }
 
-    /// The next number (splitmix64).
+    /// Returns the next 64 random bits.
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut word = self.0;
@@ -37,12 +37,12 @@ impl Chance {
         word ^ (word >> 31)
     }
 
-    /// The next number below `end`.
+    /// Returns a number in `0..end`.
     pub fn below(&mut self, end: usize) -> usize {
         usize::try_from(self.next() % end as u64).expect("below a usize")
     }
 
-    /// The same for a `u64`; 0 if `end` is.
+    /// As [`Self::below`], for a `u64`. Returns 0 if `end` is 0.
     pub fn under(&mut self, end: u64) -> u64 {
         self.next() % end.max(1)
     }
@@ -52,39 +52,39 @@ impl Chance {
         self.under(2) == 0
     }
 
-    /// The next number from `first` to `last`.
+    /// Returns a number in `first..=last`.
     pub fn between(&mut self, first: u64, last: u64) -> u64 {
         first + self.next() % (last - first + 1)
     }
 
-    /// True in `of` of 100 cases.
+    /// Returns true with a probability of `of` percent.
     pub fn percent(&mut self, of: u64) -> bool {
         self.next() % 100 < of
     }
 
-    /// One of several.
+    /// Returns a random element. Panics if there is none.
     pub fn pick<T: Clone>(&mut self, from: &[T]) -> T {
         from[self.below(from.len())].clone()
     }
 
-    /// One of several, if there are any.
+    /// Returns a random element, or `None` if there is none.
     pub fn pick_any<T: Clone>(&mut self, from: &[T]) -> Option<T> {
         (!from.is_empty()).then(|| self.pick(from))
     }
 
-    /// Another generator that this one determines.
+    /// Returns a new generator that is seeded from this generator.
     pub fn fork(&mut self) -> Self {
         Self(self.next())
     }
 
-    /// Puts them in any order.
+    /// Shuffles the items in place.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for end in (1..items.len()).rev() {
             items.swap(end, self.below(end + 1));
         }
     }
 
-    /// The same in any order.
+    /// Returns a shuffled copy of the items.
     pub fn shuffled<T: Clone>(&mut self, items: &[T]) -> Vec<T> {
         let mut items = items.to_vec();
         self.shuffle(&mut items);

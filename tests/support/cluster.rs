@@ -1,5 +1,5 @@
-//! Several instances as child processes that are one cluster. Their raft addresses stay the same
-//! over restarts, the others are picked by the system each time.
+//! Runs a cluster of instances as child processes. Their Raft addresses stay the same across
+//! restarts. The system picks their other ports at each start.
 
 use std::{
     net::SocketAddr,
@@ -23,7 +23,7 @@ pub struct Cluster {
     instances: Vec<Option<Service>>,
 }
 
-/// The value of `--initial-cluster` for these.
+/// Returns the value of `--initial-cluster` for members with these Raft addresses.
 pub fn member_list(raft: &[SocketAddr]) -> String {
     let members = (1..).zip(raft).map(|(id, address): (usize, _)| format!("{id}={address}"));
     members.collect::<Vec<_>>().join(",")
@@ -45,7 +45,7 @@ fn text(path: &Path) -> String {
 }
 
 impl Cluster {
-    /// Three instances, none of which runs.
+    /// Prepares three instances with these flags, without starting them.
     pub fn new(flags: &[&str]) -> Self {
         let raft: Vec<_> = (0..3).map(|_| free_address()).collect();
         let instances = raft.iter().map(|_| None).collect();
@@ -53,7 +53,7 @@ impl Cluster {
         Self { dir: TempDir::new().unwrap(), raft, flags, instances }
     }
 
-    /// Three instances that serve.
+    /// Starts three instances, and waits until they serve.
     pub fn start(flags: &[&str]) -> Self {
         let mut cluster = Self::new(flags);
         cluster.start_these(&[1, 2, 3]);
@@ -61,7 +61,7 @@ impl Cluster {
         cluster
     }
 
-    /// Has certificates made, which instances use that are started from now on.
+    /// Creates Raft TLS certificates, which every instance uses from its next start on.
     pub fn make_certificates(&self) {
         let made = Command::new(env!("CARGO_BIN_EXE_EMNetChain"))
             .args(["cluster", "certs", "--initial-cluster", &member_list(&self.raft)])
@@ -71,17 +71,17 @@ impl Cluster {
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     }
 
-    /// Where its certificates are.
+    /// Returns the directory of the certificates.
     pub fn certificates(&self) -> PathBuf {
         self.dir.path().join("certificates")
     }
 
-    /// The numbers of all instances.
+    /// Returns the ids of all instances.
     pub fn ids(&self) -> std::ops::RangeInclusive<usize> {
         1..=self.raft.len()
     }
 
-    /// Where the others reach an instance.
+    /// Returns the Raft address of an instance.
     pub fn raft(&self, id: usize) -> SocketAddr {
         self.raft[id - 1]
     }
@@ -104,7 +104,7 @@ impl Cluster {
         arguments
     }
 
-    /// Starts instances, in this order, over what they had before.
+    /// Starts these instances in order, each with its existing data directory.
     pub fn start_these(&mut self, ids: &[usize]) {
         for id in ids {
             let started = self.try_start(*id);
@@ -123,32 +123,32 @@ impl Cluster {
         self.put(id, started.unwrap_or_else(|(status, log)| panic!("{status}:\n{log}")));
     }
 
-    /// Starts an instance; its exit status and log if it ends before it listens.
+    /// Starts an instance. Returns its exit status and log if it exits before it listens.
     pub fn try_start(&self, id: usize) -> Result<Service, (ExitStatus, String)> {
         Service::try_start(&self.data_dir(id), self.arguments(id))
     }
 
-    /// An instance that runs.
+    /// Returns a running instance. Panics if it is down.
     pub fn at(&self, id: usize) -> &Service {
         self.instances[id - 1].as_ref().expect("it runs")
     }
 
-    /// The numbers of those that run.
+    /// Returns the ids of the running instances.
     pub fn running(&self) -> Vec<usize> {
         self.ids().filter(|id| self.instances[id - 1].is_some()).collect()
     }
 
-    /// kill -9
+    /// Kills an instance with SIGKILL.
     pub fn kill(&mut self, id: usize) {
         self.take(id).kill();
     }
 
-    /// Takes an instance out, to be ended by its new owner.
+    /// Hands a running instance to the caller, who is then responsible for stopping it.
     pub fn take(&mut self, id: usize) -> Service {
         self.instances[id - 1].take().expect("it runs")
     }
 
-    /// Takes an instance back that was started elsewhere.
+    /// Adopts an instance that the caller has started.
     pub fn put(&mut self, id: usize, service: Service) {
         self.instances[id - 1] = Some(service);
     }
@@ -163,7 +163,7 @@ impl Cluster {
         self.at(id).get("/readyz").0 == 200
     }
 
-    /// Waits until all that run can answer clients, and agree on their leader.
+    /// Waits until all running instances are ready, and agree on their leader.
     pub fn wait_ready(&self) {
         self.leader();
     }
@@ -181,21 +181,21 @@ impl Cluster {
         usize::try_from(id).unwrap()
     }
 
-    /// Those that run and do not lead.
+    /// Returns the ids of the running instances other than the leader.
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
         self.running().into_iter().filter(|id| *id != leader).collect()
     }
 
-    /// Waits until all that run have applied the same entries, and asserts that all of them made
-    /// the same registry of it.
+    /// Waits until all running instances have applied the same entries, and asserts that their
+    /// registries are equal.
     pub fn assert_equal_registries(&self) {
         let services: Vec<&Service> = self.running().into_iter().map(|id| self.at(id)).collect();
         assert_equal_registries(&services);
     }
 }
 
-/// As [`Cluster::assert_equal_registries`], for these.
+/// As [`Cluster::assert_equal_registries`], for these instances.
 pub fn assert_equal_registries(services: &[&Service]) {
     let digests = eventually("all have applied the same entries", || {
         let look = |service: &&Service| read_status(service, "/status?digest")["registry"].clone();
@@ -210,12 +210,12 @@ pub fn wait_for_clients(service: &Service, count: usize) {
     service.expect_metric("emnetchain_clients", count as f64);
 }
 
-/// Waits until an instance counts this number of asks.
+/// Waits until an instance counts this number of pending requests.
 pub fn wait_for_asks(service: &Service, count: usize) {
     service.expect_metric("emnetchain_asks", count as f64);
 }
 
-/// As [`chain`], each member through the instance that is picked for it.
+/// As [`chain`], but each member connects to the instance that `pick` returns.
 pub fn chain_through<'a>(members: &[Member], mut pick: impl FnMut() -> &'a Service) -> Client {
     let mut tip = chain(pick(), &members[..1]);
     for pair in members.windows(2) {

@@ -1,6 +1,6 @@
-//! Many clients at once that come back until they are told: they join, come back, repair, and ask
-//! about old repairs, while the service may be killed at any time. An answer that does not come is
-//! forgiven only if the service was really down.
+//! A concurrent workload of legacy clients, during which the service may be killed at any time. The
+//! clients join, resume, repair gaps and repeat old repairs, and retry until they are answered. A
+//! missing answer fails the test unless the service was really down.
 
 use std::{
     io::{Read, Write},
@@ -22,27 +22,30 @@ use super::{
 /// Deadlines that do not pass during a test, however busy the machine is.
 pub(crate) const UNHURRIED: [&str; 4] = ["--gather", "10min", "--resume-grace", "10min"];
 
-/// Has the service serve EMNet as well.
+/// The flags that enable the EMNet server.
 pub(crate) const EMNET: [&str; 2] = ["--emnet-addr", "127.0.0.1:0"];
 
-/// How many clients act at once. With fewer than two, none would meet.
+/// How many clients act at once. A single client would wait for a neighbour for ever.
 const WORKERS: usize = 6;
 
-/// How often the service may end between the two words to a client.
+/// How many times a joining client retries if it gets only the answer for its head, before it
+/// counts as the first of the chain.
 const WITHOUT_TAIL_MAX: usize = 3;
 
-/// How many ask again at once when all is over.
+/// How many clients resume concurrently in the final check.
 const ASKING_AGAIN: usize = 24;
 
-/// Lengthens the raft log by about `entries` that leave nothing behind. The service must have
-/// been started with [`EMNET`].
+/// Lengthens the Raft log by about `entries`, without leaving anything in the registry. The service
+/// must have been started with [`EMNET`].
 pub(crate) fn lengthen_log(service: &Service, entries: usize) {
     thread::scope(|scope| {
-        // As many as the proposer has in flight, so that each has its own entry.
+        // One thread for each proposal that can be in flight, so that each command gets its own
+        // entry.
         for _ in 0..PROPOSALS_IN_FLIGHT_MAX {
             scope.spawn(|| {
                 let mut client = Client::connect(service.address("EMNet"));
-                // What is added is asked for at once: wrong ids have to wait their turn.
+                // Look each id up right after adding it, because lookups of wrong ids are rate
+                // limited.
                 for _ in 0..entries.div_ceil(2 * PROPOSALS_IN_FLIGHT_MAX) {
                     client.send(r#"{"msg":"ADD_PEER","IP_Peer":"a"}"#);
                     let added: serde_json::Value = serde_json::from_str(&client.object()).unwrap();
@@ -62,7 +65,7 @@ enum Server {
     Repair,
 }
 
-/// One connection.
+/// One request on its own connection, and the answers to it.
 #[derive(Debug)]
 pub(crate) struct Talk<'a> {
     door: &'a dyn Door,
@@ -91,7 +94,7 @@ impl<'a> Talk<'a> {
         Ok(Self { door, place, request, stream, read: Vec::new() })
     }
 
-    /// The next object; `None` when the service closes.
+    /// Reads the next JSON object. Returns `None` if the service closes the connection.
     fn object(&mut self) -> Result<Option<String>, Lost> {
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'}') {
@@ -110,7 +113,7 @@ impl<'a> Talk<'a> {
         }
     }
 
-    /// Everything until the service closes.
+    /// Reads all answers until the service closes the connection.
     fn rest(&mut self) -> Result<String, Lost> {
         let mut all = String::new();
         while let Some(object) = self.object()? {
@@ -124,12 +127,12 @@ impl<'a> Talk<'a> {
     }
 }
 
-/// The clients.
+/// The workload's clients, and the state that their threads share.
 #[derive(Debug)]
 pub(crate) struct Crowd<'a> {
-    /// Where they go.
+    /// How the clients find the service.
     pub(crate) door: &'a dyn Door,
-    /// What they were told.
+    /// The record of the answers that they got.
     pub(crate) history: &'a History,
     next_member: AtomicU16,
     next_repair: AtomicU16,
@@ -138,7 +141,7 @@ pub(crate) struct Crowd<'a> {
     stopping: AtomicBool,
 }
 
-/// Ends a crowd's work, even when the test fails meanwhile.
+/// Stops the workload when dropped, even if the test is panicking.
 struct Stopping<'a>(&'a Crowd<'a>);
 
 impl Drop for Stopping<'_> {
@@ -151,7 +154,7 @@ impl Drop for Stopping<'_> {
 }
 
 impl<'a> Crowd<'a> {
-    /// Clients of a chain that no client has joined yet.
+    /// Creates a workload for a chain that is still empty.
     pub(crate) fn new(door: &'a dyn Door, history: &'a History) -> Self {
         Self {
             door,
@@ -164,8 +167,8 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// Has the clients at work while `drive` runs. At its end each was told all that it waited
-    /// for, except one last client, which is returned: the tip of the chain.
+    /// Runs the workload while `drive` runs. Afterwards every client has all its answers, except
+    /// the tip of the chain, which is returned with its open connection.
     pub(crate) fn work_while(
         &self,
         chance: &mut Chance,
@@ -183,7 +186,8 @@ impl<'a> Crowd<'a> {
     ) -> (Member, Talk<'a>) {
         self.stopping.store(false, Ordering::SeqCst);
         thread::scope(|scope| {
-            // Held to the end, for a test that fails here must not wait for clients that wait.
+            // Stop the clients even if the test panics here, or the scope would wait for them for
+            // ever.
             let _stopping = Stopping(self);
             self.active.store(WORKERS, Ordering::SeqCst);
             for mut chance in (0..WORKERS).map(|_| chance.fork()).collect::<Vec<_>>() {
@@ -198,7 +202,7 @@ impl<'a> Crowd<'a> {
             }
             drive();
             self.stopping.store(true, Ordering::SeqCst);
-            // Only the newest client still waits, for one more to come.
+            // Only the newest client may still be waiting, for a later neighbour.
             eventually("all others are told", || {
                 (self.active.load(Ordering::SeqCst) <= 1).then_some(())
             });
@@ -211,7 +215,7 @@ impl<'a> Crowd<'a> {
         self.connects.load(Ordering::SeqCst)
     }
 
-    /// Does one thing.
+    /// Performs one random action.
     fn act(&self, chance: &mut Chance) {
         match chance.below(20) {
             0..11 => self.join(),
@@ -236,7 +240,7 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// The sockets of a client that is new.
+    /// Returns the sockets for a new client.
     pub(crate) fn newcomer(&self) -> Member {
         Member(self.next_member.fetch_add(1, Ordering::SeqCst))
     }
@@ -257,8 +261,9 @@ impl<'a> Crowd<'a> {
         self.history.settle(member);
     }
 
-    /// While the client before it is away, the later one may be told first; and if the service ends
-    /// then, that looks as if no client were before. `without_tail` counts how often it did.
+    /// Sends one CONNECT, and reads the answers. While the earlier neighbour is disconnected, the
+    /// answer for the head may come first. If the service dies just then, the client looks like the
+    /// first of the chain. `without_tail` counts how often that has happened.
     fn try_join(&self, member: Member, without_tail: &mut usize) -> Result<(), Lost> {
         let mut talk = Talk::open(self.door, Server::Chain, member.connect())?;
         let mut parts = Vec::new();
@@ -279,7 +284,7 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// Takes an answer of the chain server down, and returns the part that it was about.
+    /// Records an answer of the chain server, and returns its part: "head" or "tail".
     fn hear(&self, member: Member, object: &str) -> &'static str {
         let (part, ip) = ["head", "tail"]
             .into_iter()
@@ -290,7 +295,7 @@ impl<'a> Crowd<'a> {
         part
     }
 
-    /// A client that knows its neighbours comes back, and is told the same again.
+    /// Repeats the CONNECT of a linked client, and asserts that it gets the same answers again.
     pub(crate) fn come_back(&self, member: Member) {
         let expected = self.history.expected(member);
         loop {
@@ -303,7 +308,7 @@ impl<'a> Crowd<'a> {
                     self.connects.fetch_add(1, Ordering::SeqCst);
                     return;
                 }
-                // What was told before the service went away must be right all the same.
+                // The service died midway. The answers up to then must still be correct.
                 Ok(answer) if expected.starts_with(&answer) => drop(talk.lost(&answer)),
                 Ok(answer) => {
                     let story = self.history.story(&[&member.head(), &member.tail()]);
@@ -315,8 +320,8 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// A client left, and its neighbours ask for each other: with the id that it gave them, or,
-    /// if it crashed, with ids of their own.
+    /// Repairs the gap that a client has left. Its neighbours use the repair id that it gave them
+    /// or, if it crashed, ids of their own.
     fn close(&self, gap: Gap, chance: &mut Chance) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
         let ids = match chance.below(3) {
@@ -331,7 +336,7 @@ impl<'a> Crowd<'a> {
         self.repair(Repair { requests, members: vec![gap.before, gap.after] });
     }
 
-    /// Two sockets that no chain knows find each other by an id.
+    /// Pairs two unknown sockets by a common repair id.
     fn pair_strangers(&self, chance: &mut Chance) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
         let id = format!("s{}", chance.next());
@@ -343,7 +348,7 @@ impl<'a> Crowd<'a> {
         self.repair(Repair { requests, members: Vec::new() });
     }
 
-    /// Both sides ask until both are told.
+    /// Sends the RECONNECTs of both sides, and retries until both are answered.
     fn repair(&self, repair: Repair) {
         let mut waiting: Vec<&(String, String)> = repair.requests.iter().collect();
         while !waiting.is_empty() {
@@ -363,8 +368,9 @@ impl<'a> Crowd<'a> {
         self.history.repaired(repair);
     }
 
-    /// Asks for all in one life of the service, for a client that is alone waits. Each life is
-    /// asked once: a request that the client has given up may be read after its second one.
+    /// Sends all requests to the same process of the service, because a request waits until its
+    /// partner's request arrives. No request is sent twice to one process, which might read the
+    /// abandoned first copy after the second.
     fn ask_together(&self, waiting: &[&(String, String)]) -> Result<Vec<Talk<'_>>, Lost> {
         let ask = |(id, socket): &(String, String)| {
             Talk::open(self.door, Server::Repair, reconnect(id, socket))
@@ -391,7 +397,7 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// Both sides of a finished repair ask again, and are told the same.
+    /// Repeats both requests of a finished repair, which must get the same answers.
     pub(crate) fn ask_about(&self, repair: &Repair) {
         for (id, socket) in &repair.requests {
             let ask = || {
@@ -404,14 +410,14 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// What was sent for this socket went astray.
+    /// Records that a request for this socket got no answer, if it may still take effect later.
     fn doubt(&self, socket: &str) {
         if self.door.may_deliver_late() {
             self.history.doubt(socket);
         }
     }
 
-    /// The last client, whose coming ends the waiting of the one before.
+    /// Joins one last client, which gives the waiting tip its later neighbour.
     fn last(&self) -> (Member, Talk<'a>) {
         let member = self.newcomer();
         self.history.announce(member);
@@ -424,14 +430,14 @@ impl<'a> Crowd<'a> {
     }
 }
 
-/// What stands in an answer in the place of the `\0` of a pattern.
+/// Returns the part of an answer that takes the place of `\0` in a pattern.
 fn field<'t>(answer: &'t str, pattern: &str) -> Option<&'t str> {
     let (before, after) = pattern.split_once('\0').expect("a pattern");
     answer.strip_prefix(before)?.strip_suffix(after)
 }
 
-/// Asserts that all are told the same again, that the chain is one path in the order of
-/// arrival, and that the service counts as many clients and links.
+/// The final check: every client gets the same answers again, the chain is one path in join order,
+/// and the service's metrics count as many clients and links as the history.
 pub(crate) fn assert_all_is_as_told(service: &Service, door: &dyn Door, history: &History) {
     let crowd = Crowd::new(door, history);
     let members = history.settled();
@@ -446,12 +452,12 @@ pub(crate) fn assert_all_is_as_told(service: &Service, door: &dyn Door, history:
     assert_totals(service, history, "at the end");
 }
 
-/// Asserts the service's own figures for a chain without gaps.
+/// Asserts that the service's metrics match the history, for a chain without gaps.
 pub(crate) fn assert_totals(service: &Service, history: &History, when: &str) {
     let figure = |name: &str| service.metric(&format!("emnetchain_{name}"));
     let linked = history.settled().len() + 1;
     let expected = [
-        // Those that left are cut off, and remembered.
+        // Clients that have left are cut off, but still in the registry.
         ("clients", linked + history.gone()),
         ("cut_off", history.gone()),
         ("links", linked - 1),

@@ -77,15 +77,15 @@ pub fn queries(name: &str) -> Vec<Query> {
 pub struct Prometheus {
     dir: TempDir,
     child: ChildGuard,
-    /// Paths to GET, for a thread that stays in the network of Prometheus.
+    /// Paths to GET. They go to a thread that stays in the network namespace of Prometheus.
     requests: mpsc::Sender<(String, mpsc::Sender<String>)>,
     /// Grafana's `$__rate_interval`.
     rate_interval: &'static str,
 }
 
 impl Prometheus {
-    /// Starts it in quick motion: it scrapes twice a second, and alerts wait 2 s. It knows no
-    /// instance yet.
+    /// Starts Prometheus with short intervals: it scrapes twice a second, and alerts fire after
+    /// 2 s. It has no targets yet.
     pub fn start() -> Self {
         let config = "\
             global: {scrape_interval: 500ms, scrape_timeout: 500ms, evaluation_interval: 500ms}\n\
@@ -107,7 +107,7 @@ impl Prometheus {
         prometheus
     }
 
-    /// `config` ends where the job's targets belong.
+    /// Starts Prometheus. `config` must end at the point where the scrape job's targets belong.
     fn spawn(config: &str, rules: &str, rate_interval: &'static str) -> Self {
         require(&["prometheus"]);
         let dir = TempDir::new().unwrap();
@@ -148,7 +148,8 @@ impl Prometheus {
         prometheus
     }
 
-    /// Tells it where the instances are; one that is down is looked for where it was.
+    /// Sets the cluster's instances as the targets. An instance that is down keeps its last address
+    /// in `known`.
     pub fn watch(&self, cluster: &Cluster, known: &mut [Option<SocketAddr>; 3]) {
         for id in cluster.running() {
             known[id - 1] = Some(cluster.at(id).address("HTTP"));
@@ -200,7 +201,8 @@ impl Prometheus {
         until(place, || self.panel(place), holds);
     }
 
-    /// The dashboard of one instance shows `node1`, and the others all instances.
+    /// Evaluates a panel's queries. The dashboard `instance` shows `node1`, and the other
+    /// dashboards show all instances.
     fn evaluate(&self, place: &str, endpoint: &str) -> Vec<Series> {
         let (name, _) = place.split_once(": ").expect("a dashboard and a title");
         let instance = if name == "instance" { "node1" } else { ".*" };
@@ -208,7 +210,7 @@ impl Prometheus {
         queries.retain(|query| query.place == place);
         let is_tile = queries.first().unwrap_or_else(|| panic!("no panel {place}")).is_tile;
         let mut all = Vec::new();
-        // Where a tile and a graph share a title, the first counts.
+        // If a tile and a graph share a title, only the first of the two panels is used.
         for query in queries.iter().filter(|query| query.is_tile == is_tile) {
             let results = self.query(endpoint, &self.interpolate(query, "emnetchain", instance));
             all.extend(results.iter().map(|result| series(result, &query.legend)));
@@ -292,7 +294,7 @@ fn point(sample: &Value) -> (f64, f64) {
     (sample[0].as_f64().unwrap(), sample[1].as_str().unwrap().parse().unwrap())
 }
 
-/// The rules with two seconds of patience instead of minutes.
+/// Returns the alert rules with every `for:` shortened to 2 s.
 fn quick(rules: &str) -> String {
     let shorten = |line: &str| match line.trim_start().starts_with("for: ") {
         true => format!("{}for: 2s\n", &line[..line.len() - line.trim_start().len()]),

@@ -1,4 +1,4 @@
-//! Programs that run to their end, within a bound.
+//! Runs a program to completion, with a timeout.
 
 use std::{
     io::Read,
@@ -9,12 +9,12 @@ use std::{
 
 use emnetchain::clock;
 
-/// The longest that a program may run; more than its own deadlines allow on a busy machine.
+/// The timeout. It is longer than any of the program's own deadlines, even on a busy machine.
 const RUNNING_MAX: Duration = Duration::from_secs(120);
 
-/// As [`Command::output`], but a program that hangs is ended and fails the test.
+/// As [`Command::output`], but a program that hangs is killed and fails the test.
 pub trait Finish {
-    /// Runs it to its end.
+    /// Runs the command to completion, and returns its output.
     fn finish(&mut self) -> Output;
 }
 
@@ -25,7 +25,7 @@ impl Finish for Command {
     }
 }
 
-/// What a program said by its end, whose output is piped.
+/// Waits for a child whose standard output and error are piped, and returns its output.
 pub fn output_of(mut child: Child) -> Output {
     let stdout = child.stdout.take().map(read_on).expect("piped");
     let stderr = child.stderr.take().map(read_on).expect("piped");
@@ -46,7 +46,7 @@ pub fn output_of(mut child: Child) -> Output {
     Output { status, stdout: read(stdout), stderr: read(stderr) }
 }
 
-/// Reads to the end, so that the program never waits for a reader.
+/// Reads a pipe to its end in a thread, so that the program never blocks on a full pipe.
 fn read_on(mut from: impl Read + Send + 'static) -> thread::JoinHandle<Vec<u8>> {
     thread::spawn(move || {
         let mut bytes = Vec::new();

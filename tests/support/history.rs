@@ -1,7 +1,8 @@
-//! Everything that clients were told, held against itself with every new word.
+//! Records every answer that legacy clients get, and checks each new answer against the earlier
+//! answers.
 //!
-//! A link exists here from the moment that either side was told of it. Only a repair that this test
-//! asked for may end one. So everything else that is told to a client, ever, must agree.
+//! A link exists here as soon as either side has been told of it. Only a repair that the test
+//! itself starts may end it, so every other answer must agree with the known links.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,16 +15,16 @@ use emnetchain::clock;
 
 use super::{Chance, Member, told};
 
-/// What clients were told.
+/// The answers that clients have got. The workload's threads share it.
 #[derive(Debug, Default)]
 pub(crate) struct History(Mutex<Words>);
 
-/// A link that ended with its middle, and its two sides.
+/// The two clients on either side of a client that has left.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Gap {
-    /// The client before the one that left.
+    /// The earlier neighbour of the client that left.
     pub(crate) before: Member,
-    /// The client after it.
+    /// Its later neighbour.
     pub(crate) after: Member,
 }
 
@@ -32,39 +33,39 @@ pub(crate) struct Gap {
 pub(crate) struct Repair {
     /// What each side sent: the id and its own socket.
     pub(crate) requests: [(String, String); 2],
-    /// Clients whose links it made, if the sockets were clients'.
+    /// The two clients that it linked. Empty for a pair of unknown sockets.
     pub(crate) members: Vec<Member>,
 }
 
 #[derive(Debug, Default)]
 struct Words {
-    /// How often clients were told anything.
+    /// The number of answers so far. It also serves as a logical clock.
     count: u64,
     /// Every socket that was ever announced.
     announced: BTreeSet<String>,
-    /// Socket by partner, in both directions.
+    /// The partner of each socket. Every link is in here twice, once for each end.
     partners: BTreeMap<String, String>,
-    /// The client that no other is before.
+    /// The first client of the chain.
     first: Option<u16>,
-    /// When each client announced itself first, and was first told anything.
+    /// For each client, the value of `count` when it was announced and at its first answer.
     lives: BTreeMap<u16, (u64, Option<u64>)>,
-    /// Clients that were told all they waited for.
+    /// The clients that have got all their answers, and have not left.
     settled: BTreeSet<u16>,
-    /// Clients that a worker is asking for or about.
+    /// The clients that a worker thread has reserved.
     busy: BTreeSet<u16>,
-    /// Settled clients that were told something since [`History::take_fresh`].
+    /// The settled clients that have got an answer since the last [`History::take_fresh`].
     fresh: BTreeSet<u16>,
-    /// Clients of which a request went astray. It may still arrive, so that we would not know what
-    /// to expect if they left.
+    /// The clients with an unanswered request that may still take effect. No gap is made at or
+    /// beside them, because its outcome would be unpredictable.
     doubtful: BTreeSet<u16>,
     /// How many clients left.
     gone: usize,
     repairs: Vec<Repair>,
-    /// Everything that was told, in this order.
+    /// Every answer, in order.
     journal: Vec<Word>,
 }
 
-/// That a socket was told its partner.
+/// One answer, which gave a socket its partner.
 #[derive(Debug)]
 struct Word {
     at: Instant,
@@ -74,7 +75,7 @@ struct Word {
 }
 
 impl Words {
-    /// What was told to and of these, a line for each word.
+    /// Lists the answers to or about these sockets, one per line, for a failure message.
     fn story(&self, sockets: &[&str]) -> String {
         let mut story = String::new();
         let concerns = |socket: &String| sockets.contains(&socket.as_str());
@@ -96,17 +97,16 @@ impl Words {
 
 impl History {
     fn words(&self) -> MutexGuard<'_, Words> {
-        // A thread that panicked with it has failed the test already; the others need not repeat
-        // that.
+        // Ignore poisoning: the thread that panicked has already failed the test.
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// How often clients were told anything.
+    /// Returns the number of answers so far.
     pub(crate) fn count(&self) -> u64 {
         self.words().count
     }
 
-    /// The longest time since then in which no client was told anything.
+    /// Returns the longest period after `since` in which no client got an answer.
     pub(crate) fn longest_silence(&self, since: Instant) -> Duration {
         let words = self.words();
         let told = words.journal.iter().map(|word| word.at).filter(|at| *at > since);
@@ -115,7 +115,7 @@ impl History {
         silences.max().expect("it has an end")
     }
 
-    /// A client is about to announce its sockets.
+    /// Records a new client, just before it sends its first CONNECT.
     pub(crate) fn announce(&self, member: Member) {
         let mut words = self.words();
         let now = words.count;
@@ -124,12 +124,13 @@ impl History {
         words.busy.insert(member.0);
     }
 
-    /// A stranger is about to name its socket.
+    /// Records an unknown socket, just before its first RECONNECT.
     pub(crate) fn announce_stranger(&self, socket: &str) {
         self.words().announced.insert(socket.to_owned());
     }
 
-    /// A socket was told its partner.
+    /// Records an answer that gave a socket its partner. Panics if it contradicts an earlier
+    /// answer.
     pub(crate) fn told(&self, socket: &str, partner: &str, request: &str) {
         let mut words = self.words();
         let [socket_, partner_, request] = [socket, partner, request].map(str::to_owned);
@@ -151,37 +152,37 @@ impl History {
         }
     }
 
-    /// What was told to and of these, a line for each word.
+    /// Lists the answers to or about these sockets, one per line, for a failure message.
     pub(crate) fn story(&self, sockets: &[&str]) -> String {
         self.words().story(sockets)
     }
 
-    /// A request for this socket went astray.
+    /// Records that a request for this socket got no answer, and may still take effect.
     pub(crate) fn doubt(&self, socket: &str) {
         if !is_stranger(socket) {
             self.words().doubtful.insert(owner(socket));
         }
     }
 
-    /// What a client must be told if it asks again, word for word.
+    /// Returns the exact answers that a client must get if it repeats its CONNECT.
     pub(crate) fn expected(&self, member: Member) -> String {
         self.words().expected(member)
     }
 
-    /// All clients that must be in the chain, and what each must be told, at one moment: a client
-    /// that leaves between two looks would seem to be one without neighbours.
+    /// Returns every client that must be in the chain, with its expected answers. Both are read
+    /// under one lock, because a client that left in between would seem to have no neighbours.
     pub(crate) fn settled_as_told(&self) -> Vec<(Member, String)> {
         let words = self.words();
         let settled = words.settled.iter().copied().map(Member);
         settled.map(|member| (member, words.expected(member))).collect()
     }
 
-    /// Whether no other client was told that none is before it.
+    /// Whether no other client has been recorded as the first of the chain.
     pub(crate) fn may_be_first(&self, member: Member) -> bool {
         self.words().first.is_none_or(|first| first == member.0)
     }
 
-    /// A client was told that no other is before it.
+    /// Records a client as the first of the chain. Panics if another client already is.
     pub(crate) fn is_first(&self, member: Member) {
         let mut words = self.words();
         let first = *words.first.get_or_insert(member.0);
@@ -193,7 +194,7 @@ impl History {
         }
     }
 
-    /// A client was told all it waited for.
+    /// Records that a client has got all its answers, and releases it.
     pub(crate) fn settle(&self, member: Member) {
         let mut words = self.words();
         words.settled.insert(member.0);
@@ -201,7 +202,8 @@ impl History {
         words.busy.remove(&member.0);
     }
 
-    /// Takes a settled client that no worker is busy with; [`Self::release`] gives it back.
+    /// Reserves a random settled client that is not reserved yet. [`Self::release`] ends the
+    /// reservation.
     pub(crate) fn take_any(&self, chance: &mut Chance) -> Option<Member> {
         let mut words = self.words();
         let free: Vec<u16> = words.settled.difference(&words.busy).copied().collect();
@@ -210,7 +212,7 @@ impl History {
         Some(Member(member))
     }
 
-    /// Takes all that were told something since the last time and that no worker is busy with.
+    /// Reserves every free settled client that has got an answer since the last call.
     pub(crate) fn take_fresh(&self) -> Vec<Member> {
         let mut words = self.words();
         let words = &mut *words;
@@ -220,7 +222,7 @@ impl History {
         free.into_iter().filter(|member| words.settled.contains(member)).map(Member).collect()
     }
 
-    /// No worker is busy with these any more.
+    /// Ends the reservation of these clients.
     pub(crate) fn release(&self, members: &[Member]) {
         let mut words = self.words();
         for member in members {
@@ -228,8 +230,8 @@ impl History {
         }
     }
 
-    /// Ends the life of a client between two others, all of them settled; its links are gone, and
-    /// the two are taken.
+    /// Makes a random settled client leave, forgets its links, and reserves its two neighbours.
+    /// Returns `None` unless all three are settled and free, and have no request in doubt.
     pub(crate) fn take_gap(&self, chance: &mut Chance) -> Option<Gap> {
         let mut words = self.words();
         let free: Vec<u16> = words.settled.difference(&words.busy).copied().collect();
@@ -252,7 +254,7 @@ impl History {
         Some(Gap { before, after })
     }
 
-    /// Both sides of a repair were told.
+    /// Records that both sides of a repair were answered, and releases its clients.
     pub(crate) fn repaired(&self, repair: Repair) {
         let mut words = self.words();
         for member in &repair.members {
@@ -267,7 +269,8 @@ impl History {
         self.words().repairs.len()
     }
 
-    /// Takes a repair that still holds, and its clients.
+    /// Picks a random finished repair, and reserves its clients. Returns `None` if its link has
+    /// ended since, or a client is not free.
     pub(crate) fn take_repair(&self, chance: &mut Chance) -> Option<Repair> {
         let mut words = self.words();
         let repair = chance.pick_any(&words.repairs)?;
@@ -291,7 +294,7 @@ impl History {
         self.words().gone
     }
 
-    /// Asserts that the links are one path over all these clients, in the order of their arrival.
+    /// Asserts that the links form one path of `members` clients, in join order.
     pub(crate) fn assert_one_path(&self, members: usize) {
         let words = self.words();
         let ends: Vec<u16> = (words.settled.iter().copied())
@@ -316,7 +319,7 @@ impl History {
     }
 }
 
-/// The number of the client with this socket, as [`Member`] deals them out.
+/// Returns the number of the [`Member`] that has this socket.
 fn owner(socket: &str) -> u16 {
     let (_, port) = socket.rsplit_once(':').expect("ip:port");
     (port.parse::<u16>().expect("a port") - 1024) / 2

@@ -7,7 +7,7 @@ use ring::{
 };
 use serde_json::{Value, json};
 
-/// Keys that follow from a number.
+/// Keys that are derived from a number.
 pub struct TestKeys {
     pair: Ed25519KeyPair,
     nonce: [u8; 8],
@@ -55,7 +55,8 @@ impl TestKeys {
         })
     }
 
-    /// Asserts that a WELCOME or a KEY certifies these keys for its `node`. Returns when.
+    /// Asserts that a WELCOME or a KEY certifies these keys for its `node`. Returns the
+    /// certificate's time.
     #[track_caller]
     pub fn assert_certified(&self, message: &Value, issuer: &Value, chain: &str) -> u64 {
         let certificate = bytes(&message["certificate"]);

@@ -8,10 +8,12 @@ use std::{
 
 use super::{Client, Service};
 
-/// The flags with which a service can be asked for all answers, however slowly.
+/// The flags for a service that is asked for a fixture's answers: EMNet is on, and requests do not
+/// expire during a slow test.
 pub const FLAGS: [&str; 4] = ["--emnet-addr", "127.0.0.1:0", "--resume-grace", "10min"];
 
-/// Returns the path of a fixture, or of a larger one that was made the same way.
+/// Returns the path of a fixture. `EMNETCHAIN_LEGACY_FIXTURES` selects another directory, for
+/// larger fixtures that were made the same way.
 pub fn fixture(name: &str) -> PathBuf {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
     std::env::var_os("EMNETCHAIN_LEGACY_FIXTURES").map_or(kept, PathBuf::from).join(name)

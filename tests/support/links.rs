@@ -1,54 +1,55 @@
-//! What clients of protocol 2 say and are told of their links, held against what
-//! `proto-docs/protocol/protocol-2.md` promises them. The names are those of
-//! `proto-docs/internals/simulation.md`.
+//! Checks the link updates that protocol 2 clients get against the promises of
+//! `proto-docs/protocol/protocol-2.md`. `proto-docs/internals/simulation.md` lists those properties
+//! as P1 to P6.
 //!
-//! Words are taken in as clients hear them. Over several connections that need not be the order in
-//! which they were said, so it is their numbers that count. Every cause is taken in before it is on
-//! its way, so it is known before its effect.
+//! Messages are recorded as clients receive them. Across several connections that need not be the
+//! order in which they were sent, so the checks order them by their link numbers. A client's own
+//! messages are recorded before they are sent, so a cause is always known before its effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// The sockets of a client, as messages call them, in the order in which it is told of them.
+/// A client's sockets, as messages name them, in the order in which their states follow WELCOME.
 const PARTS: [&str; 2] = ["tail", "head"];
 
-/// What a number stands for.
+/// What a link number stands for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Meaning {
     /// These two sockets are linked.
     Link([String; 2]),
-    /// This socket of this client has no partner, for this reason; it may move meanwhile.
+    /// A client, the index of its socket, and the reason why that has no partner. The address is
+    /// left out, because the client may change it meanwhile.
     Alone(usize, usize, String),
 }
 
-/// One CONNECT, and what came of it.
+/// One CONNECT, and the messages that answered it.
 #[derive(Debug)]
 struct Dial {
     sockets: [String; 2],
-    /// The client as the service calls it.
+    /// The node id from the WELCOME.
     node: Option<String>,
-    /// The first and the last number that each socket was told.
+    /// The first and the last link number that each socket got on this connection.
     told: [Option<(u64, u64)>; 2],
-    /// How many words of the present state have followed WELCOME.
+    /// How many updates have followed the WELCOME.
     state: usize,
 }
 
-/// What all clients of protocol 2 said and were told. The test numbers them.
+/// The record of all protocol 2 clients' messages. The test identifies each client by a number.
 #[derive(Debug, Default)]
 pub struct Links {
     /// By client and `seq`.
     dials: BTreeMap<(usize, u64), Dial>,
-    /// The sockets that clients have now.
+    /// The client that currently uses each socket.
     owners: BTreeMap<String, usize>,
-    /// The client that has a place.
+    /// The client that got each node id.
     places: BTreeMap<String, usize>,
     numbers: BTreeMap<u64, Meaning>,
-    /// The numbers that were told of a socket, to its client or to a partner.
+    /// The link numbers that each socket has had, according to its client or a partner.
     of_socket: BTreeMap<String, BTreeSet<u64>>,
-    /// The links of which a client said that its partner does not answer.
+    /// The links that a client has reported with LOST.
     lost: BTreeSet<u64>,
-    /// Clients of which the newest connection was taken over.
+    /// The clients whose newest connection got TAKEN_OVER.
     ousted: BTreeSet<usize>,
 }
 
@@ -57,7 +58,7 @@ fn require(holds: bool, promise: &str, what: impl FnOnce() -> String) -> Result<
 }
 
 impl Links {
-    /// A client is about to say CONNECT, with its tail and its head.
+    /// Records a CONNECT that a client is about to send. `sockets` are its tail and its head.
     pub fn connects(&mut self, client: usize, seq: u64, sockets: [String; 2]) {
         self.leaves(client);
         self.owners.extend(sockets.iter().map(|socket| (socket.clone(), client)));
@@ -65,12 +66,12 @@ impl Links {
         self.dials.insert((client, seq), dial);
     }
 
-    /// A client is about to say that its partner of this link does not answer.
+    /// Records a LOST that a client is about to send for this link.
     pub fn loses(&mut self, link: u64) {
         self.lost.insert(link);
     }
 
-    /// A client is about to say LEAVE, or uses its sockets no more.
+    /// Records that a client is about to send LEAVE, or stops using its sockets.
     pub fn leaves(&mut self, client: usize) {
         let last = self.dials_of(client).next_back().map(|(_, last)| last.sockets.clone());
         for socket in last.into_iter().flatten() {
@@ -78,10 +79,10 @@ impl Links {
         }
     }
 
-    /// A client hears a message, over the connection on which it said CONNECT with this `seq`.
+    /// Checks a message that a client receives on the connection of its CONNECT with this `seq`.
     ///
     /// # Errors
-    /// The promise that is broken.
+    /// The violated property.
     pub fn hears(&mut self, client: usize, seq: u64, message: &Value) -> Result<(), String> {
         let text = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
         let (part, link) = (text("part"), message["link"].as_u64().unwrap_or_default());
@@ -107,7 +108,7 @@ impl Links {
             Some("ERROR") if message["code"] == "TAKEN_OVER" => {
                 let newest = self.dials_of(client).next_back().map(|(newest, _)| newest);
                 if newest == Some(seq) {
-                    self.ousted.insert(client); // judged when it is clear by whose CONNECT
+                    self.ousted.insert(client); // a later WELCOME for it then violates P4
                 }
                 Ok(())
             }
@@ -116,11 +117,11 @@ impl Links {
         judged.map_err(|wrong| format!("{wrong}: client {client}, seq {seq}: {message}"))
     }
 
-    /// A program that has no client's secret hears a message. It has said CONNECT with the sockets
-    /// of a client that is there.
+    /// Checks a message to an impostor, which has sent a CONNECT with a live client's sockets but
+    /// without its secret.
     ///
     /// # Errors
-    /// The promise that is broken.
+    /// The violated property.
     pub fn guesses(message: &Value) -> Result<(), String> {
         let is_in = message["msg"] == "WELCOME";
         require(!is_in, "P5: a wrong secret never gets a place", || message.to_string())
@@ -144,7 +145,7 @@ impl Links {
         Ok(())
     }
 
-    /// A client is told what a socket of it is.
+    /// Checks an update (CONNECT or NONE) for one of a client's sockets.
     fn told(
         &mut self,
         (client, seq): (usize, u64),
@@ -192,8 +193,8 @@ impl Links {
         Ok(())
     }
 
-    /// Whether something was said that ends what this number stands for. A link between two clients
-    /// of protocol 2 ends when one of them says LOST, leaves, or has other sockets.
+    /// Whether the state with this link number may have ended. A link between two protocol 2
+    /// clients ends only if one of them sends LOST, leaves, or changes its sockets.
     fn may_be_over(&self, number: u64) -> bool {
         let Some(Meaning::Link(ends)) = self.numbers.get(&number) else { return true };
         self.lost.contains(&number) || !ends.iter().all(|end| self.owners.contains_key(end))

@@ -15,29 +15,29 @@ use super::{Client, Member, cluster::Cluster, eventually, told};
 /// How long a client waits before it asks another instance.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Where the clients find the instances that run.
+/// The client addresses of one running instance.
 #[derive(Clone, Copy, Debug)]
 struct Doors {
     chain: SocketAddr,
     emnet: SocketAddr,
 }
 
-/// What clients do, and what they were told.
+/// The state that the test shares with the clients' thread.
 #[derive(Debug, Default)]
 struct Shared {
     doors: Vec<Doors>,
     paused: bool,
     stopped: bool,
-    /// Whether the clients do nothing.
+    /// Whether the thread has noticed `paused`, and stopped sending requests.
     idle: bool,
-    /// How many have joined the chain, each linked behind the one before.
+    /// How many clients have joined the chain.
     joined: u16,
-    /// The addresses that were kept, by their numbers.
+    /// The texts that EMNet has stored, by their ids.
     kept: BTreeMap<u64, String>,
 }
 
-/// Clients that join one behind the other, and addresses that are left with EMNet, through whatever
-/// instance answers.
+/// A background thread in which clients join the chain one after another, and store texts with
+/// EMNet. A join is retried at any running instance until it is answered.
 pub struct Load {
     shared: Arc<Mutex<Shared>>,
     thread: Option<JoinHandle<()>>,
@@ -52,7 +52,7 @@ impl Load {
         Self { thread, ..load }
     }
 
-    /// Has the clients go on, through these instances.
+    /// Resumes the load, on the instances that are running now.
     pub fn go_on(&self, cluster: &Cluster) {
         let mut shared = self.shared.lock().unwrap();
         let doors = cluster.running().into_iter().map(|id| {
@@ -63,20 +63,20 @@ impl Load {
         shared.paused = false;
     }
 
-    /// Has them stop for a moment; what they asked for is answered then.
+    /// Pauses the load, and waits until no request is in progress.
     fn pause(&self) {
         self.shared.lock().unwrap().paused = true;
         eventually("the clients pause", || self.shared.lock().unwrap().idle.then_some(()));
     }
 
-    /// Waits until this number more have joined.
+    /// Waits until `more` further clients have joined.
     pub fn wait_for(&self, more: u16) {
         let joined = || self.shared.lock().unwrap().joined;
         let goal = joined() + more;
         eventually("clients are served", || (joined() >= goal).then_some(()));
     }
 
-    /// Ends the clients; how many have joined, and which addresses were kept.
+    /// Stops the load. Returns how many clients have joined, and the texts that EMNet has stored.
     pub fn end(mut self) -> (u16, BTreeMap<u64, String>) {
         self.shared.lock().unwrap().stopped = true;
         self.thread.take().unwrap().join().unwrap();
@@ -104,7 +104,7 @@ fn run(shared: &Mutex<Shared>) {
         }
         shared.lock().unwrap().joined = number + 1;
         let Some(door) = shared.lock().unwrap().doors.first().copied() else { continue };
-        // It may be kept although the answer is lost, so it is asked for once.
+        // No retry: the text may have been stored even if the answer is lost.
         let text = format!("text {number}");
         let ask = format!(r#"{{"msg":"ADD_PEER","IP_Peer":"{text}"}}"#);
         if let Some((answer, _)) = ask_of(door.emnet, &ask, |told| told.ends_with('\n')) {
@@ -114,8 +114,8 @@ fn run(shared: &Mutex<Shared>) {
     }
 }
 
-/// Joins behind the one before, asking any instance that answers; `None` if all is over. `tip` is
-/// the connection of the one before, which waits to be told of this one.
+/// Joins client `number`, retrying until an instance answers. Returns `None` if the load is stopped
+/// first. `tip` is the connection of the previous client, which waits for this client.
 fn join(
     number: u16,
     tip: &mut Option<TcpStream>,
@@ -124,7 +124,7 @@ fn join(
     let member = Member(number);
     let before = number.checked_sub(1).map(Member);
     loop {
-        // The first is told nothing before the second comes.
+        // The first client gets no answer until the second joins.
         let is_told = |heard: &str| before.is_none() || heard.contains('}');
         match ask_of(door()?.chain, &member.connect(), is_told) {
             Some((answer, stream)) => {
@@ -133,7 +133,7 @@ fn join(
                 *tip = Some(stream);
                 return Some(());
             }
-            // An instance was stopped, perhaps the one where the tip waits: it asks again too.
+            // An instance was stopped. The tip may have been waiting there, so it reconnects too.
             None => {
                 let address = door()?.chain;
                 *tip = before
@@ -144,7 +144,8 @@ fn join(
     }
 }
 
-/// Says something, and returns the answer once it is whole; `None` if it does not come.
+/// Sends a request, and returns the complete answer with its connection. Returns `None` after an
+/// error or a timeout.
 fn ask_of(
     address: SocketAddr,
     text: &str,
@@ -163,7 +164,7 @@ fn ask_of(
     }
 }
 
-/// Replicas must agree while nothing is written; then the clients go on.
+/// Pauses the load, asserts that the replicas agree, and resumes the load.
 pub fn compare(cluster: &Cluster, load: &Load) {
     cluster.wait_ready();
     load.pause();
@@ -171,7 +172,8 @@ pub fn compare(cluster: &Cluster, load: &Load) {
     load.go_on(cluster);
 }
 
-/// Each client is told the same anywhere, every address is given back, and replicas agree.
+/// Asserts that each client gets the same neighbours again, that EMNet returns every stored text,
+/// and that the replicas agree.
 pub fn assert_nothing_is_lost(cluster: &Cluster, joined: u16, kept: &BTreeMap<u64, String>) {
     cluster.assert_equal_registries();
     for number in 1..joined - 1 {

@@ -1,6 +1,7 @@
-//! The real program as a child process, and clients that are plain sockets: what all tests of the
-//! whole service are made of. Ports are picked by the system, data lives in temporary folders,
-//! every wait has a bound, and every process is ended by the handle that started it.
+//! Shared code for tests of the whole service. It runs the real program as a child process, and
+//! provides clients that are plain sockets. The system picks the ports, data lives in temporary
+//! directories, every wait has a timeout, and every process is killed by the handle that started
+//! it.
 
 #![allow(dead_code, unreachable_pub, reason = "each test program uses its own part")]
 #![allow(
@@ -57,19 +58,20 @@ use std::{
 
 use emnetchain::clock;
 
-/// The longest that anything may take before a test gives up; long, for machines can be busy.
+/// The timeout for anything that a test waits for. It is long, because machines can be busy.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long to listen before concluding that nothing is said.
+/// How long to listen before concluding that nothing was sent.
 pub const SILENCE: Duration = Duration::from_millis(300);
 
-/// Returns whether the long form was asked for. It expects an idle machine, and checks times too.
+/// Returns whether `EMNETCHAIN_SOAK=1` asks for the long form of a test. That form expects an idle
+/// machine, and also checks timings.
 pub fn is_soak() -> bool {
     std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
 }
 
-/// An address that no process has, for an instance that keeps it over its restarts: out of the
-/// range from which the system gives ports to others.
+/// Returns a free loopback address, for an instance that keeps it across restarts. The port is
+/// below the ephemeral range, so the system does not give it to another socket meanwhile.
 pub fn free_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let tried = || {
@@ -100,7 +102,7 @@ impl Service {
         })
     }
 
-    /// Starts the service in a process that may open this number of files at most.
+    /// Starts the service with a limit on its open files.
     pub fn start_with_files_max(data_dir: &Path, files_max: usize, arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
         let files_max = files_max.to_string();
@@ -110,7 +112,7 @@ impl Service {
         })
     }
 
-    /// Starts the service; its exit status and log if it ends before it serves.
+    /// Starts the service. Returns its exit status and log if it exits before it listens.
     pub fn try_start(
         data_dir: &Path,
         arguments: Vec<String>,
@@ -118,8 +120,9 @@ impl Service {
         Self::try_start_through(&[], data_dir, arguments)
     }
 
-    /// As [`Self::try_start`], through a program that takes the service's command line as its last
-    /// arguments and becomes the service (`exec`), so that signals and exit codes are still its.
+    /// As [`Self::try_start`], through a wrapper program. The wrapper gets the service's command
+    /// line as its last arguments and must `exec` it, so that signals and exit codes are the
+    /// service's own.
     pub fn try_start_through(
         wrapper: &[&str],
         data_dir: &Path,
@@ -140,8 +143,8 @@ impl Service {
         Self::try_start_as(command, data_dir, arguments)
     }
 
-    /// Starts the service by a command of the test's own. It can be started again only if the
-    /// arguments are those of [`Self::try_start`].
+    /// Starts the service with the test's own command. [`Self::start_again`] does not reuse that
+    /// command, so it works only if `arguments` also suit [`Self::try_start`].
     pub fn try_start_as(
         mut command: Command,
         data_dir: &Path,
@@ -162,7 +165,7 @@ impl Service {
         let log_reader = follow(child.stderr.take().expect("piped"), Arc::clone(&log));
         let lines = lines_of(child.stdout.take().expect("piped"));
         let mut banners = Vec::new();
-        // The HTTP line is the last one.
+        // The HTTP server's banner is printed last.
         while banners.last().is_none_or(|(name, _)| name != "HTTP") {
             let line = match lines.recv_timeout(PATIENCE) {
                 Ok(line) => line,
@@ -189,7 +192,7 @@ impl Service {
         self.banners.iter().find(|(name, _)| name == server).expect("it is announced").1
     }
 
-    /// Whether it told where this server listens.
+    /// Whether it printed a banner line for this server.
     pub fn announces(&self, server: &str) -> bool {
         self.banners.iter().any(|(name, _)| name == server)
     }
@@ -214,7 +217,7 @@ impl Service {
         self.log.lock().unwrap().clone()
     }
 
-    /// Ends it as `kill -9` does.
+    /// Kills it with SIGKILL. Panics if it had already exited.
     pub fn kill(&mut self) {
         self.child.kill().expect("it runs");
         let status = self.child.wait().expect("it can be waited for");
@@ -222,7 +225,7 @@ impl Service {
         assert_eq!(status.signal(), Some(9), "it ended by itself:\n{}", self.log());
     }
 
-    /// Ends it as [`Self::kill`] does, or finds that it has ended by itself.
+    /// Kills it unless it has already exited, and returns its exit status.
     pub fn end(&mut self) -> ExitStatus {
         let _ = self.child.kill();
         let status = self.child.wait().expect("it can be waited for");
@@ -230,19 +233,20 @@ impl Service {
         status
     }
 
-    /// Kills it and starts it again over the same data.
+    /// Kills it, and starts it again with the same data directory.
     pub fn kill_and_restart(mut self) -> Self {
         self.kill();
         self.start_again()
     }
 
-    /// Starts it again over the same data, once it has ended.
+    /// Starts a new process with the same data directory and arguments. The old process must have
+    /// exited.
     pub fn start_again(&self) -> Self {
         Self::try_start(&self.data_dir, self.arguments.clone())
             .unwrap_or_else(|(status, log)| panic!("it does not start again: {status}\n{log}"))
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM, and waits for it to exit.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.wait()
@@ -251,7 +255,8 @@ impl Service {
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
         process::signal(&self.child, name);
-        // Until one thread is scheduled to take the signal, the others go on serving.
+        // SIGSTOP takes effect only once a thread is scheduled to handle it. Until then, the other
+        // threads keep serving.
         if name == "STOP" {
             eventually("the service is frozen", || self.is_frozen().then_some(()));
         }
@@ -262,7 +267,7 @@ impl Service {
         ps.expect("ps is there").stdout.trim_ascii().starts_with(b"T")
     }
 
-    /// Waits for it to end by itself.
+    /// Waits for it to exit by itself.
     pub fn wait(&mut self) -> ExitStatus {
         let ended = || self.child.try_wait().expect("it can be waited for");
         let status = eventually("the service ends", ended);
@@ -270,8 +275,8 @@ impl Service {
         status
     }
 
-    /// Waits until all is read that an ended process has logged. What it was started through may
-    /// hold the pipe open for longer, and has nothing to say.
+    /// Waits up to 2 s until the log of an exited process has been read completely. The limit is
+    /// for a wrapper that keeps the pipe open for longer, without writing to it.
     fn hear_out(&self) {
         let deadline = clock::now() + Duration::from_secs(2);
         while !self.log_reader.is_finished() && clock::now() < deadline {
@@ -279,7 +284,7 @@ impl Service {
         }
     }
 
-    /// Its exit status, if it ends by itself within a time.
+    /// Returns its exit status if it exits by itself within `time`.
     pub fn wait_within(&mut self, time: Duration) -> Option<ExitStatus> {
         let deadline = clock::now() + time;
         loop {
@@ -294,7 +299,7 @@ impl Service {
         }
     }
 
-    /// The body of a GET from its HTTP server, and the status code.
+    /// Sends a GET to its HTTP server, and returns the status code and the body.
     pub fn get(&self, path: &str) -> (u16, String) {
         let mut client = Client::connect(self.address("HTTP"));
         client.send(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"));
@@ -311,20 +316,20 @@ impl Service {
         line.map_or(0.0, |value| value.parse().expect("a number"))
     }
 
-    /// Waits until a sample of `/metrics` has this value. A client may hear of an event before it
-    /// is counted.
+    /// Waits until a sample of `/metrics` has this value. Waiting is necessary because a client may
+    /// get its answer before the metric is updated.
     #[track_caller]
     pub fn expect_metric(&self, name: &str, expected: f64) {
         eventually_eq(name, || self.metric(name), expected);
     }
 
-    /// Waits until it has logged this text, and returns the log. Lines keep their order, so all
-    /// earlier ones are there too.
+    /// Waits until it has logged this text, and returns the log. Lines keep their order, so the log
+    /// then has all earlier lines too.
     pub fn expect_log(&self, text: &str) -> String {
         eventually(&format!("it logs {text:?}"), || Some(self.log()).filter(|it| it.contains(text)))
     }
 
-    /// Waits until `/readyz` says that it serves, which is a moment after it does.
+    /// Waits until `/readyz` reports it as ready, which happens shortly after it starts to serve.
     #[track_caller]
     pub fn wait_ready(&self) {
         eventually_eq("/readyz", || self.get("/readyz"), (200, "ready\n".to_owned()));
@@ -418,6 +423,7 @@ fn lines_of(stream: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     lines
 }
 
+/// Appends everything from a stream to a string, in a thread.
 fn follow(
     mut stream: impl Read + Send + 'static,
     into: Arc<Mutex<String>>,
@@ -430,7 +436,7 @@ fn follow(
     })
 }
 
-/// A client with nothing but a socket.
+/// A client that is a plain TCP socket.
 #[derive(Debug)]
 pub struct Client {
     stream: TcpStream,
@@ -438,7 +444,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects, and says nothing.
+    /// Connects without sending anything.
     pub fn connect(address: SocketAddr) -> Self {
         let stream = TcpStream::connect_timeout(&address, PATIENCE).expect("it can be reached");
         stream.set_nodelay(true).unwrap();
@@ -452,7 +458,7 @@ impl Client {
         client
     }
 
-    /// Its own side's address.
+    /// Returns the connection's local address.
     pub fn local_address(&self) -> SocketAddr {
         self.stream.local_addr().expect("it is connected")
     }
@@ -467,7 +473,7 @@ impl Client {
         self.stream.shutdown(std::net::Shutdown::Write).expect("it is open");
     }
 
-    /// Resets the connection, as a crashed machine that comes back does.
+    /// Resets the connection, as the kernel of a rebooted machine does.
     pub fn reset(self) {
         let socket = socket2::SockRef::from(&self.stream);
         socket.set_linger(Some(Duration::ZERO)).expect("an option of every socket");
@@ -500,7 +506,8 @@ impl Client {
         String::from_utf8(std::mem::take(&mut self.read)).expect("answers are text")
     }
 
-    /// Everything that comes until the other side closes or resets, or the time is over.
+    /// Returns everything that arrives until the other side closes or resets, or is silent when
+    /// `time` has passed.
     pub fn hear_for(&mut self, time: Duration) -> String {
         let deadline = clock::now() + time;
         let mut buffer = [0; 4096];
@@ -535,8 +542,9 @@ impl Client {
         }
     }
 
-    /// Watches two connections until both have something to read; whether this one was first. The
-    /// one that has to be first is looked at last, so that what arrives in between does not count.
+    /// Polls two connections until either has data, and returns whether this connection was first.
+    /// It is polled after `later`, so that data which reaches both between two polls causes no
+    /// false failure.
     pub fn hears_before(&mut self, later: &mut Self) -> bool {
         let deadline = clock::now() + PATIENCE;
         loop {
@@ -555,7 +563,7 @@ impl Client {
         has
     }
 
-    /// Reads once, and returns how much came.
+    /// Reads once, and returns the number of bytes.
     fn fill(&mut self, deadline: Instant) -> usize {
         let mut buffer = [0; 4096];
         loop {
@@ -576,44 +584,45 @@ impl Client {
     }
 }
 
-/// A member of a chain: two sockets, by convention `127.0.0.1:2n+1024` and the next.
+/// A legacy client's two sockets. Member `n` has its head at `127.0.0.1`, port `1024 + 2n`, and its
+/// tail at the next port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member(pub u16);
 
 impl Member {
-    /// Its head.
+    /// Returns the address of its head.
     pub fn head(self) -> String {
         format!("127.0.0.1:{}", 1024 + 2 * self.0)
     }
 
-    /// Its tail.
+    /// Returns the address of its tail.
     pub fn tail(self) -> String {
         format!("127.0.0.1:{}", 1025 + 2 * self.0)
     }
 
-    /// Its CONNECT.
+    /// Returns its CONNECT request.
     pub fn connect(self) -> String {
         format!(r#"{{"msg":"CONNECT","head":"{}","tail":"{}"}}"#, self.head(), self.tail())
     }
 }
 
-/// A RECONNECT.
+/// Returns a RECONNECT request.
 pub fn reconnect(id: &str, ip: &str) -> String {
     format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"{ip}"}}"#)
 }
 
-/// The chain server's answer.
+/// Returns the answer by which the chain server gives the socket `part` the partner `ip`.
 pub fn told(part: &str, ip: &str) -> String {
     format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{ip}"}}"#)
 }
 
-/// The repair server's answer.
+/// Returns the answer by which the repair server gives a socket the partner `ip`.
 pub fn repaired(ip: &str) -> String {
     format!(r#"{{"msg":"CONNECT","ip":"{ip}"}}"#)
 }
 
-/// Connects members one after the other and reads what they are told, so that every member but the
-/// last is linked and done. Returns the last one's connection.
+/// Joins the members in order and checks their answers. Returns the connection of the last member,
+/// which still waits for a later neighbour.
 pub fn chain(service: &Service, members: &[Member]) -> Client {
     let mut tip: Option<(Member, Client)> = None;
     for member in members {
@@ -624,7 +633,7 @@ pub fn chain(service: &Service, members: &[Member]) -> Client {
                 assert_eq!(client.object(), told("tail", &before.head()));
                 assert_eq!(waiting.rest(), told("head", &member.tail()));
             }
-            // Nothing tells the first that it has arrived before the second does.
+            // The first member gets no answer yet, so only the metric shows that it has joined.
             None => eventually("it is registered", || {
                 (service.metric("emnetchain_clients") > registered).then_some(())
             }),
@@ -637,7 +646,7 @@ pub fn chain(service: &Service, members: &[Member]) -> Client {
 /// Ticks per second in `/proc/PID/stat`, on every Linux.
 const TICKS: u64 = 100;
 
-/// Processor time that a process has used since its start.
+/// Returns the CPU time that a process has used since its start.
 pub fn cpu_time(process: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
     let fields: Vec<&str> = stat.rsplit_once(')').unwrap().1.split_whitespace().collect();
@@ -657,15 +666,15 @@ pub fn descriptors(process: u32) -> usize {
     std::fs::read_dir(format!("/proc/{process}/fd")).unwrap().count()
 }
 
-/// Polls until there is an answer; panics after [`PATIENCE`].
+/// Polls until `look` returns a value, and returns that. Panics after [`PATIENCE`].
 #[track_caller]
 pub fn eventually<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     let Some(found) = poll(look) else { panic!("it never came true that {what}") };
     found
 }
 
-/// `assert_eq!` for a value that another thread or process updates: polls until it is as expected,
-/// and panics with the last one after [`PATIENCE`].
+/// `assert_eq!` for a value that another thread or process updates. It polls until the value is as
+/// expected, and panics with the last value after [`PATIENCE`].
 #[track_caller]
 pub fn eventually_eq<T: PartialEq<U> + Debug, U: Debug>(
     what: &str,
@@ -687,7 +696,7 @@ fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
             return found;
         }
         thread::sleep(pause);
-        pause = (pause * 2).min(Duration::from_millis(50)); // to look costs the service time
+        pause = (pause * 2).min(Duration::from_millis(50)); // each poll costs the service CPU
     }
 }
 

@@ -1,4 +1,5 @@
-//! File systems of a test's own, which no other process sees, and whose power can be cut.
+//! Private file systems for a test, on which it can simulate a power cut or a freeze. No other
+//! process sees them.
 
 use std::{
     fs,
@@ -9,8 +10,8 @@ use std::{
 
 use tempfile::TempDir;
 
-/// Has ext4 drop everything that is not on the disk yet, as a power cut does. All file systems are
-/// opened before the first is cut, so that they are cut at the same moment, as far as there is one.
+/// A Python script that makes ext4 drop all unsynced data, as a power cut does. It opens all file
+/// systems before it cuts the first, so that the cuts are as close to simultaneous as possible.
 const CUT_POWER: &str = "
 import fcntl, os, struct, sys
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587d, 2
@@ -18,12 +19,12 @@ for disk in [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]:
     fcntl.ioctl(disk, EXT4_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
 ";
 
-/// A file system of its own in a mount namespace of its own, which ends with this.
+/// A file system in its own mount namespace. Both disappear when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Mount {
     holder: Child,
     dir: TempDir,
-    /// `nsenter` into the namespace.
+    /// The `nsenter` command that enters the namespace.
     enter: Vec<String>,
 }
 
@@ -46,29 +47,29 @@ impl Mount {
         Self::new(&format!("mount -o loop {} \"$0\"", path(image)))
     }
 
-    /// Where the service keeps its data, as it is called within.
+    /// Returns the path for the service's data directory, which is valid inside the namespace.
     pub(crate) fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// A program that goes into the namespace and does this there.
+    /// Returns a command line that enters the namespace, and runs `then` there.
     pub(crate) fn wrapper<'a>(&'a self, then: &[&'a str]) -> Vec<&'a str> {
         self.enter.iter().map(String::as_str).chain(then.iter().copied()).collect()
     }
 
-    /// Runs a shell command within, with the mount point in `$0`.
+    /// Runs a shell command inside the namespace, with the mount point in `$0`.
     pub(crate) fn run(&self, command: &str) {
         run(&self.wrapper(&["sh", "-ec", command, path(self.dir.path())]));
     }
 
-    /// Loses what is not on the disk. Afterwards the file system knows only errors.
+    /// Discards all unsynced data. Every later operation fails until [`Self::restore_power`].
     pub(crate) fn cut_power(&self) {
         cut_power_of([self]);
     }
 
-    /// Has every write wait, as a snapshot of the volume or a storage network that is gone does.
+    /// Blocks all writes, as a volume snapshot or an unreachable storage network does.
     pub(crate) fn freeze(&self) -> Frozen {
-        // Any end of the test closes the pipe that is read from.
+        // However the test ends, the script's input closes, and the script thaws the file system.
         let script = "fsfreeze -f \"$0\"; echo frozen; read _ || true; fsfreeze -u \"$0\"";
         let command = self.wrapper(&["sh", "-ec", script, path(self.dir.path())]);
         let (keeper, line) = keep(&command);
@@ -77,15 +78,15 @@ impl Mount {
         frozen
     }
 
-    /// Mounts again what the disk has.
+    /// Remounts the file system, with the data that had reached the disk.
     pub(crate) fn restore_power(&self, image: &Path) {
         self.run(&format!("umount \"$0\"; mount -o loop {} \"$0\"", path(image)));
     }
 }
 
-/// As [`Mount::cut_power`], of several at once.
+/// As [`Mount::cut_power`], for several file systems at once.
 pub(crate) fn cut_power_of<'a>(mounts: impl IntoIterator<Item = &'a Mount>) {
-    // The root of a process in the namespace shows what is mounted there.
+    // `/proc/PID/root` of a process in the namespace gives access to the mounts there.
     let seen =
         |mount: &Mount| format!("/proc/{}/root{}", mount.holder.id(), mount.dir.path().display());
     let paths: Vec<String> = mounts.into_iter().map(seen).collect();
@@ -113,7 +114,7 @@ impl Drop for Mount {
     }
 }
 
-/// A path as an argument.
+/// Converts a path into a command-line argument.
 pub(crate) fn path(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }
@@ -124,7 +125,8 @@ pub(crate) fn run(command: &[&str]) {
     assert!(status.success(), "{command:?}: {status}");
 }
 
-/// Starts a program that does something, says so in a line, and keeps it so until its input ends.
+/// Starts a program that sets something up, prints a line, and keeps that state until its input
+/// closes. Returns the child and the line.
 fn keep(command: &[&str]) -> (Child, String) {
     let mut keeper = Command::new(command[0])
         .args(&command[1..])

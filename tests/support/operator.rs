@@ -1,4 +1,4 @@
-//! What an operator does with a running cluster: commands, and looks at an instance.
+//! Runs the operator's commands against a running instance, and reads its status.
 
 use std::process::Command;
 
@@ -6,12 +6,13 @@ use serde_json::Value;
 
 use super::{Finish as _, Service};
 
-/// `EMNetChain cluster WORDS`, asked of this instance: the exit code, and what it says.
+/// Runs `EMNetChain cluster WORDS` against this instance. Returns the exit code and the output.
 pub fn operate(service: &Service, words: &[&str]) -> (i32, String) {
     run(service, &[&["cluster"], words].concat())
 }
 
-/// `EMNetChain WORDS`, asked of this instance: the exit code, and what it says.
+/// Runs `EMNetChain WORDS` against this instance. Returns the exit code, and the standard output
+/// followed by the standard error.
 pub fn run(service: &Service, words: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.args(words).env_clear();
@@ -21,7 +22,7 @@ pub fn run(service: &Service, words: &[&str]) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8(said).unwrap())
 }
 
-/// As [`operate`]; it must be done. Returns what it says.
+/// As [`operate`], but asserts that the command succeeds. Returns its output.
 #[track_caller]
 pub fn done(service: &Service, words: &[&str]) -> String {
     let (code, said) = operate(service, words);
@@ -29,7 +30,8 @@ pub fn done(service: &Service, words: &[&str]) -> String {
     said
 }
 
-/// As [`operate`]; it must be refused with all of these words.
+/// As [`operate`], but asserts that the command is refused (exit code 69), and that its output
+/// contains every text in `expected`.
 #[track_caller]
 pub fn refused(service: &Service, words: &[&str], expected: &[&str]) {
     let (code, said) = operate(service, words);
@@ -37,12 +39,12 @@ pub fn refused(service: &Service, words: &[&str], expected: &[&str]) {
     assert!(code == 69 && is_told, "{words:?}: {code} {said}");
 }
 
-/// `/status` or a variant of it.
+/// Returns the JSON of `/status`, or of a variant such as `/status?digest`.
 pub fn read_status(service: &Service, path: &str) -> Value {
     serde_json::from_str(&service.get(path).1).expect("status is JSON")
 }
 
-/// Whether an instance serves clients, for waiting until it does.
+/// Returns `Some` if an instance is ready, in the form that `eventually` takes.
 pub fn is_ready(service: &Service) -> Option<()> {
     (service.get("/readyz").0 == 200).then_some(())
 }

@@ -1,4 +1,4 @@
-//! Tests that need more than a user and a toolchain: they run when they are asked for.
+//! Checks the prerequisites of tests that need root or extra tools. Such tests run only on request.
 
 /// Fails the test unless every tool is on `PATH`.
 ///

@@ -55,7 +55,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts it with an input to type into.
+    /// Starts the program with a piped standard input, for [`Self::type_line`].
     pub fn start(name: &str, command: &mut Command) -> Self {
         let output = NamedTempFile::new().unwrap();
         let file = File::options().append(true).open(&output).unwrap();

@@ -1,4 +1,4 @@
-//! Files by which a service proves itself to its clients, and clients themselves to a chain.
+//! Writes credentials for tests: the service's TLS certificate, and token files.
 
 use std::{
     fs::{self, Permissions},
@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Writes a certificate for `localhost`, which vouches for itself, and its key. Returns both files.
+/// Writes a self-signed certificate for `localhost`, and its key. Returns both paths.
 pub fn make_certificate(dir: &Path) -> [PathBuf; 2] {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name));
@@ -16,7 +16,7 @@ pub fn make_certificate(dir: &Path) -> [PathBuf; 2] {
     [certificate, key]
 }
 
-/// Writes a token that only its owner reads, as the service demands it.
+/// Writes a token file that only its owner can read, as the service requires.
 pub fn write_token(path: &Path, token: &str) {
     fs::write(path, format!("{token}\n")).unwrap();
     fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();

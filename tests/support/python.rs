@@ -6,10 +6,10 @@ use std::{
     sync::LazyLock,
 };
 
-/// The folder with the client and the programs of its page.
+/// The directory with the one-file client and the examples from its documentation.
 pub const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/clients");
 
-/// The interpreter, which finds the client.
+/// Returns a command for the Python interpreter, with the one-file client on its path.
 pub fn python() -> Command {
     let mut command = Command::new("python3");
     command.env("PYTHONPATH", PAGES).env("PYTHONDONTWRITEBYTECODE", "1");
@@ -21,7 +21,8 @@ pub fn python() -> Command {
 pub fn wheel_python() -> &'static Path {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
         super::privileged::require(&["python3", "flock"]);
-        // Ten debug builds starve each other, and BBR then takes seconds for a small backlog.
+        // A soak test uses a release build. Ten debug builds starve each other of CPU, and BBR then
+        // takes seconds to send a small backlog.
         let mut build = Command::new(Path::new(PAGES).join("native/build"));
         run_build_command(build.args(super::is_soak().then_some("release"))).into()
     });

@@ -1,4 +1,5 @@
-//! Where clients find the service, and what they make of answers that do not come.
+//! Tells a workload's clients where the service is, and decides whether a missing answer is
+//! acceptable.
 
 use std::{
     net::SocketAddr,
@@ -9,29 +10,29 @@ use std::{
 
 use super::{PATIENCE, Service};
 
-/// How clients find the service.
+/// How a workload's clients find the service.
 pub(crate) trait Door: std::fmt::Debug + Sync {
-    /// Waits until there is an instance to go to.
+    /// Waits until an instance is available, and returns its addresses.
     fn find(&self) -> Place;
 
-    /// An answer did not come; panics if that is not in order.
+    /// Reports that an answer did not arrive. Panics if no outage explains that.
     fn lost(&self, place: Place, what: &str) -> Lost;
 
-    /// The test has failed; no client needs to be told any more.
+    /// Makes the clients give up, because the test has failed.
     fn abandon(&self);
 
-    /// Whether what was sent and not answered may still be carried out after other things.
+    /// Whether an unanswered request may still take effect after later requests.
     fn may_deliver_late(&self) -> bool {
         false
     }
 
-    /// How long a connection may take, and how long a client waits for a word before it asks
-    /// somewhere else.
+    /// Returns the timeout for connecting, and the timeout for an answer, after which a client
+    /// retries elsewhere.
     fn patience(&self) -> (Duration, Duration) {
         (PATIENCE, PATIENCE)
     }
 
-    /// A request with the addresses that the service must see.
+    /// Rewrites the addresses in a request into those that the service must see.
     fn to_wire(&self, request: &str) -> String {
         request.to_owned()
     }
@@ -42,10 +43,10 @@ pub(crate) trait Door: std::fmt::Debug + Sync {
     }
 }
 
-/// A service that may be there.
+/// The addresses of one process of the service, which may have exited since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Place {
-    /// Tells its lives apart.
+    /// Distinguishes this process from earlier and later processes of the service.
     pub(crate) life: u32,
     /// Where CONNECT is answered.
     pub(crate) chain: SocketAddr,
@@ -57,7 +58,8 @@ pub(crate) struct Place {
 #[derive(Debug)]
 pub(crate) struct Lost;
 
-/// One instance that may be down, and is otherwise to answer.
+/// The [`Door`] for a single instance. It must answer unless the test has declared it down, or has
+/// allowed it to fail.
 #[derive(Debug, Default)]
 pub(crate) struct Site {
     state: Mutex<State>,
@@ -73,14 +75,14 @@ struct State {
 }
 
 impl Site {
-    /// Where a service runs.
+    /// Creates a site for a running service.
     pub(crate) fn of(service: &Service) -> Self {
         let site = Self::default();
         site.is_up(service);
         site
     }
 
-    /// The service runs, perhaps elsewhere than before.
+    /// Records that the service has started, perhaps at new addresses.
     pub(crate) fn is_up(&self, service: &Service) {
         let mut state = self.state();
         let life = state.life + 1;
@@ -89,12 +91,12 @@ impl Site {
         self.changed.notify_all();
     }
 
-    /// From now on the service may end by itself.
+    /// Allows the service to exit by itself, until its next start.
     pub(crate) fn may_fail(&self) {
         self.state().may_fail = true;
     }
 
-    /// From now on the service may be gone.
+    /// Records that the service is about to be stopped. Clients wait for its next start.
     pub(crate) fn goes_down(&self) {
         self.state().place = None;
     }
@@ -112,14 +114,14 @@ impl Door for Site {
         state.place.expect("the service comes back")
     }
 
-    /// That is in order only if the service went away.
+    /// A missing answer is acceptable only if the service has gone down, or is allowed to fail.
     fn lost(&self, place: Place, what: &str) -> Lost {
         let state = self.state();
         let runs = state.place == Some(place) && !state.may_fail;
         assert!(!runs, "while the service ran: {what}");
         assert!(!state.abandoned, "the test has failed: {what}");
         drop(state);
-        // It may take a moment until the loss is known, and another service runs.
+        // Avoid a busy loop until the test notices the exit and restarts the service.
         thread::sleep(Duration::from_millis(1));
         Lost
     }

@@ -1,7 +1,7 @@
-//! Syncs that take as long as a test wants, and those that never end. A library that stands before
-//! the C library waits before each; no other call is touched, and a process whose syncs hang ends
-//! like any other. (A tracer that delays calls holds up the end of the process, and the calls of
-//! its other threads.)
+//! Makes an instance's syncs slow, or makes them hang. A library that is loaded with `LD_PRELOAD`
+//! sleeps before each `fsync` and `fdatasync`. It affects no other call, and a process whose syncs
+//! hang can still be killed as usual. A tracer that delays system calls would also hold up the exit
+//! of the process, and the calls of its other threads.
 
 use std::{
     fs,
@@ -10,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-/// A time that no test waits for.
+/// A delay that is longer than any test.
 pub(crate) const FOR_EVER: Duration = Duration::from_secs(3600);
 
-/// Looks into a file, which may change meanwhile: how many milliseconds the sync takes, and what
-/// the file's path must contain.
+/// The library's C source. While a sync waits, it keeps rereading the file named by `SYNCS_TAKE`.
+/// That file has the delay in milliseconds, and a text that the synced file's path must contain.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>
@@ -48,7 +48,7 @@ int fsync(int file) { take_time(file); return syscall(SYS_fsync, file); }
 int fdatasync(int file) { take_time(file); return syscall(SYS_fdatasync, file); }
 "#;
 
-/// Compiles the library in a folder, and returns where it is.
+/// Compiles the library in a directory, and returns its path.
 pub(crate) fn make_library(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("slow.c"), dir.join("slow.so"));
     fs::write(&source, LIBRARY).unwrap();
@@ -58,33 +58,33 @@ pub(crate) fn make_library(dir: &Path) -> PathBuf {
     library
 }
 
-/// The syncs of one instance.
+/// Controls the sync latency of one instance.
 #[derive(Debug)]
 pub(crate) struct Syncs {
     library: PathBuf,
-    /// Where the time stands that they take.
+    /// The directory of the file that sets the delay.
     dir: PathBuf,
 }
 
 impl Syncs {
-    /// Syncs that take no time for now. The time stands in `dir`, which is there.
+    /// Starts without a delay. The control file will be in `dir`, which must exist.
     pub(crate) fn new(library: &Path, dir: &Path) -> Self {
         Self { library: library.to_owned(), dir: dir.to_owned() }
     }
 
-    /// What the instance is started through.
+    /// Returns the wrapper command through which the instance must be started.
     pub(crate) fn wrapper(&self) -> Vec<String> {
         let (library, takes) = (self.library.display(), self.dir.join("takes"));
         let set = [format!("LD_PRELOAD={library}"), format!("SYNCS_TAKE={}", takes.display())];
         ["env".to_owned()].into_iter().chain(set).collect()
     }
 
-    /// From now on each sync takes this time, those included that have begun.
+    /// Makes every sync take this long, including the syncs that are already waiting.
     pub(crate) fn take(&self, time: Duration) {
         self.take_of("/", time);
     }
 
-    /// As [`Self::take`], for files whose path contains this; others take no time.
+    /// As [`Self::take`], but only for files whose path contains `file`. Other files get no delay.
     pub(crate) fn take_of(&self, file: &str, time: Duration) {
         let draft = self.dir.join("draft");
         fs::write(&draft, format!("{} {file}", time.as_millis())).unwrap();

@@ -1,5 +1,6 @@
-//! Strangers that find each other through two instances, pair after pair: whether these serve, and
-//! how long a client waits at most, while something happens to a third.
+//! Measures the availability of two instances while a test disturbs a third instance. Pairs of
+//! unknown sockets (*strangers*) continually ask for each other, one socket at each of the two
+//! instances.
 
 use std::{
     sync::{
@@ -14,14 +15,14 @@ use emnetchain::clock;
 
 use super::{Client, Service, eventually, reconnect, repaired};
 
-/// When pairs were told each other.
+/// The times at which pairs were answered.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
     times: Mutex<Vec<Instant>>,
     over: AtomicBool,
 }
 
-/// Lets no pair come any more.
+/// Stops the load when dropped.
 struct Over<'a>(&'a Told);
 
 impl Drop for Over<'_> {
@@ -31,7 +32,7 @@ impl Drop for Over<'_> {
 }
 
 impl Told {
-    /// Waits until 20 more pairs are told each other.
+    /// Waits until 20 more pairs have been answered.
     pub(crate) fn more(&self) {
         let goal = self.count() + 20;
         eventually("strangers are told", || (self.count() >= goal).then_some(()));
@@ -58,8 +59,8 @@ impl Told {
     }
 }
 
-/// Has strangers ask at two instances before, during and after something; returns the longest time
-/// in which no pair was told.
+/// Runs the load at two instances before, during and after `during`. Returns the longest interval
+/// between the answers of two consecutive pairs.
 pub(crate) fn longest_wait_while(at: [&Service; 2], during: impl FnOnce(&Told)) -> Duration {
     let told = Told::default();
     thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! Gives an instance that is stopped a registry that its log does not say, with all checksums
-//! right: as a fault of its memory or of the program leaves it.
+//! Gives a stopped instance a registry that differs from its log, but has valid checksums. A memory
+//! error or a bug would leave it like that.
 
 use std::{fs, net::IpAddr, path::Path};
 

@@ -1,4 +1,5 @@
-//! The kinds of internet access, and the routers and addresses that make each one.
+//! The kinds of internet access in the test network, and the routers and addresses that implement
+//! each kind.
 
 use std::{io::Read as _, path::Path};
 
@@ -19,7 +20,8 @@ pub enum Access {
     Home,
     /// A NAT that keeps the port, and rejects unsolicited packets.
     OpenWrt,
-    /// Linux masquerading without a firewall: an unsolicited packet takes the port away.
+    /// Linux masquerading without a firewall. An unsolicited packet occupies its port, so the
+    /// host's own packets to that sender get another port.
     Masquerade,
     /// [`Self::OpenWrt`] behind a carrier's [`Self::Home`].
     Carrier,
@@ -120,7 +122,8 @@ impl Access {
     }
 }
 
-/// Connects a host to the last of a site's routers, with this last byte in its address.
+/// Connects another host to the LAN of a site's innermost router. `number` is the last byte of its
+/// address.
 pub(super) fn join_lan(site: u8, routers: &[Host], host: &Host, number: u8) {
     let (router, depth) = (routers.last().expect("the site has a router"), routers.len());
     router.shell(&format!(
@@ -139,7 +142,8 @@ pub(super) fn join_lan(site: u8, routers: &[Host], host: &Host, number: u8) {
     ));
 }
 
-/// Empties a router's tables. The request is that of `conntrack --flush`, which few systems have.
+/// Clears a router's NAT mappings and connections. It sends the netlink request of
+/// `conntrack --flush` itself, because few systems have that tool.
 pub(super) fn flush_router(router: &Host) {
     const CONNTRACK_DELETE: u16 = (libc::NFNL_SUBSYS_CTNETLINK as u16) << 8 | 2;
     const FLAGS: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;

@@ -11,7 +11,7 @@ impl Packet {
         Self(bytes.to_vec())
     }
 
-    /// Returns all of it, from the IP header on.
+    /// Returns the whole packet, from the IP header on.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }

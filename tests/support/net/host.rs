@@ -50,7 +50,7 @@ impl Host {
         self.holder.id()
     }
 
-    /// Returns the words to put before a command line to run it here, in the directory `/`. The
+    /// Returns the prefix that makes a command line run on this host, in the directory `/`. The
     /// program keeps the process id, so signals and exit codes are its own.
     pub fn wrapper(&self) -> [String; 4] {
         let target = format!("--target={}", self.pid());
@@ -62,7 +62,7 @@ impl Host {
         let [nsenter, arguments @ ..] = self.wrapper();
         let mut command = Command::new(nsenter);
         command.args(arguments).arg(program);
-        // The machine's own proxy is none of this network's.
+        // The real machine's proxy cannot be reached from the test network.
         for name in ["https_proxy", "http_proxy", "all_proxy", "no_proxy"] {
             command.env_remove(name).env_remove(name.to_ascii_uppercase());
         }

@@ -31,7 +31,7 @@ const ROUTES: &str = "
     done
 ";
 
-/// The most packets that are read before those that are due are written.
+/// The most packets that are read in a row, before the packets that are due are written.
 const READ_BATCH: usize = 64;
 
 /// A line of limited rate behind a drop-tail queue.
@@ -56,7 +56,7 @@ pub struct SiteTraffic {
 /// One direction of a site's line.
 #[derive(Debug, Default)]
 struct Lane {
-    /// With the time at which its queue will be empty.
+    /// The bottleneck, and the time at which its queue will be empty.
     bottleneck: Option<(Bottleneck, Instant)>,
     jitter: Duration,
     /// When the latest packet with jitter leaves. The next packet must not overtake it.
@@ -108,7 +108,7 @@ struct State {
 }
 
 impl State {
-    /// Returns until when a new packet waits and where, unless it is dropped.
+    /// Returns until when a new packet waits, and on which leg. Returns `None` if it is dropped.
     fn admit(&mut self, packet: &Packet, now: Instant) -> Option<(Instant, Leg)> {
         self.taps.retain(|tap| tap.record(packet));
         let from = &mut self.sites[usize::from(packet.sites()[0])];
@@ -148,7 +148,8 @@ impl Lines {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let forwarding = forward(device, Arc::clone(&state), stopped);
         thread::spawn(move || {
-            // A busy machine should not lengthen the line. On Linux this affects one thread.
+            // Raise this thread's priority, so that a busy machine adds no delay. On Linux, `nice`
+            // affects only the calling thread.
             let _ = rustix::process::nice(-15);
             runtime.block_on(forwarding);
         });

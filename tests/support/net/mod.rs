@@ -214,8 +214,9 @@ impl Net {
         self.sites[&site][0].shell(&format!("ip link set wan mtu {mtu}"));
     }
 
-    /// Sets the nftables rules by which a site's outer router passes new IPv4 connections on, as a
-    /// cloud's 1:1 NAT or load balancer does. As a port proxy, it also replaces their source.
+    /// Sets the nftables rules by which a site's outer router forwards incoming IPv4 connections,
+    /// as a cloud's 1:1 NAT or load balancer does. With `is_proxy`, it also replaces their source
+    /// address.
     pub fn publish(&self, site: u8, rules: &str, is_proxy: bool) {
         let source = if is_proxy { "iifname wan masquerade" } else { "" };
         self.sites[&site][0].nft(&format!(

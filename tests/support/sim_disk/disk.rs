@@ -1,4 +1,4 @@
-//! The calls of a simulated disk.
+//! Implements the storage's `Disk` and `DiskFile` traits for the simulated disk.
 
 use std::{
     io,
@@ -17,7 +17,7 @@ use super::{
     state::{Change, Kind, Renaming, SimBytes, fault},
 };
 
-/// How long a sync of a thread hangs at most.
+/// The longest that a sync blocks its thread under `Faults::syncs_wait`.
 const HANG_MAX: Duration = Duration::from_secs(20);
 
 impl Disk for SimDisk {
@@ -141,7 +141,7 @@ impl SimFile {
             Kind::Other
         };
         let begun = sim.begin(kind, "write", &self.path);
-        // A write that fails may have got half way, and so may the one that the power cut hits.
+        // A failing write may be half done, and so may the write that the power cut interrupts.
         let is_hit = sim.faults.dead_from == Some(sim.operations);
         let change = if begun.is_ok() {
             change
@@ -194,7 +194,7 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> Result<(), DiskFault> {
         let sim = self.disk.sim();
-        // Bounded, so that a test that fails in the meantime can end.
+        // The wait has a limit, so that a test that fails meanwhile can still end.
         let wait = self.disk.changed.wait_timeout_while(sim, HANG_MAX, |sim| sim.faults.syncs_wait);
         let mut sim = wait.unwrap().0;
         sim.begin(Kind::Other, "sync", &self.path)?;

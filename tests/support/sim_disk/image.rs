@@ -1,5 +1,5 @@
-//! An image in memory, in the place of sled on a [`super::SimDisk`]. A power cut takes any
-//! end of what was not flushed; it may also come back older, or damaged.
+//! An in-memory stand-in for the sled image on a [`super::SimDisk`]. A power cut loses any number
+//! of the latest unflushed batches. The image can also be rolled back or damaged.
 
 use std::{
     collections::BTreeMap,
@@ -20,18 +20,18 @@ use super::{
     state::{Kind, fault},
 };
 
-/// Flushed versions that are kept, so that an image can come back older.
+/// How many flushed versions are kept, so that an image can be rolled back.
 const VERSIONS_MAX: usize = 16;
 
 /// All images of a disk, by their directory.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Images(BTreeMap<PathBuf, Versions>);
 
-/// What an image held after each batch; `None` without a stamp.
+/// An image's content after each batch. A version is `None` if its batch had no stamp.
 #[derive(Clone, Debug)]
 struct Versions {
     cluster: ClusterId,
-    /// The last is the one that survives.
+    /// The flushed versions. The last of them is sure to survive a power cut.
     flushed: Vec<Version>,
     written: Vec<Version>,
     is_damaged: bool,
@@ -133,7 +133,7 @@ impl ImageStore for Store {
     }
 }
 
-/// An image that is written.
+/// An image that is open for writing.
 struct Open {
     store: Store,
     records: Table<Record>,

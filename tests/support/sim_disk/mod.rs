@@ -1,8 +1,8 @@
-//! A disk in memory that loses what was not synced, fails, is slow, hangs, or comes back older than
-//! it was, as its owner says. It can also be made to lie about its syncs: that is the canary which
-//! proves that tests of power cuts can fail.
+//! A simulated disk in memory. On a test's request it loses unsynced data, fails, slows down, hangs
+//! or is rolled back. It can also ignore syncs, which proves that the tests of power cuts are able
+//! to fail.
 //!
-//! The unit tests of the storage and the simulator share this file.
+//! The storage's unit tests and the simulator share this module.
 
 #![allow(dead_code, reason = "each of the two uses its own part")]
 
@@ -22,16 +22,16 @@ use tokio::sync::Notify;
 use self::{image::Images, state::Sim};
 pub(crate) use super::chance::Chance;
 
-/// How the disk misbehaves. Operations that change something are counted from 1.
+/// The faults to inject. Operations that modify the disk are numbered from 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Faults {
-    /// This operation fails, those after it would not.
+    /// The number of the only operation that fails.
     pub(crate) fail_at: Option<u64>,
-    /// From this operation on all fail. A write that fails may have got half way.
+    /// All operations from this number on fail. A failing write may be half done.
     pub(crate) fail_from: Option<u64>,
-    /// From this operation on the machine is off: nothing is changed any more.
+    /// The machine is off from this operation on, so the disk no longer changes.
     pub(crate) dead_from: Option<u64>,
-    /// Everything that needs room fails.
+    /// The disk is full: every operation that needs space fails.
     pub(crate) full: bool,
     /// Files cannot be removed.
     pub(crate) removes_fail: bool,
@@ -39,27 +39,28 @@ pub(crate) struct Faults {
     pub(crate) file_sync_lies: bool,
     /// Syncing a directory does nothing.
     pub(crate) dir_sync_lies: bool,
-    /// Syncs block their thread until this is taken back. For threads; see [`Pace`] for tasks.
+    /// Syncs block their thread until this is cleared. To delay async tasks, use [`Pace`].
     pub(crate) syncs_wait: bool,
 }
 
-/// How long a task is kept waiting before each batch of writes into a directory.
+/// How long a task has to wait before each batch of writes into a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Pace {
-    /// Not at all.
+    /// No delay.
     #[default]
     Quick,
-    /// For a number of milliseconds, drawn between these two.
+    /// A random delay between these two numbers of milliseconds.
     Slow(u64, u64),
     /// Until another pace is set.
     Hangs,
 }
 
-/// What survives a power cut of what was not synced.
+/// How much of the unsynced data survives a power cut.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Survives {
     Nothing,
     Everything,
+    /// A random selection of sectors and directory changes.
     Sectors,
 }
 
@@ -81,7 +82,7 @@ impl Inner {
 }
 
 impl SimDisk {
-    /// An empty disk whose chance follows from a seed.
+    /// Creates an empty disk, whose random delays follow from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self::from_sim(Sim {
             rng: Chance::from_seed(seed),
@@ -104,7 +105,7 @@ impl SimDisk {
         Self(Arc::new(Inner { sim, changed, pace_changed }))
     }
 
-    /// A handle to hand over; it is the same disk.
+    /// Returns this disk as a trait object for the storage code.
     pub(crate) fn share(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
@@ -118,13 +119,13 @@ impl SimDisk {
         self.0.changed.notify_all();
     }
 
-    /// Sets the pace of the directories with this last name.
+    /// Sets the pace of every directory whose last path component is `dir`.
     pub(crate) fn set_pace(&self, dir: &str, pace: Pace) {
         self.sim().paces.insert(dir.to_owned(), pace);
         self.0.pace_changed.notify_waiters();
     }
 
-    /// How many operations changed something so far, or were to.
+    /// Returns the number of modifying operations so far, including those that failed.
     pub(crate) fn operations(&self) -> u64 {
         self.sim().operations
     }
@@ -133,7 +134,7 @@ impl SimDisk {
         self.sim().file_syncs
     }
 
-    /// Whether [`Faults::dead_from`] has come.
+    /// Whether the operation [`Faults::dead_from`] has been reached.
     pub(crate) fn is_off(&self) -> bool {
         let sim = self.sim();
         sim.faults.dead_from.is_some_and(|from| sim.operations >= from)
@@ -152,29 +153,30 @@ impl SimDisk {
         sim.names.iter().map(bytes).collect()
     }
 
-    /// A copy of all that is on the disk now. Put in its place later, it is the disk of a volume
-    /// that was restored.
+    /// Returns a copy of the disk's current content. Using it later simulates a volume that was
+    /// restored from a snapshot.
     pub(crate) fn copy(&self) -> Self {
         self.begin_again(self.sim().clone())
     }
 
-    /// A copy of what a power cut at this moment would surely leave.
+    /// Returns a copy with only the synced data, which is sure to survive a power cut.
     pub(crate) fn durable_copy(&self) -> Self {
         let mut sim = self.sim().clone();
         sim.cut_power(Survives::Nothing, &mut Chance::from_seed(0));
         self.begin_again(sim)
     }
 
-    /// The disk as the next process finds it after this one was killed: the kernel has kept what
-    /// was not synced. What still runs of the old process does not reach it.
+    /// Returns the disk as the next process finds it after a kill: the kernel still has the
+    /// unsynced data. The old handle is turned off, so the old process's remaining tasks cannot
+    /// write.
     pub(crate) fn after_kill(&self) -> Self {
         let after = self.copy();
         self.turn_off();
         after
     }
 
-    /// The disk as the machine finds it after its power came back. What still runs of the old
-    /// process does not reach it.
+    /// Returns the disk as it is after a power cut. The old handle is turned off, so the old
+    /// process's remaining tasks cannot write.
     pub(crate) fn after_power_cut(&self, survives: Survives, rng: &mut Chance) -> Self {
         let mut after = self.sim().clone();
         after.cut_power(survives, rng);
@@ -195,26 +197,26 @@ impl SimDisk {
         self.0.pace_changed.notify_waiters();
     }
 
-    /// Puts the files of another disk whose paths begin like this in the place of those here, as an
-    /// operator does that copies a part of a directory back.
+    /// Replaces the files under the path `begin` with those of another disk, as when an operator
+    /// copies part of a data directory back.
     pub(crate) fn take_files(&self, other: &Self, begin: &str) {
         let theirs = other.bytes();
         let theirs = theirs.into_iter().filter(|(path, _)| path.starts_with(begin));
         self.sim().replace_files(begin, theirs);
     }
 
-    /// Puts the images of another disk in the place of those here.
+    /// Replaces this disk's images with those of another disk.
     pub(crate) fn take_images(&self, other: &Self) {
         let theirs = other.sim().images.clone();
         self.sim().images = theirs;
     }
 
-    /// The image comes back as it was some flushes ago, as sled may do to us.
+    /// Rolls every image back by this many flushes, as sled may do after a crash.
     pub(crate) fn image_goes_back(&self, flushes: usize) {
         self.sim().images.go_back(flushes);
     }
 
-    /// The image is damaged.
+    /// Marks every image as damaged.
     pub(crate) fn image_is_damaged(&self) {
         self.sim().images.damage();
     }

@@ -1,4 +1,4 @@
-//! What is on a simulated disk, and what a power cut leaves of it.
+//! The content of a simulated disk, and what a power cut leaves of it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,8 +11,8 @@ use emnetchain::storage::fault::DiskFault;
 
 use super::{Chance, Faults, Pace, Survives, image::Images};
 
-/// What survives of one write that was not synced is decided for this number of bytes at a time:
-/// far fewer than a sector, so that the smallest writes are torn as well.
+/// A power cut keeps or loses an unsynced write in pieces of this many bytes. That is far less than
+/// a real sector, so that even small writes get torn.
 const SECTOR_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Sim {
     pub(super) images: Images,
     pub(super) locks: BTreeMap<PathBuf, Weak<()>>,
     pub(super) faults: Faults,
-    /// By the last name of a directory: `raft`, `snapshot`, `registry`.
+    /// The pace of each directory, by its last path component: `raft`, `snapshot` or `registry`.
     pub(super) paces: BTreeMap<String, Pace>,
     pub(super) operations: u64,
     pub(super) file_syncs: u64,
@@ -56,7 +56,7 @@ impl Change {
         }
     }
 
-    /// The least length of the file afterwards.
+    /// Returns the file's minimum length after this change.
     pub(super) fn end(&self) -> usize {
         match self {
             Self::Write { offset, bytes } => offset + bytes.len(),
@@ -64,7 +64,7 @@ impl Change {
         }
     }
 
-    /// What a write leaves that fails half way.
+    /// Returns the first half of a write, for a write that fails midway.
     pub(super) fn half(mut self) -> Self {
         if let Self::Write { bytes, .. } = &mut self {
             bytes.truncate(bytes.len() / 2);
@@ -72,7 +72,7 @@ impl Change {
         self
     }
 
-    /// What a power cut leaves of it.
+    /// Applies a random part of the change, as a power cut leaves it.
     fn apply_some(&self, to: &mut Vec<u8>, rng: &mut Chance) {
         match self {
             Self::Write { offset, bytes } => {
@@ -89,7 +89,7 @@ impl Change {
     }
 }
 
-/// A change in a directory: a file loses one name and gets another.
+/// A change in a directory: a rename, a creation (no `from`) or a removal (no `to`).
 #[derive(Clone, Debug)]
 pub(super) struct Renaming {
     pub(super) from: Option<PathBuf>,
@@ -121,7 +121,7 @@ pub(super) enum Kind {
 }
 
 impl Sim {
-    /// Takes what the power cut takes.
+    /// Simulates a power cut, which discards unsynced changes according to `survives`.
     pub(super) fn cut_power(&mut self, survives: Survives, rng: &mut Chance) {
         let mut names = self.durable_names.clone();
         for renaming in &self.pending_names {
@@ -151,7 +151,7 @@ impl Sim {
         self.images.cut_power(survives, rng);
     }
 
-    /// Puts files in the place of those whose paths begin like this.
+    /// Replaces all files under the path `begin` with these files.
     pub(super) fn replace_files(
         &mut self,
         begin: &str,
@@ -176,7 +176,7 @@ impl Sim {
         self.faults.dead_from.is_none_or(|from| self.operations < from)
     }
 
-    /// Counts an operation; an error if it is to fail.
+    /// Counts a modifying operation, and returns an error if an injected fault hits it.
     pub(super) fn begin(
         &mut self,
         kind: Kind,
