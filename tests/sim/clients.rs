@@ -1,4 +1,5 @@
-//! The clients in the world: how they come, ask, listen, die and miss each other.
+//! What the simulated clients do: they join the chain, send requests, read answers, die, and notice
+//! that a partner is gone. `protocol_2.rs` adds the parts that only protocol 2 clients have.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -14,17 +15,18 @@ use crate::{
     world::{Event, World},
 };
 
-/// Living clients that the world keeps up.
+/// New clients are added until this many are alive.
 const POPULATION: usize = 9;
 
-/// How often a client looks after an unanswered repair before it joins again: if both its
-/// connections broke, it is no client of the chain any more.
+/// How many link checks in a row may find a repair unanswered before the client joins again. If
+/// both of its connections broke, the service may have removed it from the chain.
 const WAITS_MAX: u32 = 3;
 
-/// All clients there may ever be, so that a run stays short.
+/// The limit on clients in one run, dead clients included. It keeps a run short.
 const PEOPLE_MAX: usize = 40;
 
 impl World {
+    /// Adds a client if there is room for it, and schedules the next arrival.
     pub(crate) fn join(&mut self) {
         if !self.is_wild {
             return;
@@ -36,7 +38,7 @@ impl World {
         }
         let number = self.people.len();
         if self.chance.percent(15) {
-            // Two sockets that no chain knows, with a common id.
+            // Two unknown sockets (of no chain) that ask for each other with the same repair id.
             let id = RepairId(format!("pair {number}").into());
             for number in [number, number + 1] {
                 let ask = Ask::Repair(Part::Head, id.clone());
@@ -52,17 +54,18 @@ impl World {
         self.plan(3_000, 9_000, Event::Review(number));
     }
 
-    /// A client begins to ask.
+    /// Records a new request of a client, and sends it.
     fn ask(&mut self, person: usize, ask: Ask) {
         self.people[person].asks.push(ask.clone());
         self.knock(person, ask);
     }
 
-    /// A client needs no answer any more.
+    /// Stops retrying a request, because it needs no further answer.
     fn finish(&mut self, person: usize, ask: &Ask) {
         self.people[person].asks.retain(|other| other != ask);
     }
 
+    /// Sends a request to a random instance, unless the client has died or got its answer.
     pub(crate) fn knock(&mut self, person: usize, ask: Ask) {
         if !self.people[person].alive || !self.people[person].asks.contains(&ask) {
             return;
@@ -74,7 +77,8 @@ impl World {
         self.send_request(person, ask, instance);
     }
 
-    /// A legacy client begins to ask, at this instance first.
+    /// Records a new request of a legacy client, and sends it to `instance`. Retries go to any
+    /// instance.
     pub(crate) fn ask_at(&mut self, person: usize, ask: Ask, instance: InstanceId) {
         self.people[person].asks.push(ask.clone());
         self.send_request(person, ask, instance);
@@ -98,7 +102,8 @@ impl World {
         self.connections.insert(number, Connection::new(person, ask, visit));
     }
 
-    /// Opens a connection to an instance, if it takes it.
+    /// Opens a client connection to an instance, and returns its number and the client's end.
+    /// Returns `None` if the instance does not accept clients.
     pub(crate) fn visit(
         &mut self,
         instance: InstanceId,
@@ -118,7 +123,7 @@ impl World {
         }
     }
 
-    /// Bytes arrive at a client.
+    /// Handles bytes that arrive at a client on connection `number`.
     pub(crate) fn hear(&mut self, number: u64, bytes: &[u8]) {
         if self.heard_by_prober(number, bytes) {
             return;
@@ -157,7 +162,8 @@ impl World {
         }
     }
 
-    /// A client is told the partner of a socket. If that is dead, it will find out.
+    /// Records the partner that a client's socket was given. If that partner is dead, the client
+    /// notices within 2 s.
     pub(crate) fn learn(&mut self, number: usize, part: Part, ip: Endpoint) {
         *self.people[number].told(part) = Some(ip);
         self.people[number].doubts.retain(|doubted| *doubted != part);
@@ -166,7 +172,8 @@ impl World {
         }
     }
 
-    /// A client finds its connection closed or broken, and may not know why.
+    /// Handles a client's discovery that a connection is closed or broken. The client retries if it
+    /// still needs an answer.
     pub(crate) fn lose(&mut self, number: u64) {
         if self.lost_by_prober(number) {
             return;
@@ -182,13 +189,15 @@ impl World {
         if ask == Ask::Connect && self.people[person].knows_both() {
             return self.finish(person, &ask);
         }
-        // This one may have been closed for a newer one. An older one may have other sockets.
+        // Do not retry if a newer connection has replaced this connection. An older connection does
+        // not count, because it may have announced sockets that the client no longer has.
         let mut others = self.connections.values();
         if !others.any(|other| other.person == person && other.ask == ask && other.seq >= seq) {
             self.plan(20, 1_500, Event::Knock(person, ask));
         }
     }
 
+    /// Breaks a random client connection.
     pub(crate) fn break_one(&mut self) {
         self.plan(50, 1_500, Event::Break);
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
@@ -196,11 +205,12 @@ impl World {
             return;
         }
         let number = self.chance.pick(&numbers);
-        // Either end may find out much later than the other.
+        // The instance notices at once, and the client up to 3 s later.
         self.plan(1, 3_000, Event::Lose(number));
         self.connections[&number].visit.breaks_there();
     }
 
+    /// Kills a random client. A protocol 2 client sends LEAVE first in half of the cases.
     pub(crate) fn die(&mut self) {
         if !self.is_wild {
             return;
@@ -221,7 +231,7 @@ impl World {
             let connection = self.connections.remove(&connection).expect("it is one of them");
             match self.chance.percent(50) {
                 true => connection.visit.die(),
-                false => connection.visit.breaks_there(), // nothing comes from its machine any more
+                false => connection.visit.breaks_there(), // the client's machine is gone
             }
         }
         let dead = self.people[number].clone();
@@ -234,6 +244,7 @@ impl World {
         }
     }
 
+    /// A client notices that its partner `lost` does not answer, and reports it.
     pub(crate) fn miss(&mut self, number: usize, part: Part, lost: Endpoint) {
         if !self.people[number].alive || *self.people[number].told(part) != Some(lost) {
             return;
@@ -246,7 +257,8 @@ impl World {
         if self.people[number].asks.iter().any(repairs) {
             return;
         }
-        // Both sides of a gap have the id that the leaver gave them, or each makes one of its own.
+        // The two sides of a gap either use the same repair id, which the departing client gave
+        // them, or each invents an id.
         let me = self.people[number].socket(part).endpoint();
         let knew_me = self.people.iter().any(|other| {
             let told =
@@ -260,7 +272,7 @@ impl World {
         self.ask(number, Ask::Repair(part, RepairId(id.into())));
     }
 
-    /// A client closes its connections and asks for everything.
+    /// Closes all connections of a client, which then starts over with a CONNECT.
     fn join_again(&mut self, number: usize) {
         let its = self.connections.iter().filter(|(_, connection)| connection.person == number);
         for connection in its.map(|(number, _)| *number).collect::<Vec<_>>() {
@@ -268,14 +280,14 @@ impl World {
         }
         let person = &mut self.people[number];
         (person.asks, person.waits) = (vec![Ask::Connect], 0);
-        // Until it is answered again it answers no partner, so one that still counts on it asks
-        // too.
+        // The client ignores its partners until the service answers it again. So a partner that
+        // still counts on this client notices the silence, and asks for a repair too.
         (person.told_head, person.told_tail) = (None, None);
         self.plan(100, 500, Event::Knock(number, Ask::Connect));
     }
 
-    /// Looks after both sockets. A partner that is dead, or that talks to another one whenever it
-    /// is looked at, is missed.
+    /// A client's periodic check of both its links. It reports a partner that fails two checks in a
+    /// row, by being dead or by having another partner.
     pub(crate) fn review(&mut self, number: usize) {
         if !self.people[number].alive {
             return;

@@ -1,5 +1,6 @@
-//! The disk of one instance, over all its lives: a simulated disk under the real storage, and what
-//! the instance was told is durable on it, in log and vote. What was told must never be missing.
+//! The disk of one instance, which lasts across its crashes. The real storage code runs on a
+//! simulated disk. This module also records which log entries and which vote the storage has
+//! reported as durable, so that a restart can check that none of them is missing.
 
 use std::{
     collections::BTreeMap,
@@ -18,19 +19,19 @@ use crate::{
     sim_disk::{Faults, Pace, SimDisk, Survives},
 };
 
-/// Where the data directory is.
+/// The path of the data directory.
 pub(crate) const ROOT: &str = "/data";
 
-/// The directories that a disk can be slow in.
+/// The subdirectories whose syncs can be slowed separately.
 pub(crate) const DIRS: [&str; 3] = ["raft", "snapshot", "registry"];
 
-/// A disk whose syncs take no longer is a good one.
+/// A disk counts as healthy if its syncs take at most this long.
 const GOOD_MS: u64 = 30;
 
-/// How long syncs take if nothing is wrong.
+/// The latency of a sync without a fault.
 const USUAL: Pace = Pace::Slow(0, 3);
 
-/// Raft's log and vote, as far as they were said to be durable.
+/// Raft's log and vote, as far as the storage has reported them durable.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Durable {
     pub(crate) vote: Option<Vote>,
@@ -39,7 +40,7 @@ pub(crate) struct Durable {
 }
 
 impl Durable {
-    /// Whether the entry is here, or was until it was purged.
+    /// Whether the entry is in the log, or in the part that has been purged.
     fn has(&self, id: LogId) -> bool {
         let purged = self.purged.is_some_and(|purged| purged.index >= id.index);
         purged || self.entries.get(&id.index) == Some(&id)
@@ -58,7 +59,7 @@ impl Durable {
         self.purged = self.purged.max(Some(id));
     }
 
-    /// Whether what is found on the disk has all of this.
+    /// Checks that `found`, the state read after a restart, includes all of this state.
     pub(crate) fn is_in(&self, found: &Self) -> Result<(), String> {
         if let Some(lost) = self.entries.values().find(|id| !found.has(**id)) {
             return Err(format!("S6: what was durable survives a crash: {lost} is gone"));
@@ -71,19 +72,19 @@ impl Durable {
     }
 }
 
-/// The disk; it outlives the lives of its instance.
+/// An instance's disk, and the record of what is durable on it.
 pub(crate) struct Disk(Mutex<State>);
 
 struct State {
     chance: Chance,
-    /// Counts the crashes; only the present life may write.
+    /// The number of crashes so far. Only the process of the current boot may update `durable`.
     life: u64,
     disk: SimDisk,
     paces: BTreeMap<&'static str, Pace>,
     durable: Durable,
-    /// A copy that was made some time ago, for a planted mistake.
+    /// An earlier copy of the disk, for a rollback by a scenario or a planted bug.
     copy: Option<SimDisk>,
-    /// A failure was ordered: the instance may end by itself.
+    /// Whether an I/O error has been injected, which allows the instance to exit.
     fails: bool,
     planted: Planted,
 }
@@ -107,7 +108,7 @@ impl Disk {
         self.0.lock().unwrap()
     }
 
-    /// How the syncs into a directory go from now on; `None` as usual.
+    /// Sets the sync latency of a directory. `None` restores the usual latency.
     pub(crate) fn set_pace(&self, dir: &'static str, pace: Option<Pace>) {
         let mut state = self.lock();
         let pace = pace.unwrap_or(USUAL);
@@ -115,7 +116,7 @@ impl Disk {
         state.paces.insert(dir, pace);
     }
 
-    /// Whether it is neither slow nor hung, and does not fail.
+    /// Whether the disk is healthy: not slow, not hung, and without an injected error.
     pub(crate) fn is_good(&self) -> bool {
         let state = self.lock();
         let good = |pace: &Pace| match pace {
@@ -126,7 +127,7 @@ impl Disk {
         !state.fails && state.paces.values().all(good)
     }
 
-    /// The next change of anything on it but one of the next few fails.
+    /// Makes one of the next 30 modifying operations fail.
     pub(crate) fn fail_soon(&self) {
         let mut state = self.lock();
         let at = state.disk.operations() + state.chance.between(1, 30);
@@ -134,12 +135,12 @@ impl Disk {
         state.fails = true;
     }
 
-    /// Whether a failure was ordered in this life.
+    /// Whether an I/O error has been injected since the last crash.
     pub(crate) fn fails(&self) -> bool {
         self.lock().fails
     }
 
-    /// The image comes back older than it was, or damaged.
+    /// Rolls the registry's image back by some flushes, or damages it.
     pub(crate) fn spoil_image(&self) {
         let mut state = self.lock();
         let flushes = state.chance.below(12);
@@ -149,17 +150,17 @@ impl Disk {
         }
     }
 
-    /// Whether an entry was said to be durable.
+    /// Whether the storage has reported this entry as durable.
     pub(crate) fn is_durable(&self, id: LogId) -> bool {
         self.lock().durable.has(id)
     }
 
-    /// What was said to be durable.
+    /// Returns everything that the storage has reported as durable.
     pub(crate) fn durable(&self) -> Durable {
         self.lock().durable.clone()
     }
 
-    /// Takes note of what is durable now, unless the life is over.
+    /// Updates the record of what is durable, unless the process of `boot` has crashed since.
     pub(crate) fn note(&self, life: u64, change: impl FnOnce(&mut Durable)) {
         let mut state = self.lock();
         if state.life == life {
@@ -167,7 +168,8 @@ impl Disk {
         }
     }
 
-    /// The process is killed, or the power is cut: then what was not synced is lost, or some of it.
+    /// Kills the process or cuts the power. A power cut loses all, some or none of the unsynced
+    /// data.
     pub(crate) fn crash(&self) {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -194,34 +196,34 @@ impl Disk {
         }
     }
 
-    /// The disk is lost, and an empty one is in its place. Only of an instance that is down.
+    /// Replaces the disk with an empty disk. The instance must be down.
     pub(crate) fn lose(&self) {
         let mut state = self.lock();
         state.disk = SimDisk::new(state.chance.next());
         state.durable = Durable::default();
     }
 
-    /// Makes a copy of all that is on the disk.
+    /// Saves a copy of the disk for [`Self::put_copy_back`].
     pub(crate) fn keep_copy(&self) {
         let mut state = self.lock();
         state.copy = Some(state.disk.copy());
     }
 
-    /// Puts the copy in the place of the disk. Only of an instance that is down.
+    /// Replaces the disk with the saved copy. The instance must be down.
     pub(crate) fn put_copy_back(&self) {
         let mut state = self.lock();
         state.disk = state.copy.take().expect("a copy was made");
         state.durable = Durable::default();
     }
 
-    /// A backup has the same format.
+    /// Returns the newest snapshot file. It can serve as a backup, which has the same format.
     pub(crate) fn newest_snapshot(&self) -> Vec<u8> {
         let is_snapshot = |path: &Path| path.extension().is_some_and(|it| it == "snap");
         let files = self.lock().disk.bytes();
         files.into_iter().rfind(|(path, _)| is_snapshot(path)).expect("there is a snapshot").1
     }
 
-    /// Begins a life: its number, and the disk.
+    /// Opens the disk for a new process. Returns the number of the boot, and the disk.
     pub(crate) fn open(&self) -> (u64, Arc<dyn storage::Disk>) {
         let state = self.lock();
         state.disk.set_faults(state.lies());
@@ -233,7 +235,7 @@ impl Disk {
 }
 
 impl State {
-    /// What a planted mistake makes of syncs.
+    /// Returns the faults by which a planted bug makes syncs do nothing.
     fn lies(&self) -> Faults {
         Faults {
             file_sync_lies: self.planted == Planted::SyncRemoved,
@@ -242,7 +244,8 @@ impl State {
         }
     }
 
-    /// A planted mistake: the log was purged before what it was purged for was durable.
+    /// Planted bug: deletes the snapshots and damages the image, as if the log had been purged
+    /// before the snapshot that replaces it was durable.
     fn lose_snapshots(&mut self) {
         let disk = self.disk.share();
         let dir = PathBuf::from(ROOT).join("snapshot");

@@ -1,4 +1,5 @@
-//! What goes wrong between and under the instances, and how it is put right.
+//! Injects faults into the instances, their disks and the network between them, and heals those
+//! faults.
 
 use std::collections::BTreeSet;
 
@@ -12,18 +13,18 @@ use crate::{
     world::{Event, World},
 };
 
-/// Something that went wrong and lasts.
+/// A fault that lasts until it is healed.
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
-    /// Nothing arrives on these ways.
+    /// No bytes arrive on these routes.
     Cut(Vec<Way>),
     /// An instance is down.
     Down(InstanceId),
-    /// Instances are stopped where they stand.
+    /// These instances are paused, as by SIGSTOP.
     Paused(Vec<InstanceId>),
-    /// A disk takes its time in a directory.
+    /// A disk is slow or hangs in this directory.
     SlowDisk(InstanceId, &'static str),
-    /// Bytes take their time.
+    /// A route has a high latency.
     SlowWay(Way),
 }
 
@@ -42,12 +43,13 @@ impl World {
         self.chance.pick(&ids)
     }
 
-    /// An instance that may suffer.
+    /// Picks a random instance that is not spared.
     fn victim(&mut self) -> Option<InstanceId> {
         let ids: Vec<_> = self.ids().into_iter().filter(|id| !self.spared.contains(id)).collect();
         (!ids.is_empty()).then(|| self.chance.pick(&ids))
     }
 
+    /// Whether a fault may hit this route. Routes between spared instances are exempt.
     fn may_suffer(&self, (a, b): Way) -> bool {
         !(self.spared.contains(&a) && self.spared.contains(&b))
     }
@@ -58,8 +60,8 @@ impl World {
         (ids[0], ids[1])
     }
 
-    /// Chooses a majority that nothing happens to for a while, or none: faults of all others must
-    /// not keep it from serving.
+    /// Chooses a quorum that is spared from faults for the next 8 to 20 s, or sometimes none. That
+    /// quorum must keep serving, whatever happens to the other instances (L3).
     pub(crate) fn choose_spared(&mut self) {
         self.plan(8_000, 20_000, Event::Spare);
         self.spared.clear();
@@ -70,7 +72,7 @@ impl World {
         let mut voters: Vec<_> = members.voters().into_iter().collect();
         self.chance.shuffle(&mut voters);
         if let (true, Some(leader)) = (self.chance.percent(60), self.leader()) {
-            voters.sort_by_key(|id| *id == leader); // the leader is rather not among them
+            voters.sort_by_key(|id| *id == leader); // last, so that it is not spared
         }
         let mut spared = BTreeSet::new();
         for voter in voters {
@@ -91,7 +93,7 @@ impl World {
         }
     }
 
-    /// Something goes wrong.
+    /// Injects a random fault, and schedules the next fault.
     pub(crate) fn fault(&mut self) {
         if !self.is_wild {
             return;
@@ -146,7 +148,7 @@ impl World {
         self.oracle.count(|figures| figures.disk_faults += 1);
     }
 
-    /// A disk fails once, and its instance has to end.
+    /// Injects one I/O error into a disk, after which its instance has to exit.
     fn fail_disk(&mut self) {
         let Some(id) = self.victim() else { return };
         if self.instances[&id].is_running() {
@@ -164,7 +166,7 @@ impl World {
         self.plan(200, most_ms, Event::Heal(Fault::Cut(ways)));
     }
 
-    /// An instance hears none of the others, or is heard by none.
+    /// Cuts all routes to a random instance, all routes from it, or both.
     fn isolate(&mut self) {
         let alone = self.any_instance();
         let deaf = self.chance.percent(70);
@@ -175,7 +177,7 @@ impl World {
         self.cut(to.chain(from).collect(), 3_000);
     }
 
-    /// The network falls apart, in one of the ways in which some instances still reach some.
+    /// Partitions the network in one of four shapes.
     fn partition(&mut self) {
         let mut ids = self.ids();
         self.chance.shuffle(&mut ids);
@@ -195,12 +197,12 @@ impl World {
                 0 => is_left(*a) != is_left(*b),
                 // Two groups, and one instance that reaches both.
                 1 => is_left(*a) != is_left(*b) && *a != ids[0] && *b != ids[0],
-                // The leader reaches one of the others only, and the others reach each other.
+                // The leader reaches only one follower, while the followers all reach each other.
                 2 => {
                     let other = if *a == leader { b } else { a };
                     (*a == leader || *b == leader) && !friends.contains(other)
                 }
-                // Anything.
+                // Each pair is cut at random.
                 _ => self.chance.percent(50),
             })
             .flat_map(both)
@@ -209,7 +211,8 @@ impl World {
         self.cut(ways, most_ms);
     }
 
-    /// One instance crashes, or several do at once.
+    /// Crashes one instance, two, or all that are not spared. A single instance may be drained
+    /// first.
     fn crash_some(&mut self) {
         let mut ids = self.ids();
         self.chance.shuffle(&mut ids);
@@ -227,7 +230,7 @@ impl World {
         ids.into_iter().take(count).for_each(|id| self.crash_for_a_while(id));
     }
 
-    /// The operator stops an instance, which sends its clients away first.
+    /// Stops an instance as an operator would: it first tells its clients to move elsewhere.
     fn drain(&mut self, id: InstanceId) {
         self.oracle.note(format!("{id:?} takes no more clients"));
         self.instances[&id].drain();
@@ -240,7 +243,7 @@ impl World {
         }
     }
 
-    /// An instance crashes, unless it is down already.
+    /// Crashes an instance. Returns false if it was already down.
     pub(crate) fn crash(&mut self, id: InstanceId) -> bool {
         let instance = self.instances.get_mut(&id).expect("it is one of them");
         let is_up = instance.is_running();
@@ -255,7 +258,7 @@ impl World {
         is_up
     }
 
-    /// One instance stands still, or all do, as on a machine that sleeps.
+    /// Pauses one instance, or all of them, as when their machine sleeps.
     fn pause_some(&mut self) {
         let all = self.chance.percent(40);
         let paused = if all { self.ids() } else { self.victim().into_iter().collect() };
@@ -269,7 +272,7 @@ impl World {
         self.plan(100, most, Event::Heal(Fault::Paused(paused)));
     }
 
-    /// The instance that leads and knows it.
+    /// Returns a running instance that considers itself the leader.
     pub(crate) fn leader(&self) -> Option<InstanceId> {
         let leads = |instance: &Instance| {
             instance.cluster().is_some_and(|cluster| cluster.status().role == "leader")
@@ -277,7 +280,7 @@ impl World {
         self.instances.iter().find(|(_, instance)| leads(instance)).map(|(id, _)| *id)
     }
 
-    /// Starts all that are down.
+    /// Starts the instances that are down, except those that were removed or have exited for good.
     pub(crate) fn restart_all(&mut self) {
         self.ids().into_iter().for_each(|id| self.heal(Fault::Down(id)));
     }
@@ -287,7 +290,7 @@ impl World {
         self.ask_for(Change::TransferLeader(Some(to)));
     }
 
-    /// Something goes right again.
+    /// Ends a fault.
     pub(crate) fn heal(&mut self, fault: Fault) {
         match fault {
             Fault::Cut(ways) => ways.iter().for_each(|way| self.network.set_cut(*way, false)),
@@ -307,7 +310,7 @@ impl World {
         }
     }
 
-    /// Everything goes right again.
+    /// Ends all faults, and stops injecting new faults.
     pub(crate) fn heal_all(&mut self) {
         self.is_wild = false;
         self.spared.clear();
@@ -320,7 +323,7 @@ impl World {
         self.heal_ways();
     }
 
-    /// All reach each other again, and soon.
+    /// Ends all cuts and delays between instances.
     pub(crate) fn heal_ways(&mut self) {
         let ids = self.ids();
         for id in &ids {

@@ -1,32 +1,33 @@
-//! What the oracle knows of founding and of lost disks: a cluster is founded once, and a
-//! number whose store was lost, or went back to an older state, votes no more.
+//! The oracle's checks of bootstrap and lost disks. A cluster is bootstrapped only once, and an
+//! instance whose disk was lost or rolled back must never vote again under its id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain::ids::InstanceId;
 
-/// What became of a disk.
+/// What happened to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// It is lost, and an empty one is in its place.
+    /// It was replaced with an empty disk.
     Lost,
-    /// An older copy is in its place, which lacks something that was acknowledged.
+    /// It was replaced with an older copy, which lacks data that the instance had acknowledged.
     Older,
 }
 
-/// Knows which disks hold an entry that founds the cluster, and which numbers have lost theirs.
+/// Tracks which disks hold the bootstrap entry (log index 0), and which instances have lost their
+/// disks.
 #[derive(Debug, Default)]
 pub(crate) struct Founding {
-    /// The digest of the entry on each disk that holds one.
+    /// The digest of the bootstrap entry on each disk that holds it.
     holders: BTreeMap<InstanceId, u64>,
-    /// Those whose logs were empty when they were last opened.
+    /// The instances whose logs were empty when they were last opened.
     empty: BTreeSet<InstanceId>,
-    /// The numbers that must not vote.
+    /// The instances that must not vote, with the reason.
     banned: BTreeMap<InstanceId, Loss>,
 }
 
 impl Founding {
-    /// Those whose disks hold the entry.
+    /// Returns the instances whose disks hold the bootstrap entry.
     pub(crate) fn holders(&self) -> BTreeSet<InstanceId> {
         self.holders.keys().copied().collect()
     }
@@ -36,7 +37,8 @@ impl Founding {
         self.empty.contains(&who)
     }
 
-    /// An instance writes a founding entry. True if nothing was left of an earlier one.
+    /// Checks a bootstrap entry that an instance writes. Returns true if no disk held such an entry
+    /// before, so that a new cluster begins.
     pub(crate) fn writes(&mut self, who: InstanceId, entry: u64) -> Result<bool, String> {
         if let Some((other, _)) = self.holders.iter().find(|(_, known)| **known != entry) {
             return Err(format!("bootstrap: a cluster is founded once: {who:?} and {other:?}"));
@@ -49,7 +51,7 @@ impl Founding {
         Ok(is_new)
     }
 
-    /// An instance has opened its log. A crash may have taken the entry.
+    /// Records that an instance has opened its log. A crash may have lost its bootstrap entry.
     pub(crate) fn opens(&mut self, who: InstanceId, is_empty: bool) {
         self.empty.remove(&who);
         if is_empty {
@@ -57,11 +59,12 @@ impl Founding {
             self.holders.remove(&who);
         }
         if self.holders.is_empty() {
-            self.banned.clear(); // no store was ever named
+            self.banned.clear(); // no disk remembers a cluster, so any instance may vote
         }
     }
 
-    /// Something became of a disk. While another one names its store, its number is spent.
+    /// Records the loss of a disk. The instance must not vote again while any disk still holds the
+    /// bootstrap entry, which names the lost store.
     pub(crate) fn loses(&mut self, who: InstanceId, loss: Loss) {
         if loss == Loss::Lost {
             self.holders.remove(&who);
@@ -71,7 +74,7 @@ impl Founding {
         }
     }
 
-    /// An instance gives a vote.
+    /// Checks that an instance is allowed to vote.
     pub(crate) fn votes(&self, who: InstanceId) -> Result<(), String> {
         match self.banned.get(&who) {
             Some(Loss::Lost) => Err(format!(

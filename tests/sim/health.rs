@@ -1,6 +1,6 @@
-//! Liveness while things go wrong (L3): instances that are up, whose disks work and that all reach
-//! each other are *well*. Where they are a majority, and have been for a while, there is a leader,
-//! and clients of each of them are answered, even if the others fail.
+//! Checks liveness during faults (L3). An instance is *healthy* if it runs, is not paused and has a
+//! working disk. Once a quorum of healthy instances has been connected for 6 s, the cluster must
+//! have a leader and answer clients, whatever happens to the other instances.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,40 +18,43 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long a majority must have been well, and how long its clients may wait and it may be
-/// without a leader: an election or two, and for a follower to find its leader.
+/// How long a quorum must have been healthy before it is checked, and how long it may then lack a
+/// leader or keep a client waiting. This allows for two elections, and for a follower to find the
+/// new leader.
 const WAIT_MAX: Duration = Duration::from_secs(6);
 
-/// How long clients of a majority that serves wait at most, mostly.
+/// A quorum counts as serving if none of its probers has waited longer than this.
 const SOON: Duration = Duration::from_secs(1);
 
-/// How often it is looked at.
+/// The interval between two liveness checks.
 const LOOK_EVERY_MS: u64 = 200;
 
-/// Between an answer and the next request of a prober.
+/// The range of the interval at which an idle prober sends its next request.
 const PAUSE_MS: (u64, u64) = (20, 250);
 
-/// A client of one instance that asks again and again, over one connection while it lasts.
+/// A client that measures one instance's latency by sending request after request. It keeps its
+/// connection for as long as that lasts.
 #[derive(Debug, Default)]
 struct Prober {
-    /// Since when it has waited for an answer.
+    /// When it began to wait for the current answer.
     since: Option<Instant>,
     visit: Option<(u64, Visit)>,
 }
 
-/// Since when what is well has been so, and the clients that find out.
+/// Since when each instance and route has been healthy, and the probers that measure the service.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     instances: BTreeMap<InstanceId, Instant>,
     ways: BTreeMap<Way, Instant>,
     members_since: Option<(BTreeSet<InstanceId>, Instant)>,
     probers: BTreeMap<InstanceId, Prober>,
+    /// The last check that found a leader.
     led: Option<Instant>,
-    /// When no client of some majority had waited long.
+    /// The last check that found a serving quorum (see [`PROMPT_ANSWER`]).
     answered: Option<Instant>,
 }
 
-/// Keeps the moment since when something holds.
+/// Keeps in `known` the time since which a condition has held for `what` without a break.
 fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
     if holds {
         known.entry(what).or_insert_with(now);
@@ -61,7 +64,7 @@ fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
 }
 
 impl Health {
-    /// The instances that some majority among `well` consists of, if all in it reach each other.
+    /// Returns each subset of `healthy` that is a quorum, and whose instances all reach each other.
     fn majorities(
         well: &[InstanceId],
         reach: impl Fn(Way) -> bool,
@@ -80,7 +83,7 @@ impl Health {
 }
 
 impl World {
-    /// Takes note of what is well now.
+    /// Records which instances and routes are healthy now, and whether the membership has changed.
     pub(crate) fn feel(&mut self) {
         let ids = self.ids();
         for id in &ids {
@@ -98,7 +101,7 @@ impl World {
         }
     }
 
-    /// A prober asks, unless it waits for an answer already.
+    /// Sends the next request of an instance's prober, unless that is still waiting for an answer.
     pub(crate) fn probe(&mut self, id: InstanceId) {
         self.plan(PAUSE_MS.0, PAUSE_MS.1, Event::Probe(id));
         let mut prober = self.health.probers.remove(&id).unwrap_or_default();
@@ -121,7 +124,7 @@ impl World {
         self.health.probers.values_mut().find(is_its)
     }
 
-    /// True if a prober hears this.
+    /// Handles bytes on a prober's connection. Returns false if the connection is not a prober's.
     pub(crate) fn heard_by_prober(&mut self, number: u64, bytes: &[u8]) -> bool {
         let Some(prober) = self.prober(number) else { return false };
         if bytes.ends_with(b"\n")
@@ -132,14 +135,15 @@ impl World {
         true
     }
 
-    /// True if this was a prober's connection. It asks again over another one.
+    /// Handles the loss of a prober's connection; the prober retries on a new connection. Returns
+    /// false if the connection is not a prober's.
     pub(crate) fn lost_by_prober(&mut self, number: u64) -> bool {
         let Some(prober) = self.prober(number) else { return false };
         prober.visit.take().into_iter().for_each(|(_, visit)| visit.close());
         true
     }
 
-    /// Looks whether those that are well serve.
+    /// Checks L3: if a quorum has been healthy for long enough, the cluster must be serving.
     pub(crate) fn look(&mut self) {
         self.plan(LOOK_EVERY_MS, LOOK_EVERY_MS, Event::Look);
         self.feel();
@@ -163,7 +167,8 @@ impl World {
         if well.len() < voters.len() {
             self.oracle.count(|figures| figures.healthy_looks += 1);
         }
-        // It may serve by any majority, and if that is another one, not with all that are well.
+        // Any connected quorum may be the quorum that serves, even if it leaves out a healthy
+        // instance. So take the quorum whose probers have waited least.
         let up = |id: &InstanceId| self.instances[id].is_running();
         let up: Vec<_> = voters.iter().copied().filter(up).collect();
         let open = |way: Way| !self.network.is_cut(way);
@@ -181,8 +186,8 @@ impl World {
         if up.iter().any(leads) {
             self.health.led = Some(now());
         }
-        // When the majority that served breaks, the clients of others have waited for long already;
-        // what counts is since when none served.
+        // When the serving quorum breaks, the probers of the other instances may have been waiting
+        // for a long time already. So count only the time since any quorum last served.
         if wait <= SOON {
             self.health.answered = Some(now());
         }

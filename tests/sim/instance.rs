@@ -1,5 +1,6 @@
-//! One instance: the real storage and cluster code over a simulated disk and network, what is kept
-//! of it over crashes, and its lives.
+//! One simulated instance: the real storage, cluster and session code on a simulated disk and
+//! network. [`Instance`] lasts for the whole run. Each start, called a *boot*, creates a new
+//! [`Process`].
 
 use std::{
     collections::BTreeMap,
@@ -42,13 +43,14 @@ use crate::{
     witness::Witness,
 };
 
-/// Entries whose effects may wait for the witness, which takes them one by one.
+/// How many applied entries can queue their effects for the witness, which takes them one entry at
+/// a time.
 const EFFECTS_MAX: usize = 64;
 
-/// The log is cut early, so that an instance that lags is sent a snapshot.
+/// The log is compacted early, so that a lagging instance often needs a snapshot.
 const LOG_BOUNDS: LogBounds = LogBounds { snapshot_after_entries: 60, entries_kept: 20 };
 
-/// What all instances share.
+/// The settings and simulated surroundings that all instances share.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) cluster: ClusterId,
@@ -58,7 +60,7 @@ pub(crate) struct Shared {
     pub(crate) members: BTreeMap<InstanceId, Member>,
     pub(crate) policy: Policy,
     pub(crate) planted: Planted,
-    /// The newest rules that the program of a new instance knows; `None` for this program's.
+    /// The newest rules version that a new instance supports. `None` means that of this build.
     pub(crate) newest: Option<Rules>,
 }
 
@@ -67,20 +69,20 @@ pub(crate) struct Instance {
     id: InstanceId,
     disk: Arc<Disk>,
     shared: Shared,
-    /// The members that it is started with.
+    /// The initial member list that it is started with.
     pub(crate) list: BTreeMap<InstanceId, Member>,
-    /// The newest rules that its program knows; `None` for this program's.
+    /// The newest rules version that it supports. `None` means that of this build.
     pub(crate) newest: Option<Rules>,
-    /// A part of the words with which it may end by itself, for good.
+    /// Set by a scenario: the instance may exit for good with an error that contains this text.
     pub(crate) may_end: Option<&'static str>,
     last_words: Arc<Mutex<Option<String>>>,
     running: Option<Running>,
-    /// Whether it was seen among the members, and is no more.
+    /// Whether it was a member of the cluster at the last check.
     is_member: bool,
     is_retired: bool,
 }
 
-/// The process of an instance.
+/// The handles by which the simulator controls and observes a running process.
 struct Running {
     witness: Arc<Witness>,
     progress: watch::Receiver<String>,
@@ -99,18 +101,19 @@ impl Instance {
         Self { id, disk, shared, list, newest, may_end, last_words, running, is_member, is_retired }
     }
 
-    /// From its next start on its program knows no newer rules than these.
+    /// Simulates installing another release: from its next start on, the instance supports rules
+    /// versions up to `newest`.
     pub(crate) fn install(&mut self, newest: Option<Rules>) {
         self.newest = newest;
         self.last_words.lock().unwrap().take();
     }
 
-    /// What it said when it ended by itself, for good.
+    /// Returns the error with which it has exited for good, if it has.
     pub(crate) fn last_words(&self) -> Option<String> {
         self.last_words.lock().unwrap().clone()
     }
 
-    /// What it says about why it does not serve.
+    /// Returns its own explanation of why it does not serve.
     pub(crate) fn says(&self) -> String {
         let Some(running) = &self.running else { return String::new() };
         let trouble = self.cluster().and_then(Cluster::unready_reason).unwrap_or_default();
@@ -126,7 +129,7 @@ impl Instance {
         self.is_retired
     }
 
-    /// Takes note of whether it belongs to the cluster. True if it has just left.
+    /// Records whether it is a member of the cluster. Returns true if it has just been removed.
     pub(crate) fn belongs(&mut self, is_member: bool) -> bool {
         let was_member = std::mem::replace(&mut self.is_member, is_member);
         self.is_retired |= was_member && !is_member;
@@ -138,17 +141,17 @@ impl Instance {
         self.running.as_ref().is_some_and(|running| running.witness.is_open().is_some())
     }
 
-    /// Raft and what is around it, once it has started.
+    /// Returns its handle on the cluster, once Raft has started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.running.as_ref()?.cluster.get()
     }
 
-    /// Whether it is stopped where it stands.
+    /// Whether its process is paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.process.is_paused())
     }
 
-    /// Stops it where it stands, or lets it go on.
+    /// Pauses or resumes its process, as SIGSTOP and SIGCONT do.
     pub(crate) fn set_paused(&self, paused: bool) {
         let Some(running) = &self.running else { return };
         if paused {
@@ -160,19 +163,19 @@ impl Instance {
         self.shared.oracle.runs(self.id, !paused);
     }
 
-    /// From now on it takes no more clients, and sends away those that it has, if it runs.
+    /// Makes a running instance refuse new clients, and tell its clients to move elsewhere.
     pub(crate) fn drain(&self) {
         if let Some(running) = &self.running {
             running.phase.send_replace(Phase::Drained);
         }
     }
 
-    /// Damages its registry, in memory.
+    /// Corrupts its registry in memory, so that it diverges from the other replicas.
     pub(crate) fn damage(&self) {
         self.running.as_ref().expect("it runs").witness.damages();
     }
 
-    /// Has the instance do something on the side, if it has started.
+    /// Runs a task in the instance's process. Does nothing unless Raft has started there.
     pub(crate) fn spawn<F>(&self, work: impl FnOnce(Cluster) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -182,12 +185,11 @@ impl Instance {
         }
     }
 
-    /// Whether the disk works as disks do.
+    /// Whether its disk is healthy.
     pub(crate) fn has_good_disk(&self) -> bool {
         self.disk.is_good()
     }
 
-    /// Its disk.
     pub(crate) fn disk(&self) -> &Arc<Disk> {
         &self.disk
     }
@@ -260,7 +262,7 @@ impl Instance {
             Some(Running { witness, progress: shown, doors, cluster, phase, process: tasks });
     }
 
-    /// Ends the process at once. What its disk had not synced is lost, or some of it.
+    /// Kills the process at once. Its disk may lose unsynced data.
     pub(crate) fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
         running.witness.ends();
@@ -270,7 +272,8 @@ impl Instance {
         self.shared.oracle.runs(self.id, false);
     }
 
-    /// A client connects; `None` if no instance serves it.
+    /// Accepts a client's connection, and returns the client's end. Returns `None` if the instance
+    /// is down, not serving, or drained.
     pub(crate) fn enter(
         &self,
         protocol: Protocol,
@@ -291,7 +294,7 @@ impl Instance {
     }
 }
 
-/// How long an instance waits for others, and what planted mistakes make of it.
+/// Returns the instance's timeouts, as changed by a planted bug.
 fn patience(planted: Planted) -> Patience {
     let usual = Patience::default();
     match planted {
@@ -302,7 +305,8 @@ fn patience(planted: Planted) -> Patience {
     }
 }
 
-/// Planted mistakes: what sessions ask for reaches the proposer otherwise, or not at all.
+/// Planted bugs: returns a sender that drops or alters the sessions' commands on their way to the
+/// proposer.
 fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
     let (sender, mut queue) = mpsc::channel::<Queued>(PROPOSER_QUEUE_MAX);
     tokio::spawn(async move {
@@ -323,7 +327,7 @@ fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Qu
     sender
 }
 
-/// What runs.
+/// The state of one boot of an instance, owned by its main task.
 struct Process {
     id: InstanceId,
     shared: Shared,
@@ -341,7 +345,8 @@ struct Process {
 }
 
 impl Process {
-    /// It has ended by itself, which only a disk that fails may bring about, or what a play says.
+    /// Handles an exit of the process. That fails the run, unless the instance was crashed, the
+    /// scenario expects the exit, or a disk error was injected.
     fn ended(&self, why: Result<(), String>) {
         let why = why.err().unwrap_or_else(|| "without a reason".to_owned());
         if self.witness.is_over() {
@@ -361,7 +366,7 @@ impl Process {
         }
     }
 
-    /// The rules that its program says it knows.
+    /// Returns the rules versions that the instance claims to support.
     fn rules(&self) -> RulesOptions {
         let newest = self.newest.unwrap_or(Rules::NEWEST);
         match self.shared.planted {
@@ -370,6 +375,7 @@ impl Process {
         }
     }
 
+    /// Runs the instance until a fatal error, which it returns.
     async fn live(
         &self,
         stores: Stores,
@@ -442,7 +448,7 @@ impl Process {
         tokio::try_join!(serving, keeping, hung, living).map(drop)
     }
 
-    /// The service's own main loop, with the witness in front of the sessions.
+    /// Returns the production main loop, with the witness between it and the client sessions.
     fn main_loop(&self, cluster: &Cluster) -> MainLoop<&Witness> {
         let list = match self.shared.planted {
             Planted::StrangerTaken => &self.shared.members,

@@ -14,7 +14,8 @@ use crate::{
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Client 1 of five sends a RECONNECT to a paused follower, gives up, and retries elsewhere, with
-/// the same id or a new one. After its next repair the follower resumes.
+/// the same id or a new id. After the client's next repair, the follower resumes and reads the
+/// stale request, which must not end the newer link.
 pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -25,7 +26,8 @@ pub(crate) async fn play(world: &mut World) {
         world.ask_at(number, Ask::Connect, leader);
         world.pass(Duration::from_millis(300)).await;
     }
-    // The first client would go on asking for its tail, at any instance.
+    // The first client's tail never gets a partner. Stop its retries, which could go to any
+    // instance.
     world.people[0].asks.clear();
     world.instances[&followers[0]].set_paused(true);
 
@@ -59,7 +61,7 @@ fn repair(part: Part, id: &str) -> Ask {
     Ask::Repair(part, RepairId(id.into()))
 }
 
-/// Has the client before `beyond` die, and waits until client 1 is linked past it.
+/// Kills the client before `beyond`, and waits until client 1 is linked to `beyond`.
 async fn repair_gap(world: &mut World, id: &str, beyond: usize, instance: InstanceId) -> bool {
     world.people[beyond - 1].alive = false;
     world.ask_at(1, repair(Part::Head, id), instance);

@@ -1,5 +1,5 @@
-//! The leaders, as the entries tell them: the checks of raft's promises about leaders (S14) and of
-//! what leaders say about time.
+//! Checks Raft's safety properties (S14), and the leaders' timestamps (log-time), from the entries
+//! that the instances write.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -15,34 +15,34 @@ use crate::{
     trace::{digest, fold},
 };
 
-/// A leader: its term and its node. openraft orders them like this, and of one term the later
-/// replaces the earlier.
+/// A leader id: its term and its node id. openraft orders leaders by this pair, so within one term
+/// a higher node id can replace a lower node id.
 pub(crate) type Leader = (u64, u64);
 
-/// An entry's place: its leader and its index. It names one entry, and with it all before it.
+/// An entry's leader and index. They identify the entry, and thereby all entries before it.
 pub(crate) type Place = (Leader, u64);
 
-/// A life of an instance as its disk counts it.
+/// One process of an instance: the instance's id, and the number of crashes before its start.
 pub(crate) type Life = (InstanceId, u64);
 
-/// How far log time may run ahead of the time for which its stamper ran: two looks at the clock,
-/// one before and one after a pause.
+/// How far log time may run ahead of the leader's running time, at first and again for each pause.
+/// This covers two readings of the clock, one before and one after the pause.
 const AHEAD_MAX_MS: u64 = 600;
 
-/// The place of an entry.
+/// Returns the position of an entry.
 pub(crate) fn place(id: LogId) -> Place {
     let leader = id.committed_leader_id();
     ((leader.term, leader.node_id), id.index)
 }
 
-/// An entry that was written somewhere.
+/// An entry that some instance has written to its log.
 struct Written {
-    /// Of it and of all before it.
+    /// The digest of this entry and all entries before it.
     digest: u64,
     before: Option<Place>,
 }
 
-/// The time for which an instance ran.
+/// The total time for which an instance has run, without pauses and downtime.
 #[derive(Default)]
 struct Running {
     ran_ms: u64,
@@ -55,33 +55,33 @@ impl Running {
     }
 }
 
-/// What one leader has stamped.
+/// The baseline against which one leader's timestamps are checked.
 struct Stamper {
-    /// Log time when it began.
+    /// The log time before its first proposal.
     began_at_ms: u64,
-    /// For how long it had run then.
+    /// The running time of its instance when it wrote its first entry.
     ran_ms: u64,
     pauses: u64,
 }
 
-/// Knows every entry that was ever written.
+/// Remembers every entry that any instance has written, and who led when.
 #[derive(Default)]
 pub(crate) struct Leaders {
     written: BTreeMap<Place, Written>,
     lives: BTreeMap<Leader, Life>,
-    /// The highest leader that anything was heard of.
+    /// The highest leader id in any vote or entry so far.
     highest: Leader,
-    /// The committed entries by index, each with the highest leader when it was first applied.
+    /// The committed entries by index, each with the value of `highest` when it was first applied.
     committed: Vec<(Leader, Place)>,
     running: BTreeMap<InstanceId, Running>,
     pauses: BTreeMap<InstanceId, u64>,
-    /// For how long a leader's instance had run when it first wrote.
+    /// For each leader, the running time of its instance when it wrote its first entry.
     first_wrote: BTreeMap<Leader, u64>,
     stampers: BTreeMap<Leader, Stamper>,
 }
 
 impl Leaders {
-    /// An instance runs from now on, or does not.
+    /// Records that an instance starts or stops running.
     pub(crate) fn runs(&mut self, who: InstanceId, runs: bool) {
         let running = self.running.entry(who).or_default();
         running.ran_ms = running.ms();
@@ -89,18 +89,19 @@ impl Leaders {
         *self.pauses.entry(who).or_default() += 1;
     }
 
-    /// Nothing is left of what was ever written.
+    /// Forgets all entries, because the cluster is bootstrapped anew. Running times are kept.
     pub(crate) fn forget(&mut self) {
         let (running, pauses) = (take(&mut self.running), take(&mut self.pauses));
         *self = Self { running, pauses, ..Self::default() };
     }
 
-    /// An instance has voted.
+    /// Records the leader id in a vote.
     pub(crate) fn votes(&mut self, vote: Leader) {
         self.highest = self.highest.max(vote);
     }
 
-    /// An entry goes into an instance's log. True if it is the first of its leader.
+    /// Checks an entry that an instance appends to its log. Returns true if it is the first entry
+    /// of a new leader.
     pub(crate) fn writes(
         &mut self,
         life: Life,
@@ -120,7 +121,7 @@ impl Leaders {
         }
         self.written.insert(at, Written { digest: chain, before });
         if leader.0 == 0 {
-            return Ok(false); // every founder writes the first entry
+            return Ok(false); // every initial member writes the bootstrap entry
         }
         let is_new = !self.lives.contains_key(&leader);
         let known = *self.lives.entry(leader).or_insert(life);
@@ -136,8 +137,8 @@ impl Leaders {
         Ok(is_new)
     }
 
-    /// Leader completeness (raft, figure 3): all that was committed before this leader was heard
-    /// of is in its log, which ends in `last`.
+    /// Checks leader completeness (the Raft paper, figure 3): the leader's log, which ends at
+    /// `last`, must contain every entry that was committed before this leader id first appeared.
     fn is_complete(&self, leader: Leader, last: Option<Place>) -> Result<(), String> {
         let before = self.committed.partition_point(|(highest, _)| *highest < leader);
         let Some((_, wanted)) = before.checked_sub(1).map(|last| self.committed[last]) else {
@@ -153,12 +154,13 @@ impl Leaders {
         Err(format!("S14: a leader holds what was committed: {leader:?} {last:?} lacks {wanted:?}"))
     }
 
-    /// An entry is applied for the first time.
+    /// Records that an entry is applied for the first time, and so is committed.
     pub(crate) fn commits(&mut self, id: LogId) {
         self.committed.push((self.highest, place(id)));
     }
 
-    /// The proposal of an entry is about to be applied to the registry.
+    /// Checks the timestamp of a proposal that is about to be applied: log time must not have
+    /// advanced by more than the leader's running time.
     pub(crate) fn stamps(
         &mut self,
         id: LogId,
@@ -189,8 +191,8 @@ impl Leaders {
     }
 }
 
-/// The check that one life leads under one leader id can fail: when an instance goes on in its old
-/// term after a crash, and when another one writes in its name.
+/// Tests the check that only one process leads under a leader id. It must fail if an instance
+/// continues its old term after a crash, and if another instance writes under the leader's id.
 #[test]
 fn two_lives_that_lead_under_one_id_are_found() {
     type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;

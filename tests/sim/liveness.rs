@@ -1,5 +1,5 @@
-//! I7: once faults have stopped, everything comes right within a bounded time: one leader, equal
-//! registries, and survivors that all ask are one path and know it.
+//! Checks that the cluster has recovered after the last fault (I7): it has one leader and equal
+//! registries, and the surviving clients form one path and know their partners.
 
 use emnetchain::{
     ids::{ChainName, InstanceId, Part},
@@ -9,7 +9,7 @@ use emnetchain::{
 use crate::{people::Person, world::World};
 
 impl World {
-    /// What is not right yet.
+    /// Returns an error that describes what has not recovered yet.
     pub(crate) fn complaint(&self) -> Result<(), String> {
         self.instances_agree()?;
         if !self.has_common_ids {
@@ -33,7 +33,8 @@ impl World {
                 return Err(format!("{id:?} leads beside {:?}", status.leader));
             }
         }
-        // Probers go on asking, so an entry may be on its way to some.
+        // The probers keep writing, so some instances may be an entry behind. Compare digests only
+        // at the same applied index.
         let agree = |(leader, term, applied, image): &(Option<InstanceId>, u64, u64, u64)| {
             let (first_leader, first_term, first_applied, first_image) = &states[0];
             let is_led = leader.is_some() && (leader, term) == (first_leader, first_term);
@@ -44,7 +45,7 @@ impl World {
     }
 
     fn survivors_are_one_path(&self) -> Result<(), String> {
-        // `None` for the dead, and where a client has other sockets by now.
+        // The second field is `None` if the client is dead, or has changed its sockets since.
         let path: Vec<(Client, Option<&Person>)> = self.oracle.read(|registry| {
             let window = registry.window(&ChainName::default(), Place::Start, usize::MAX);
             let members = window.unwrap_or_default().clients.into_iter();
@@ -78,10 +79,12 @@ impl World {
             if one.is_some() && other.is_some() && one != other {
                 return Err(format!("the link {what} has two numbers: {one:?} {other:?}"));
             }
-            // A request that has gone to a leader cannot be taken back. If its way is cut just then
-            // and its client hangs up and is told by another instance, it arrives late, and ends a
-            // link of which both its clients know: neither has a reason to ask. (Here bytes wait on
-            // a cut way for as long as it is cut; a kernel gives them up after 3 s.)
+            // A request that was forwarded to the leader cannot be cancelled. Suppose that its
+            // route is cut just then, and the client disconnects and gets its answer from another
+            // instance. When the route heals, the request arrives late and ends a link in the
+            // registry. Both clients still use that link, so neither asks for a repair. (The
+            // simulator holds bytes for as long as a route is cut. A real kernel gives up after
+            // 3 s.)
             let sides = [a.side(Part::Head), b.side(Part::Tail)];
             let ended_late = sides.iter().any(|side| side.is_reported())
                 && sides.iter().all(|side| matches!(side, Side::Open(_)));
@@ -92,7 +95,7 @@ impl World {
         Ok(())
     }
 
-    /// Two sockets with a common id that no chain knows.
+    /// Checks that each two unknown sockets with the same repair id got each other's address.
     fn pairs_are_told(&self) -> Result<(), String> {
         let strangers: Vec<&Person> =
             self.people.iter().filter(|person| !person.is_client).collect();

@@ -1,5 +1,5 @@
-//! The real raft log, watched: each entry that goes in, each that has been applied, and each write
-//! that is said to be durable is shown to the life that it belongs to.
+//! Wraps the real Raft log, to report each appended entry, applied entry and vote to the instance's
+//! [`Witness`], and each durable write to its [`Disk`].
 
 use std::{collections::VecDeque, fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
@@ -22,13 +22,14 @@ use crate::{
     witness::Witness,
 };
 
-/// The most entries in one reading, so that replication goes in steps.
+/// The most entries that replication reads at once. It is small, so that a follower catches up in
+/// several steps.
 const READ_MAX: u64 = 16;
 
-/// A write under way: its entries, its result, and the waiter.
+/// A write in progress: its entries, the receiver of its result, and openraft's callback.
 type Write = (Vec<LogId>, OneshotReceiverOf<TypeConfig, io::Result<()>>, IOFlushed<TypeConfig>);
 
-/// What is the same for the log and its readers.
+/// The observers that the log and its readers report to.
 #[derive(Clone)]
 struct Watch {
     life: u64,
@@ -36,7 +37,7 @@ struct Watch {
     witness: Arc<Witness>,
 }
 
-/// The log of one life of one instance.
+/// The Raft log of one boot of an instance.
 pub(crate) struct LogStore {
     log: RealLog,
     watch: Watch,
@@ -44,10 +45,10 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Watches a log that was just opened.
+    /// Wraps a log that was just opened.
     ///
     /// # Errors
-    /// If it lacks anything that was durable.
+    /// If the log lacks an entry or a vote that was reported as durable before.
     pub(crate) async fn new(
         mut log: RealLog,
         life: u64,
@@ -73,7 +74,7 @@ impl LogStore {
 }
 
 impl Watch {
-    /// Hands the results of writes on, in their order.
+    /// Passes the result of each write on to openraft, in order, and records what is now durable.
     async fn hand_on(self, mut writes: mpsc::UnboundedReceiver<Write>) {
         while let Some((ids, result, callback)) = writes.recv().await {
             if self.witness.planted == Planted::DurableTooEarly {
@@ -108,7 +109,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if witness.planted != Planted::VoteNotStored {
             self.log.save_vote(vote).await?;
         }
-        // A vote that was not durable when the power was cut was never given.
+        // Report the vote only now: if the power is cut before it is durable, it was never cast.
         witness.votes(vote);
         disk.note(*life, |durable| durable.vote = Some(*vote));
         Ok(())
@@ -129,13 +130,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let ids = entries.iter().map(|entry| entry.log_id).collect();
         let (done, result) = TypeConfig::oneshot();
         self.log.append(entries, IOFlushed::signal(done)).await?;
-        // The task that takes it ends with the process only.
+        // This cannot fail: the receiving task lives as long as the process.
         drop(self.writes.send((ids, result, callback)));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        // From the moment it is asked for, nothing behind it counts any more.
+        // The entries after `last` may disappear from now on, so stop requiring them first.
         self.watch.disk.note(self.watch.life, |durable| durable.truncate(last));
         self.log.truncate_after(last).await
     }
@@ -146,7 +147,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// A planted mistake: what goes to others is not what was written here.
+/// Planted bug: alters every 50th entry on its way to the followers.
 fn change(entry: &mut Entry) {
     if let EntryPayload::Normal(proposal) = &mut entry.payload
         && entry.log_id.index.is_multiple_of(50)
@@ -155,7 +156,7 @@ fn change(entry: &mut Entry) {
     }
 }
 
-/// Reads the log.
+/// Wraps the real reader of the log.
 pub(crate) struct LogReader {
     reader: RealReader,
     watch: Watch,
@@ -186,8 +187,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(entries)
     }
 
-    /// What openraft reads in order to apply it. By the time that it asks for the next entry, the
-    /// one before has been applied.
+    /// openraft reads the entries to apply through this stream. When it asks for the next entry, it
+    /// has applied the previous entry, which is then reported to the witness.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -1,10 +1,12 @@
-//! Every way in which three members can lose their disks around the founding of their cluster: at
-//! which moment, which disks, which members stay down at first, and in which order they start.
+//! Enumerates how three members can lose their disks around bootstrap: at which moment, which
+//! disks, which members stay down at first, and in which order they restart.
 //!
-//! There are never two histories, and no majority forgets what was acknowledged; the oracle sees
-//! to that. Beyond it, where fewer than two disks are lost the cluster comes back, and where it
-//! does not, each instance that runs says by name what it waits for. One whose disk was lost ends
-//! once a member knows better.
+//! The oracle checks that the cluster never has two histories, and that no quorum forgets
+//! acknowledged data. This module checks the rest:
+//!
+//! - If fewer than two disks are lost, the cluster recovers.
+//! - While it cannot recover, each running instance names the members that it waits for.
+//! - An instance whose disk was lost exits as soon as another member detects the loss.
 
 use std::{
     collections::BTreeSet,
@@ -23,40 +25,41 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long those that can serve may take.
+/// How long instances may take to serve, to name missing members, or to exit.
 const SERVES_MAX: Duration = Duration::from_secs(12);
 
-/// For how long those that cannot are looked at.
+/// How long instances without a quorum run before the check that none of them serves.
 const WAITS: Duration = Duration::from_secs(3);
 
-/// Between two starts.
+/// The delay between the starts of two instances.
 const APART: Duration = Duration::from_millis(300);
 
-/// Answers that clients got before the disks are lost.
+/// How many answers clients must get before the disks are lost.
 const TOLD_MIN: u64 = 6;
 
-/// How many cases are tried when no time is given.
+/// How many cases are sampled if no time budget is given.
 const CASES_DRAWN: usize = 24;
 
-/// When everything stops.
+/// The moment at which all instances crash and the disks are lost.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
-    /// Not all have been there.
+    /// Before bootstrap: at least one member has never started.
     Unfounded,
-    /// This many milliseconds after all have been started.
+    /// During bootstrap: this many milliseconds after all members were started.
     Founding(u64),
-    /// All have founded the cluster and served clients.
+    /// After all members have bootstrapped the cluster and served clients.
     Founded,
-    /// This one stopped as soon as the founding was in its log, the others have served clients.
+    /// This member crashed as soon as all had the bootstrap entry. The other two have served
+    /// clients since.
     Behind(InstanceId),
 }
 
-/// One case.
+/// One combination of moment, lost disks, late members and start order.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
     moment: Moment,
     lost: BTreeSet<InstanceId>,
-    /// Those that are started last, when the others have been looked at.
+    /// The members that are started only after the other members have been checked.
     down: BTreeSet<InstanceId>,
     order: [InstanceId; 3],
 }
@@ -64,7 +67,7 @@ pub(crate) struct Case {
 const IDS: [InstanceId; 3] = [InstanceId(1), InstanceId(2), InstanceId(3)];
 
 impl Case {
-    /// All there are.
+    /// Returns all 3,840 cases.
     fn all() -> Vec<Self> {
         let founding = [20, 60, 120, 250, 500].map(Moment::Founding);
         let moments = [Moment::Unfounded, Moment::Founded].into_iter();
@@ -87,13 +90,13 @@ impl Case {
         cases
     }
 
-    /// One of them.
+    /// Picks a random case.
     pub(crate) fn drawn(chance: &mut Chance) -> Self {
         chance.pick(&Self::all())
     }
 }
 
-/// Plays a case.
+/// Runs one case.
 pub(crate) async fn play(world: &mut World, case: &Case) {
     world.oracle.note(format!("{case:?}"));
     IDS.into_iter().for_each(|id| world.create_instance(id));
@@ -123,7 +126,7 @@ pub(crate) async fn play(world: &mut World, case: &Case) {
     }
 }
 
-/// What happens before the disks are lost.
+/// Runs the cluster up to the moment at which the disks are lost.
 async fn live(world: &mut World, case: &Case) {
     match case.moment {
         Moment::Unfounded => {
@@ -154,10 +157,10 @@ async fn live(world: &mut World, case: &Case) {
     world.forget_plans();
 }
 
-/// Looks at those that are up until they serve, or have said why they do not.
+/// Checks that the running instances serve if they can, and otherwise report whom they wait for.
 async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
     let is_up = |id: &InstanceId| world.instances[id].is_running();
-    // A crash may have taken the entry that founds: that is known when the logs have been opened.
+    // A crash may have lost the bootstrap entry. That shows only once the log has been reopened.
     let mut holders = holders.clone();
     holders.retain(|id| !(is_up(id) && world.oracle.was_empty(*id)));
     let up: Vec<InstanceId> = IDS.into_iter().filter(is_up).collect();
@@ -191,7 +194,7 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
     }
 }
 
-/// Whether an instance, if it runs, names all the others that do not.
+/// Checks that the status of a running instance names every member that is down.
 fn names(world: &World, id: InstanceId) -> Result<(), String> {
     let instance = &world.instances[&id];
     if !instance.is_running() {
@@ -213,9 +216,8 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
     }
 }
 
-/// Without `EMNETCHAIN_SIM_SECONDS` it draws some cases, by the seed that is given or a new one;
-/// with it, it goes through all of them as far as the time suffices. `EMNETCHAIN_SIM_CASE` plays
-/// one.
+/// Samples cases by `EMNETCHAIN_TEST_SEED`, or by a random seed. With `EMNETCHAIN_SIM_SECONDS`, it
+/// runs all cases in order until that time is up. `EMNETCHAIN_SIM_CASE` selects a single case.
 #[test]
 #[ignore = "long"]
 fn lost_disks() {

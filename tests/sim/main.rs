@@ -1,16 +1,20 @@
-//! A whole cluster in one thread, from a seed: the real registry, openraft, proposer, keeper and
-//! rpc code of three or five instances over a simulated network and simulated disks, with clients
-//! on all of them, while everything goes wrong that can. An oracle sees every entry that is applied
-//! and every word that is told; afterwards everything must come right by itself.
+//! The deterministic simulator (`proto-docs/internals/simulation.md`). It runs a whole cluster in
+//! one thread, from a seed: three to five instances with the real registry, openraft, cluster and
+//! session code, on a simulated network and simulated disks. Clients use all instances while faults
+//! are injected. An oracle checks every applied entry and every answer, and after the last fault
+//! the cluster must recover by itself.
 //!
-//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed, and with
-//!   `EMNETCHAIN_SIM_SECONDS=60` as many from there on as fit into that time;
-//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs as
-//!   many as fit into an hour, and with `--nocapture` prints its figures.
+//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed. With
+//!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long.
+//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs
+//!   seeds for an hour. With `--nocapture`, it prints statistics.
 //!
-//! The same seed gives the same run with the same program: tasks, timers, chance and blocking work
-//! all are of one thread. Another version of tokio or openraft may make another run of it, and so
-//! would a `select!` of ours that is not `biased`, for tokio throws dice there.
+//! To read the code, start with `run.rs` (one run), `world.rs` (the event loop) and `oracle.rs`
+//! (the safety checks).
+//!
+//! A seed always gives the same run with the same build, because tasks, timers, randomness and
+//! blocking work all belong to one thread. Another version of tokio or openraft may give another
+//! run. A `select!` in our code must be `biased`, or tokio picks its branch at random.
 
 #![allow(
     clippy::unwrap_used,
@@ -77,11 +81,11 @@ use oracle::Figures;
 use planted::Planted;
 use run::{Outcome, Play, run};
 
-/// The seeds of a default run, and the least of a long one.
+/// How many seeds the test `seeds` runs by default, and the minimum for a run from a random seed.
 const SEEDS_QUICK: u64 = 3;
 const SEEDS_LONG: u64 = 24;
 
-/// The least averages over these seeds, well below the usual ones.
+/// The minimum averages per seed. Usual runs are well above them.
 const CRASHES_PER_SEED: u64 = 1;
 const LINKS_PER_SEED: u64 = 8;
 
@@ -89,12 +93,12 @@ thread_local! {
     static BEGINNING: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Virtual time now.
+/// Returns the current virtual time.
 fn now() -> Instant {
     Instant::from_std(emnetchain::clock::now())
 }
 
-/// Virtual time begins here.
+/// Marks the start of a run, from which [`now_ms`] counts.
 fn begin_time() {
     BEGINNING.set(Some(now()));
 }
@@ -105,7 +109,7 @@ fn now_ms() -> u64 {
     u64::try_from((now() - beginning).as_millis()).expect("runs are short")
 }
 
-/// How long to try seeds, if it is given.
+/// Returns the time budget in `EMNETCHAIN_SIM_SECONDS`, if that is set.
 fn given_budget() -> Option<Duration> {
     let seconds = std::env::var("EMNETCHAIN_SIM_SECONDS").ok()?;
     Some(Duration::from_secs(seconds.parse().expect("a number of seconds")))
@@ -199,15 +203,15 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
     all
 }
 
-/// openraft would let a leader go on in its old term. What its disk lost, others may have, and the
-/// next entries would bear the same numbers.
+/// openraft would let a restarted leader continue its old term. Followers may have entries that the
+/// leader's disk has lost, and its next entries would reuse their log ids.
 #[test]
 #[ignore = "long"]
 fn a_leader_that_comes_back_is_elected_again() {
     assert_plays(Play::LeaderComesBack, 0..2);
 }
 
-/// Plays some seeds of a play.
+/// Runs a scenario with each of these seeds, and asserts that it passes.
 fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
     for seed in seeds {
         let outcome = run(seed, play, Planted::Nothing);
@@ -216,7 +220,7 @@ fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
     }
 }
 
-/// At 100 ms a sync, no instance of version 0.2.0 was ever elected.
+/// Regression test: with syncs of 100 ms, version 0.2.0 never elected a leader.
 #[test]
 #[ignore = "long"]
 fn slow_disks_elect() {
@@ -263,7 +267,8 @@ fn the_leadership_goes_to_a_voter_that_is_there() {
     assert_plays(Play::HandsOver, 0..3);
 }
 
-/// The older copy itself is noticed only if a member that knows better is up.
+/// A rolled-back disk is detected only if a member that knows its later state is running. Here none
+/// is, so the histories diverge, and the former leader must notice that when it returns.
 #[test]
 fn one_whose_applied_entries_were_replaced_elsewhere_ends() {
     assert_plays(Play::Forgotten, 0..4);

@@ -1,5 +1,5 @@
-//! The members of the cluster: what the log says of them, and an operator that changes them while
-//! everything else goes wrong.
+//! The cluster's membership: tracks it from the log entries, and simulates an operator who changes
+//! it during faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,19 @@ use openraft::Membership;
 
 use crate::world::{Event, World};
 
-/// Instances there may ever be in one run.
+/// The limit on instances in one run, removed instances included.
 const INSTANCES_MAX: usize = 7;
 
-/// Voters there may be.
+/// No instance is added while the cluster has this many members.
 const VOTERS_MAX: usize = 5;
 
-/// Those that found the cluster, of which two stay: a newcomer finds the cluster by them.
+/// This many initial members always stay, because a new instance finds the cluster through them.
 const FOUNDERS_MIN: usize = 2;
 
-/// Members as an entry has them.
+/// The membership in one log entry.
 #[derive(Clone, Debug, Default)]
 struct Config {
-    /// One set, or two while they change: a majority is one of each.
+    /// One set of voters, or two during a change. A quorum needs a majority of each set.
     voters: Vec<BTreeSet<u64>>,
     all: BTreeSet<u64>,
 }
@@ -36,55 +36,56 @@ impl Config {
     }
 }
 
-/// The members as the log has them.
+/// The committed membership, and the changes that have been proposed since.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
-    /// By index: the one that was committed last, and all that was written after it.
+    /// The uncommitted memberships, by log index. Different leaders may have used the same index.
     configs: BTreeMap<u64, BTreeMap<LogId, Config>>,
     committed: Config,
 }
 
 impl Members {
-    /// A leader proposes members, which count at once.
+    /// Records a membership that a leader has written. In Raft it takes effect at once, before it
+    /// is committed.
     pub(crate) fn proposes(&mut self, id: LogId, members: &Membership<u64, Member>) {
         let voters = members.get_joint_config().clone();
         let config = Config { voters, all: members.nodes().map(|(id, _)| *id).collect() };
         self.configs.entry(id.index).or_default().insert(id, config);
     }
 
-    /// An entry with members is committed.
+    /// Records that a membership entry is committed.
     pub(crate) fn commits(&mut self, id: LogId) {
         let known = self.configs.get(&id.index).and_then(|configs| configs.get(&id));
         self.committed = known.expect("it was written before").clone();
         self.configs = self.configs.split_off(&(id.index + 1));
     }
 
-    /// Whether these could commit an entry now. A leader counts by the last members in its log, be
-    /// they committed or not.
+    /// Whether these instances are a quorum of any membership that a leader may be using. A leader
+    /// uses the last membership in its log, committed or not.
     pub(crate) fn is_majority(&self, of: &BTreeSet<u64>) -> bool {
         let proposed = self.configs.values().flat_map(BTreeMap::values);
         proposed.chain([&self.committed]).any(|config| config.is_majority(of))
     }
 
-    /// Whether these could commit an entry, whichever members the leader has in its log.
+    /// Whether these instances are a quorum of every membership that a leader may be using.
     pub(crate) fn is_sure_majority(&self, of: &BTreeSet<u64>) -> bool {
         let mut proposed = self.configs.values().flat_map(BTreeMap::values);
         self.committed.is_majority(of) && proposed.all(|config| config.is_majority(of))
     }
 
-    /// All members of the cluster.
+    /// Returns the committed members, learners included.
     pub(crate) fn all(&self) -> BTreeSet<InstanceId> {
         self.committed.all.iter().map(|id| InstanceId(*id)).collect()
     }
 
-    /// Those that vote.
+    /// Returns the committed voters.
     pub(crate) fn voters(&self) -> BTreeSet<InstanceId> {
         self.committed.voters.iter().flatten().map(|id| InstanceId(*id)).collect()
     }
 }
 
 impl World {
-    /// The operator asks some instance for a change of the members.
+    /// Requests a random membership change: to add a learner, promote it, or remove a member.
     pub(crate) fn change_members(&mut self) {
         if !self.is_wild {
             return;
@@ -114,7 +115,8 @@ impl World {
         }
     }
 
-    /// Asks any instance for a change. Whether it comes to that is chance.
+    /// Requests a change at a random instance. The request may fail; its result only goes into the
+    /// trace.
     pub(crate) fn ask_for(&mut self, change: Change) {
         let at = self.any_instance();
         let oracle = self.oracle.clone();
@@ -124,7 +126,8 @@ impl World {
         });
     }
 
-    /// An instance that was removed is stopped, or runs on: operators may be late.
+    /// Handles instances that were just removed from the cluster. Half of them are stopped. The
+    /// rest keep running, as when an operator is late.
     pub(crate) fn retire(&mut self) {
         self.plan(500, 3_000, Event::Retire);
         let members = self.oracle.members().all();

@@ -1,5 +1,5 @@
-//! Instances of two versions of the program side by side, while everything goes wrong: before,
-//! during and after the raise of the rules.
+//! The upgrade scenario (U): instances of two releases run side by side under random faults,
+//! before, during and after the rules version is raised.
 
 use std::time::Duration;
 
@@ -7,14 +7,15 @@ use emnetchain::{cluster::change::Change, ids::InstanceId, registry::Rules};
 
 use crate::{faults::Fault, world::World};
 
-/// How long an older program may take to end behind the raise.
+/// How long the upgrade may take without faults, and how long an outdated instance may take to
+/// exit.
 const ENDS_MAX: Duration = Duration::from_secs(25);
 
-/// How often the operator asks for the raise while things go wrong.
+/// How many times the operator requests the upgrade while faults continue.
 const ASKS_MAX: u64 = 15;
 
 impl World {
-    /// Restarts an instance with a program that knows no newer rules than these.
+    /// Restarts an instance with a release that supports rules versions up to `newest`.
     fn install(&mut self, id: InstanceId, newest: Option<Rules>) {
         self.crash(id);
         self.instances.get_mut(&id).expect("it is there").install(newest);
@@ -26,7 +27,7 @@ impl World {
     }
 }
 
-/// Plays it.
+/// Replaces the release of one instance after another, and then raises the rules version.
 pub(crate) async fn play(world: &mut World) {
     let some_time = |world: &mut World, least, most| {
         let time = world.chance.between(least, most);
@@ -42,7 +43,7 @@ pub(crate) async fn play(world: &mut World) {
         let pause = some_time(world, 300, 2_500);
         world.pass(pause).await;
     }
-    // Those that have come meanwhile as well.
+    // Also upgrade the instances that were added meanwhile.
     world.shared.newest = None;
     for id in world.ids() {
         if world.instances[&id].newest.is_some() {
@@ -54,7 +55,7 @@ pub(crate) async fn play(world: &mut World) {
         world.pass(Duration::from_secs(1)).await;
     }
     if world.rules() < Rules::NEWEST {
-        // Some fault was in the way all the time.
+        // Faults have blocked every attempt.
         world.heal_all();
         world.pass(Duration::from_secs(5)).await;
         world.ask_for(Change::Upgrade);
@@ -68,7 +69,7 @@ pub(crate) async fn play(world: &mut World) {
     an_older_program_ends(world).await;
 }
 
-/// An older program is started where the newer rules are in force.
+/// Checks that an old release exits when it is started in a cluster that uses newer rules.
 async fn an_older_program_ends(world: &mut World) {
     let members = world.oracle.members().all();
     let members: Vec<_> = members.into_iter().filter(|id| !world.spared.contains(id)).collect();

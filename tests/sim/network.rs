@@ -1,5 +1,6 @@
-//! The network between the instances: every direction of every pair has its delay and can be cut;
-//! connections can be reset. Listeners are registered here, so an instance that is down refuses.
+//! The simulated network between the instances. Each direction between two instances, called a
+//! *route*, has its own delay and can be cut. Connections can be reset, and a connection to an
+//! instance that is down is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,19 +24,19 @@ use crate::{
     planted::Planted,
 };
 
-/// How long a connection may take to be opened.
+/// The timeout for opening a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// How often a way that is cut is tried again.
+/// The interval at which a connection attempt is retried while its route is cut.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
-/// A way on which bytes take no longer is a good one.
+/// A route counts as healthy if its delay is at most this long.
 const GOOD_MS: u64 = 30;
 
-/// From one instance to another.
+/// One direction between two instances: the sender, then the receiver.
 pub(crate) type Way = (InstanceId, InstanceId);
 
-/// A connection that was opened to an instance, and by which one.
+/// An accepted connection, and the instance that opened it.
 pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 
 /// The network; clones share it.
@@ -47,20 +48,20 @@ struct State {
     delays: BTreeMap<Way, (u64, u64)>,
     cut: BTreeSet<Way>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
-    /// Where the instances listen that have moved.
+    /// The new addresses of the instances that have moved.
     addresses: BTreeMap<InstanceId, String>,
     planted: Planted,
     connections: Vec<(Way, Weak<Pipe>, Weak<Pipe>)>,
 }
 
 impl State {
-    /// How long bytes take on a way, in whole milliseconds as tokio's timers count.
+    /// Draws a delay for a route, in whole milliseconds, which is the resolution of tokio's timers.
     fn delay(&mut self, way: Way) -> Duration {
         let (least, most) = self.delays.get(&way).copied().unwrap_or((1, 3));
         Duration::from_millis(self.chance.between(least, most))
     }
 
-    /// The pipes of a way in either role, with whether bytes go from the connecting side.
+    /// Returns the pipes that carry bytes along a route, whichever side opened their connection.
     fn pipes(&mut self, way: Way) -> Vec<Arc<Pipe>> {
         self.connections
             .retain(|(_, there, back)| there.strong_count() > 0 || back.strong_count() > 0);
@@ -78,7 +79,7 @@ impl State {
 }
 
 impl Network {
-    /// A network whose delays follow from a seed.
+    /// Creates a network that draws its delays from `rng`.
     pub(crate) fn new(chance: Chance, planted: Planted) -> Self {
         let (delays, cut, listeners) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (addresses, connections) = (BTreeMap::new(), vec![]);
@@ -93,7 +94,7 @@ impl Network {
         })))
     }
 
-    /// An instance listens at another address from its next start on.
+    /// Moves an instance to another address. Connections to any other address of it are refused.
     pub(crate) fn move_to(&self, at: InstanceId, address: &str) {
         self.lock().addresses.insert(at, address.to_owned());
     }
@@ -102,20 +103,20 @@ impl Network {
         self.0.lock().unwrap()
     }
 
-    /// How `from` reaches the others.
+    /// Returns the transport by which the instance `from` connects to other instances.
     pub(crate) fn transport(&self, from: InstanceId) -> Arc<dyn Transport> {
         let first_addresses = Mutex::default();
         Arc::new(Reach { network: self.clone(), from, first_addresses })
     }
 
-    /// An instance listens; what listened in its place before does not any more.
+    /// Registers an instance's listener, which replaces its previous listener.
     pub(crate) fn listen(&self, at: InstanceId) -> mpsc::UnboundedReceiver<Incoming> {
         let (sender, incoming) = mpsc::unbounded_channel();
         self.lock().listeners.insert(at, sender);
         incoming
     }
 
-    /// An instance is gone: its connections break and it no longer listens.
+    /// Resets all connections of a crashed instance, and removes its listener.
     pub(crate) fn silence(&self, at: InstanceId) {
         let mut state = self.lock();
         state.listeners.remove(&at);
@@ -134,7 +135,7 @@ impl Network {
         pipes.iter().for_each(|pipe| pipe.reset());
     }
 
-    /// Cuts a way, or heals it.
+    /// Cuts a route, or heals it.
     pub(crate) fn set_cut(&self, way: Way, cut: bool) {
         let mut state = self.lock();
         let changed = if cut { state.cut.insert(way) } else { state.cut.remove(&way) };
@@ -143,19 +144,19 @@ impl Network {
         }
     }
 
-    /// Whether nothing arrives on a way.
+    /// Whether a route is cut.
     pub(crate) fn is_cut(&self, way: Way) -> bool {
         self.lock().cut.contains(&way)
     }
 
-    /// Whether bytes arrive on a way, and soon.
+    /// Whether a route is healthy: neither cut nor slow.
     pub(crate) fn is_good(&self, way: Way) -> bool {
         let state = self.lock();
         let most = state.delays.get(&way).map_or(0, |(_, most)| *most);
         !state.cut.contains(&way) && most <= GOOD_MS
     }
 
-    /// From now on bytes take this number of milliseconds on a way.
+    /// Sets the range of a route's delay, in milliseconds.
     pub(crate) fn set_delay(&self, way: Way, least: u64, most: u64) {
         let mut state = self.lock();
         state.delays.insert(way, (least, most));
@@ -198,11 +199,11 @@ impl Network {
     }
 }
 
-/// How one instance reaches the others.
+/// One instance's access to the network.
 struct Reach {
     network: Network,
     from: InstanceId,
-    /// Where each of the others was first said to be.
+    /// The first address that was dialled for each member, for [`Planted::OldAddressKept`].
     first_addresses: Mutex<BTreeMap<InstanceId, String>>,
 }
 

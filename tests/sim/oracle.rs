@@ -1,9 +1,10 @@
-//! Sees everything that happens in the cluster, and knows what must never happen. The names are
-//! those of `proto-docs/protocol/chains.md` (I) and of the checker for whole histories (S, L).
+//! The oracle observes every instance, and checks the safety properties. Their names, such as S12,
+//! are listed in `proto-docs/internals/simulation.md`.
 //!
-//! The first instance that applies an entry shows what is committed; the oracle applies it to a
-//! registry of its own, and from then on all must agree. What sessions are told is compared
-//! with what that registry says, and that is held to the invariants of `tests/model/told`.
+//! An entry counts as committed when the first instance applies it. The oracle then applies it to a
+//! reference registry, which every instance must agree with. The messages that instances send to
+//! their sessions must match the reference registry's effects. Those effects in turn must satisfy
+//! the invariants in `tests/model/told`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,44 +30,46 @@ use crate::{
     watcher::Watcher,
 };
 
-/// The registry of an instance checks itself after each of this number of entries.
+/// Each instance's registry gets a full consistency check once in this many entries.
 const CHECK_EVERY: u64 = 8;
 
-/// What is committed at one index.
+/// The committed entry at one index, and its results in the reference registry.
 struct Known {
     id: LogId,
-    /// Of the entry.
+    /// The digest of the entry.
     digest: u64,
-    /// Of the registry after it.
+    /// The digest of the registry after the entry.
     image: u64,
     effects: Vec<Effect>,
 }
 
-/// How much has happened.
+/// Counts what has happened in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) entries: u64,
     pub(crate) links: u64,
     pub(crate) elections: u64,
+    /// Effects, such as answers, that were passed to client sessions.
     pub(crate) told: u64,
     pub(crate) crashes: u64,
-    /// Registries that were replaced by a snapshot from another instance.
+    /// How often an instance installed a snapshot from another instance.
     pub(crate) snapshots: u64,
-    /// Changes of the members that were made.
+    /// Committed membership entries.
     pub(crate) changes: u64,
     pub(crate) pauses: u64,
     pub(crate) partitions: u64,
     /// Disks that were slow, hung or failed.
     pub(crate) disk_faults: u64,
-    /// Looks at a connected majority that was well while something else was not.
+    /// Liveness checks that found a healthy quorum while some other voter was unhealthy.
     pub(crate) healthy_looks: u64,
-    /// The longest wait of a client of such a majority, and its longest time without a leader.
+    /// While there was a healthy quorum: the longest wait of a client, and the longest time without
+    /// a leader.
     pub(crate) longest_wait_ms: u64,
     pub(crate) longest_leaderless_ms: u64,
     pub(crate) virtual_ms: u64,
 }
 
-/// Sees everything.
+/// Checks the events of all instances, and keeps the run's trace and first failure.
 pub(crate) struct Oracle {
     disks: Mutex<BTreeMap<InstanceId, Arc<Disk>>>,
     post: Post,
@@ -76,13 +79,13 @@ pub(crate) struct Oracle {
 #[derive(Default)]
 struct State {
     log: BTreeMap<u64, Known>,
-    /// Applies whole entries.
+    /// The reference registry, which applies whole entries.
     registry: Registry,
-    /// The digest of it.
+    /// The digest of `registry`.
     running: RunningDigest,
-    /// Applies their commands one by one.
+    /// A second registry, which applies the same commands one at a time (S11).
     single: Registry,
-    /// The sockets of its clients, with their owners.
+    /// The sockets of the clients in `single`, each with the source that owns it.
     sockets: Vec<(Endpoint, Source)>,
     told: Told,
     watcher: Watcher,
@@ -90,15 +93,16 @@ struct State {
     members: Members,
     votes: BTreeMap<InstanceId, (u64, u64, bool)>,
     founding: Founding,
-    /// The newest rules that the program of each instance knows.
+    /// The newest rules version that each instance supports.
     programs: BTreeMap<InstanceId, Rules>,
-    /// Its registry was damaged, and what it applies and tells is not held against it.
+    /// The instance whose registry a scenario has corrupted. Its digests and answers are not
+    /// checked.
     excused: Option<InstanceId>,
-    /// Requests that took effect.
+    /// The requests that have taken effect, to detect a request that does so twice (S1).
     done: BTreeSet<(SessionId, String)>,
     /// Effects that were carried out: the index of the entry and the number of the effect.
     carried_out: BTreeSet<(u64, usize)>,
-    /// Nothing of what instances write, apply and tell is judged any more.
+    /// Whether the checks of what instances write, apply and answer are switched off.
     looks_away: bool,
     is_restored: bool,
     failure: Option<String>,
@@ -115,7 +119,7 @@ impl Oracle {
         Arc::new(Self { disks: Mutex::default(), post, state: Mutex::default() })
     }
 
-    /// There is another instance, with this disk.
+    /// Registers the disk of a new instance.
     pub(crate) fn knows(&self, instance: InstanceId, disk: &Arc<Disk>) {
         self.disks.lock().unwrap().insert(instance, Arc::clone(disk));
     }
@@ -124,12 +128,12 @@ impl Oracle {
         self.state.lock().unwrap()
     }
 
-    /// Notes what happens, for the comparison of two runs and for the reader of a failure.
+    /// Adds a line to the trace, which is printed after a failure and used to compare two runs.
     pub(crate) fn note(&self, line: String) {
         self.lock().trace.note(line);
     }
 
-    /// Something that must not happen has happened; the first such thing counts.
+    /// Fails the run. Only the first failure is kept.
     pub(crate) fn fail(&self, what: String) {
         let mut state = self.lock();
         state.trace.note(what.clone());
@@ -137,52 +141,53 @@ impl Oracle {
         self.post.send(Letter::Failure);
     }
 
-    /// What went wrong.
+    /// Returns the first failure, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
 
-    /// The last things that happened, and a digest of all.
+    /// Returns the last lines of the trace, and a digest of the whole trace.
     pub(crate) fn trace(&self) -> (String, u64) {
         let state = self.lock();
         (state.trace.tail(), state.trace.digest())
     }
 
-    /// Counts something.
+    /// Updates the statistics, and returns them.
     pub(crate) fn count(&self, change: impl FnOnce(&mut Figures)) -> Figures {
         let mut state = self.lock();
         change(&mut state.figures);
         state.figures
     }
 
-    /// An instance runs from now on, or is stopped.
+    /// Records that an instance starts or stops running.
     pub(crate) fn runs(&self, who: InstanceId, runs: bool) {
         self.lock().leaders.runs(who, runs);
     }
 
-    /// The members as they were committed last.
+    /// Returns the cluster's membership according to the log.
     pub(crate) fn members(&self) -> Members {
         self.lock().members.clone()
     }
 
-    /// Looks at what is committed, as a registry.
+    /// Reads the reference registry, which reflects all committed entries.
     pub(crate) fn read<T>(&self, look: impl FnOnce(&Registry) -> T) -> T {
         look(&self.lock().registry)
     }
 
-    /// The disk of an instance is lost, or an older copy is in its place.
+    /// Records that an instance's disk was wiped, or replaced with an older copy.
     pub(crate) fn loses(&self, who: InstanceId, loss: Loss) {
         let mut state = self.lock();
         state.founding.loses(who, loss);
         state.votes.remove(&who);
     }
 
-    /// The registry of an instance is damaged.
+    /// Exempts an instance whose registry is about to be corrupted from the comparisons.
     pub(crate) fn excuse(&self, who: InstanceId) {
         self.lock().excused = Some(who);
     }
 
-    /// From now on two histories are mixed, where nothing can notice it but what a play looks at.
+    /// Switches the checks off, for a scenario that makes two histories diverge on purpose and
+    /// checks the outcome itself.
     pub(crate) fn look_away(&self) {
         self.lock().looks_away = true;
     }
@@ -192,7 +197,7 @@ impl Oracle {
         self.lock().excused.is_some()
     }
 
-    /// Those whose disks hold the entry that founds the cluster, for all that is known.
+    /// Returns the instances whose disks hold the bootstrap entry, as far as the oracle knows.
     pub(crate) fn holders(&self) -> BTreeSet<InstanceId> {
         self.lock().founding.holders()
     }
@@ -202,18 +207,19 @@ impl Oracle {
         self.lock().founding.was_empty(who)
     }
 
-    /// An instance is started, with a program that knows these rules.
+    /// Records the start of an instance that supports rules versions up to `newest`.
     pub(crate) fn starts(&self, who: InstanceId, newest: Rules) {
         self.lock().watcher.starts(who);
         self.lock().programs.insert(who, newest);
     }
 
-    /// An instance has opened its log; it has a beginning or is empty.
+    /// Records that an instance has opened its log, and whether that was empty.
     pub(crate) fn opens(&self, who: InstanceId, is_empty: bool) {
         self.lock().founding.opens(who, is_empty);
     }
 
-    /// A backup is restored. The committed log ends here, so only the watcher goes on judging.
+    /// Records that a backup is restored. The committed log ends here, so only the watcher's checks
+    /// continue.
     pub(crate) fn restores(&self) {
         let mut state = self.lock();
         (state.looks_away, state.is_restored) = (true, true);
@@ -236,7 +242,7 @@ impl Oracle {
         judged.unwrap_or_else(|failure| self.fail(failure));
     }
 
-    /// An instance gives a vote.
+    /// Checks a vote that an instance has stored.
     pub(crate) fn votes(&self, who: InstanceId, vote: &Vote) {
         let is = (vote.leader_id.term(), *vote.leader_id.node_id(), vote.committed);
         self.judge(|state| {
@@ -247,7 +253,7 @@ impl Oracle {
         });
     }
 
-    /// Entries go into an instance's log.
+    /// Checks entries that an instance appends to its log, after the entry `before`.
     pub(crate) fn appends(&self, life: Life, mut before: Option<LogId>, entries: &[Entry]) {
         self.judge(|state| {
             for entry in entries {
@@ -273,7 +279,7 @@ impl Oracle {
         });
     }
 
-    /// An instance has applied an entry; this is its registry now.
+    /// Checks an entry that an instance has applied, and the instance's registry after it.
     pub(crate) fn applied(&self, who: InstanceId, entry: &Entry, view: &RegistryView) {
         let (index, entry_digest) = (entry.log_id.index, digest(entry));
         if self.lock().is_restored {
@@ -318,7 +324,8 @@ impl Oracle {
         });
     }
 
-    /// An instance carries an effect of an entry out.
+    /// Checks an effect that an instance passes to a session: it must belong to the committed entry
+    /// at `index`, and must not have been passed on before.
     pub(crate) fn tells(&self, who: InstanceId, index: u64, effect: &Effect) {
         self.judge(|state| {
             if state.excused == Some(who) {
@@ -340,7 +347,8 @@ impl Oracle {
         });
     }
 
-    /// An instance has carried out what it will of an entry's effects, for the sessions of a life.
+    /// Checks that an instance has passed on all effects of an entry that concern the sessions of
+    /// its current incarnation (L2).
     pub(crate) fn has_told(&self, who: InstanceId, life: Incarnation, index: u64) {
         self.judge(|state| {
             let Some(known) = state.log.get(&index) else { return Ok(()) };
@@ -360,7 +368,7 @@ impl Oracle {
 }
 
 impl State {
-    /// All disks that held anything are lost, and a cluster is founded as if for the first time.
+    /// Resets the oracle when no disk remembers the old cluster, and a new cluster is bootstrapped.
     fn begin_again(&mut self) {
         self.leaders.forget();
         *self = Self {
@@ -375,7 +383,8 @@ impl State {
         };
     }
 
-    /// A raise of the rules needs every member to know them.
+    /// Checks that a proposal raises the rules version only if every member supports the new
+    /// version.
     fn may_raise(&self, proposal: &Proposal) -> Result<(), String> {
         let raised = proposal.commands.iter().find_map(|command| match command {
             Command::Raise { rules } if *rules > self.registry.rules() => Some(*rules),
@@ -389,14 +398,15 @@ impl State {
         })
     }
 
-    /// Nothing that newer rules brought is written before they are in force.
+    /// Checks that a proposal has no command that needs a newer rules version than the cluster
+    /// uses.
     fn is_in_force(&self, proposal: &Proposal) -> Result<(), String> {
         let early = proposal.commands.iter().find(|it| it.rules() > self.registry.rules());
         let promise = "U: nothing of newer rules is written before they are in force";
         require(early.is_none(), promise, || format!("{early:?}"))
     }
 
-    /// The first instance has applied this entry.
+    /// Applies a newly committed entry to the reference registries.
     fn commit(&mut self, entry: &Entry) -> Result<(), String> {
         let index = entry.log_id.index;
         let next = self.log.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -441,7 +451,8 @@ impl State {
         self.figures.links += applied.notes.iter().filter(is_link).count() as u64;
     }
 
-    /// Holds an entry to the invariants over what clients are told, command by command.
+    /// Applies a proposal one command at a time, and checks the invariants on the clients' answers
+    /// after each command. The effects must equal those of the whole batch (S11).
     fn take_in(&mut self, proposal: &Proposal, applied: &Applied) -> Result<(), String> {
         let takes_effect = applied.verdict == Verdict::Applied && !proposal.commands.is_empty();
         let commands = if takes_effect { &proposal.commands[..] } else { &[Command::Tick] };
@@ -475,7 +486,7 @@ impl State {
 }
 
 impl State {
-    /// Takes note of the clients' sockets, if clients have changed.
+    /// Refreshes `sockets` if any client's record has changed.
     fn note_sockets(&mut self) {
         let changed = self.single.take_changed();
         let records = &self.single.image().records;
@@ -493,7 +504,7 @@ impl State {
     }
 }
 
-/// A request that a session makes once.
+/// Returns a key that identifies a command, if a session sends that command only once.
 fn request_of(command: &Command) -> Option<(SessionId, String)> {
     match command {
         Command::AddPeer { session, address, .. } => Some((*session, format!("add {address}"))),

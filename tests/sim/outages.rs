@@ -1,6 +1,8 @@
-//! I10: instances are killed under a chain whose nodes all stay alive. The nodes behave like the
-//! real client at its slowest: relayed links die with the service, and a reconnect takes up to the
-//! longest backoff.
+//! The outage scenario (I10): instances are killed under a chain whose nodes all stay alive. The
+//! nodes behave like the real client at its slowest: relayed links die with the service, and a
+//! reconnect takes up to the longest backoff.
+//!
+//! The scenarios in `rooms.rs` and `restore.rs` use these nodes too.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +25,7 @@ const PING_INTERVAL: u64 = 10_000;
 
 const PARTS: [&str; 2] = ["tail", "head"];
 
-/// What has arrived on a connection that a play handles itself.
+/// What has arrived on a connection that a scenario reads itself.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     pub(crate) bytes: Vec<u8>,
@@ -35,10 +37,11 @@ pub(crate) struct Inbox {
 struct LinkEnd {
     number: u64,
     is_up: bool,
-    /// When it is reported, unless it comes up.
+    /// When the node reports the link as lost, unless it comes up first.
     lost_at: Option<u64>,
 }
 
+/// A simulated protocol 2 client with the real client's timers.
 pub(crate) struct Node {
     person: Person,
     seq: u64,
@@ -48,7 +51,7 @@ pub(crate) struct Node {
     pub(crate) is_welcomed: bool,
     /// The instance and the number of its latest connection.
     pub(crate) at: Option<(InstanceId, u64)>,
-    /// It does nothing before this time.
+    /// The node is frozen until this time.
     pub(crate) paused_until: u64,
     /// The answers to its requests about the room.
     pub(crate) answers: Vec<Value>,
@@ -157,7 +160,7 @@ impl Node {
     }
 }
 
-/// The order of the path, and the rank of each member.
+/// What an outage must not change: the order of the path, and the rank of each member.
 type Standing = (Vec<Serial>, Vec<(Serial, Serial)>);
 
 fn standing(registry: &Registry) -> Standing {
@@ -219,7 +222,7 @@ impl Room {
         }
     }
 
-    /// Breaks most links. The others stand for direct ones.
+    /// Breaks about 80 % of the links, as if they were relayed. The rest stand for direct links.
     pub(crate) fn break_links(&mut self, world: &mut World) {
         let heads = self.nodes.iter().filter_map(|node| node.links[1]);
         self.broken.extend(heads.map(|end| end.number).filter(|_| world.chance.percent(80)));
@@ -244,10 +247,10 @@ pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;
     }
-    // The probing clients would only cost time.
+    // Stop the probers, which would only slow the run.
     world.forget_plans();
     let mut room = Room::default();
-    // These numbers announce `probe`.
+    // Clients with these numbers announce the `probe` capability; multiples of 3 do not.
     for number in [1, 2, 4, 5, 7].into_iter().take(world.chance.pick(&[1, 2, 4, 5, 5, 5])) {
         room.nodes.push(Node::new(Person::talker(number)));
         room.wait_until_whole(world).await;

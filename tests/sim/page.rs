@@ -1,5 +1,5 @@
-//! `proto-docs/internals/simulation.md` names every planted mistake, the promise that finds it, and
-//! where it is looked for.
+//! Checks that the table in `proto-docs/internals/simulation.md` lists every planted bug, with the
+//! property that catches it, its scenario and its first seed.
 
 use crate::planted::TABLE;
 

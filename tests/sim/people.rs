@@ -1,6 +1,5 @@
-//! The clients: programs with two sockets each that join a chain, wait, die, miss each other and
-//! ask again. They know what they were told and nothing else, as clients do; the death of a
-//! neighbour is told to their partners by silence, after a while.
+//! The state of a simulated client, and the requests that it can send. Like a real client, it knows
+//! only what the service has told it, and notices a partner's death only after a delay.
 
 use std::{
     collections::BTreeMap,
@@ -15,55 +14,57 @@ use serde_json::json;
 
 use crate::visit::Visit;
 
-/// A client.
+/// A simulated client with its two sockets.
 #[derive(Clone, Debug)]
 pub(crate) struct Person {
     pub(crate) number: usize,
     pub(crate) alive: bool,
-    /// Whether it is of the chain; else it only repairs, with a socket that no chain knows.
+    /// Whether it joins the chain. If not, it only sends a RECONNECT for a socket of no chain.
     pub(crate) is_client: bool,
     pub(crate) head: Socket,
     pub(crate) tail: Socket,
-    /// What its head and its tail were told last.
+    /// The partners that the service last gave its head and its tail.
     pub(crate) told_head: Option<Endpoint>,
     pub(crate) told_tail: Option<Endpoint>,
-    /// What it asks for, be it connected or about to connect again.
+    /// Its open requests, whether they are on a connection or about to be retried.
     pub(crate) asks: Vec<Ask>,
-    /// The sockets whose partner was found to be busy with another one when it last looked.
+    /// The sockets whose partner was dead, or had another partner, at the last link check.
     pub(crate) doubts: Vec<Part>,
-    /// How often it has looked and found a repair unanswered.
+    /// How many link checks in a row have found a repair unanswered.
     pub(crate) waits: u32,
     /// `None` for a legacy client.
     pub(crate) talker: Option<Talker>,
 }
 
-/// What only a client of protocol 2 knows.
+/// The additional state of a protocol 2 client.
 #[derive(Clone, Debug)]
 pub(crate) struct Talker {
     pub(crate) secret: String,
-    /// Of its last CONNECT.
+    /// The `seq` of its last CONNECT.
     pub(crate) seq: u64,
-    /// Of the last one that was answered by WELCOME.
+    /// The highest `seq` that was answered with WELCOME.
     pub(crate) welcomed: u64,
-    /// How often it has taken other sockets.
+    /// How many times it has changed its sockets.
     moves: u16,
-    /// The numbers of the last words on its tail and its head.
+    /// The link number in the latest update for each socket.
     pub(crate) words: BTreeMap<Part, u64>,
 }
 
-/// What a client asks over a connection.
+/// The purpose of a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Ask {
+    /// A legacy CONNECT.
     Connect,
-    /// As another client, of which it knows the sockets and not the secret.
+    /// A protocol 2 CONNECT by an impostor, who knows the client's sockets but not its secret.
     Guess,
+    /// A legacy RECONNECT.
     Repair(Part, RepairId),
-    /// By protocol 2, for as long as it lives.
+    /// A protocol 2 session, which the client keeps up for as long as it lives.
     Talk,
 }
 
 impl Ask {
-    /// Whether its answer may be about this socket.
+    /// Whether this request can get a partner for the socket `part`.
     fn covers(&self, part: Part) -> bool {
         match self {
             Self::Connect | Self::Talk => true,
@@ -76,14 +77,15 @@ impl Ask {
 /// A connection to an instance.
 #[derive(Debug)]
 pub(crate) struct Connection {
+    /// The client's index in `World::clients`.
     pub(crate) person: usize,
     pub(crate) ask: Ask,
     pub(crate) visit: Visit,
-    /// That of its CONNECT, by protocol 2.
+    /// The `seq` of the CONNECT on this connection, in protocol 2.
     pub(crate) seq: u64,
-    /// Whether it has said PING, and was not answered.
+    /// Whether a PING is still unanswered.
     pub(crate) has_pinged: bool,
-    /// What was heard and is no whole message yet.
+    /// Received bytes that do not form a whole message yet.
     pub(crate) heard: Vec<u8>,
 }
 
@@ -94,7 +96,7 @@ impl Connection {
 }
 
 impl Person {
-    /// A client with sockets of its own.
+    /// Creates a legacy client, whose sockets follow from its number.
     pub(crate) fn new(number: usize, is_client: bool) -> Self {
         let socket = |port| {
             let text = format!("198.51.{}.{}:{port}", number / 250, number % 250 + 1);
@@ -117,14 +119,14 @@ impl Person {
         }
     }
 
-    /// A client of protocol 2.
+    /// Creates a protocol 2 client.
     pub(crate) fn talker(number: usize) -> Self {
         let (secret, words) = (format!("{number:0>22}"), BTreeMap::new());
         let talker = Some(Talker { secret, seq: 0, welcomed: 0, moves: 0, words });
         Self { talker, ..Self::new(number, true) }
     }
 
-    /// Has a client of protocol 2 take other sockets.
+    /// Gives a protocol 2 client new ports.
     pub(crate) fn move_on(&mut self) {
         let Some(talker) = &mut self.talker else { return };
         talker.moves += 1;
@@ -135,7 +137,7 @@ impl Person {
         (self.head, self.tail) = (at(2000), at(1000));
     }
 
-    /// The CONNECT of protocol 2 with a secret.
+    /// Returns the client's protocol 2 CONNECT, with this secret and `seq`.
     pub(crate) fn sign_in(&self, secret: &str, seq: u64) -> String {
         let (head, tail) = (self.head.to_string(), self.tail.to_string());
         let (name, v) = (self.number.to_string(), 2);
@@ -147,7 +149,7 @@ impl Person {
         format!("{connect}\n")
     }
 
-    /// What a socket was told last.
+    /// Returns the partner that the service last gave a socket.
     pub(crate) fn told(&mut self, part: Part) -> &mut Option<Endpoint> {
         match part {
             Part::Head => &mut self.told_head,
@@ -155,7 +157,7 @@ impl Person {
         }
     }
 
-    /// The number of the last word on a socket, in protocol 2.
+    /// Returns the link number in the latest protocol 2 update for a socket.
     pub(crate) fn word(&self, part: Part) -> Option<u64> {
         self.talker.as_ref()?.words.get(&part).copied()
     }
@@ -167,7 +169,7 @@ impl Person {
         }
     }
 
-    /// Whether it asks for this socket.
+    /// Whether it has an open request for this socket.
     pub(crate) fn is_asking(&self, part: Part) -> bool {
         self.asks.iter().any(|ask| ask.covers(part))
     }
@@ -181,13 +183,13 @@ impl Person {
         self.head.endpoint() == endpoint || self.tail.endpoint() == endpoint
     }
 
-    /// Where it connects from.
+    /// Returns the address that it connects from.
     pub(crate) fn source(&self) -> IpAddr {
         let number = u32::try_from(self.number).expect("few people");
         IpAddr::V4(Ipv4Addr::from(0x0a00_0001 + number))
     }
 
-    /// Which server a legacy client's ask goes to, and in which words.
+    /// Returns the server that a legacy request goes to, and the request's text.
     pub(crate) fn request(&self, ask: &Ask) -> (Protocol, String) {
         match ask {
             Ask::Guess | Ask::Talk => unreachable!("by protocol 2"),

@@ -1,5 +1,6 @@
-//! One direction of a simulated connection: bytes that arrive after a delay, in order, or not at
-//! all while their way is cut. And the end of one that openraft's requests take.
+//! Simulated TCP. A [`Pipe`] is one direction of a connection: its bytes arrive in order after a
+//! delay, and are held back while its route is cut. An [`End`] joins two pipes into an async
+//! stream.
 
 use std::{
     collections::VecDeque,
@@ -17,31 +18,32 @@ use tokio::{
 
 use crate::now;
 
-/// Bytes under way before a writer has to wait.
+/// How many bytes can be in flight before the writer has to wait.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// One direction.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pipe(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// What is under way and when it arrives; no bytes are the end of the stream.
+    /// The chunks in flight, each with its arrival time. An empty chunk marks the end of the
+    /// stream.
     chunks: VecDeque<(Instant, Vec<u8>)>,
     bytes: usize,
-    /// When the bytes that were taken last had arrived.
+    /// The arrival time of the bytes that were read last.
     last_arrival: Option<Instant>,
-    /// How long bytes take.
+    /// The one-way latency.
     delay: Duration,
-    /// Nothing arrives, but it is not lost.
+    /// While this is set, bytes are held back. They are not lost.
     cut: bool,
     /// The connection is broken.
     reset: bool,
-    /// No one will read any more, and the far kernel will say so when bytes arrive.
+    /// The reading process is gone, so its kernel will answer further bytes with a reset.
     unread: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
-    /// Wait for a reset.
+    /// The tasks that wait for a reset.
     watchers: Vec<Waker>,
 }
 
@@ -53,7 +55,7 @@ impl State {
 }
 
 impl Pipe {
-    /// A pipe whose bytes take this time.
+    /// Creates a pipe with this latency.
     pub(crate) fn new(delay: Duration, cut: bool) -> Arc<Self> {
         Arc::new(Self(Mutex::new(State { delay, cut, ..State::default() })))
     }
@@ -62,12 +64,12 @@ impl Pipe {
         self.0.lock().unwrap()
     }
 
-    /// From now on bytes take this time.
+    /// Sets the latency of the bytes that are written from now on.
     pub(crate) fn set_delay(&self, delay: Duration) {
         self.lock().delay = delay;
     }
 
-    /// Holds everything back, or lets it go on.
+    /// Holds all bytes back, or releases them.
     pub(crate) fn set_cut(&self, cut: bool) {
         let mut state = self.lock();
         state.cut = cut;
@@ -91,7 +93,7 @@ impl Pipe {
         Poll::Pending
     }
 
-    /// The reader is gone.
+    /// Records that the reading process is gone.
     pub(crate) fn leave_unread(&self) {
         self.lock().unread = true;
     }
@@ -114,12 +116,12 @@ impl Pipe {
         Ok(!state.cut && last.is_none_or(|(due, _)| *due <= now()))
     }
 
-    /// How long ago the bytes that were taken last had arrived.
+    /// Returns the time since the arrival of the bytes that were read last.
     pub(crate) fn time_since_last_data(&self) -> Duration {
         self.lock().last_arrival.map_or(Duration::ZERO, |at| now() - at)
     }
 
-    /// Puts bytes on their way; none are the end of the stream.
+    /// Sends bytes, regardless of [`BYTES_MAX`]. An empty vector ends the stream.
     pub(crate) fn push(&self, bytes: Vec<u8>) {
         let mut state = self.lock();
         let due = now() + state.delay;
@@ -129,7 +131,8 @@ impl Pipe {
         state.reader.take().into_iter().for_each(Waker::wake);
     }
 
-    /// Takes what has arrived; `None` if nothing has, no bytes at the end of the stream.
+    /// Reads up to `most` bytes. Returns `None` if nothing has arrived, and an empty vector at the
+    /// end of the stream.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -144,7 +147,7 @@ impl Pipe {
         }
         let (due, mut bytes) = state.chunks.pop_front().expect("it was there");
         if bytes.is_empty() {
-            state.chunks.push_front((due, Vec::new())); // the end stays the end
+            state.chunks.push_front((due, Vec::new())); // later reads see the end too
             return Ok(Some(bytes));
         }
         if bytes.len() > most {
@@ -157,7 +160,7 @@ impl Pipe {
         Ok(Some(bytes))
     }
 
-    /// Waits until there is something to take. `arrival` is where the one reader keeps its timer.
+    /// Waits until a read would not block. The pipe's only reader keeps its timer in `arrival`.
     pub(crate) fn poll_arrived(
         &self,
         context: &mut Context<'_>,
@@ -185,7 +188,7 @@ impl Pipe {
         }
     }
 
-    /// Writes as much as there is room for; `None` if there is none.
+    /// Writes as many bytes as fit, and returns their number, or `None` if the pipe is full.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -204,7 +207,7 @@ impl Pipe {
         Ok((room > 0).then_some(count))
     }
 
-    /// Waits for room.
+    /// Waits until a write would not block.
     pub(crate) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
         if state.reset || state.bytes < BYTES_MAX {
@@ -231,7 +234,8 @@ impl End {
     }
 }
 
-/// The other end reads the end of the stream, and an error when it writes.
+/// Closes the connection: the other end reads the end of the stream, and gets an error when it
+/// writes.
 impl Drop for End {
     fn drop(&mut self) {
         self.outgoing.push(Vec::new());

@@ -1,6 +1,6 @@
-//! Mistakes that are built into the doubles around the real code, one at a time, to show that the
-//! simulation finds them: each by a promise that is named beforehand, within a number of seeds.
-//! `proto-docs/internals/simulation.md` has them as a table.
+//! Planted bugs, which test the simulator itself. Each bug is injected alone, through a test
+//! double, hook or option around the real code. A given property must then catch it within
+//! [`SEEDS_MAX`] seeds. `proto-docs/internals/simulation.md` lists them in a table.
 
 use std::{
     collections::BTreeMap,
@@ -11,103 +11,104 @@ use std::{
 
 use crate::run::{Play, run};
 
-/// A mistake.
+/// A bug that is injected on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Planted {
-    /// None: this is the real thing.
+    /// No bug.
     Nothing,
     /// An instance cannot tell how long a request has waited in its socket.
     AgesUnknown,
     /// An instance answers when it has written an entry, and not when it has applied it.
     AnswerBeforeCommit,
-    /// A batch that is proposed again has lost its number.
+    /// A retried batch loses its number, so it can be applied twice.
     AppliedTwice,
     /// Each replica applies entries with a time of its own.
     ClockInApply,
-    /// Log time goes on while the process that stamps it is stopped.
+    /// Log time advances while the leader is paused.
     ClockRunsInPauses,
     /// Some commands of sessions never reach the proposer.
     CommandsLost,
-    /// A replica that was damaged is compared with no other.
+    /// A corrupted replica's digest is not compared with those of the other replicas.
     DiffersAndServes,
-    /// A log says that entries are durable when it has taken them.
+    /// The log reports entries as durable before they are synced.
     DurableTooEarly,
     /// Entries sent to other instances are not always those in the log.
     EntriesChanged,
-    /// A write to a room counts as its present host's.
+    /// Every write to a room's state is treated as coming from the current host, in its epoch.
     EpochsIgnored,
-    /// A watcher is not given some events.
+    /// The watcher misses every seventh event.
     EventsOmitted,
-    /// Members that are down at a start do not belong to the list of those that found a cluster.
+    /// An instance leaves the members that are down out of its initial member list.
     FoundedWithoutAll,
-    /// Raft hears the others before it is known that this store has forgotten nothing.
+    /// Raft runs before the other members have confirmed that this store has lost no data.
     GateAlwaysOpen,
-    /// No operation on the disk is timed, so a hang is not seen.
+    /// Disk operations are not timed, so a hung disk goes unnoticed.
     HangsUnseen,
-    /// The leadership is handed to a voter that was not asked whether it is there.
+    /// Leadership is transferred to a voter without checking that the voter is alive.
     HeirsUnasked,
-    /// What a leader sends is not compared with what was applied.
+    /// A follower does not compare the leader's entries with the entries that it has applied.
     LeaderBelieved,
-    /// A leader that no majority answers goes on speaking to those that it reaches.
+    /// A leader without a quorum keeps sending heartbeats to the followers that it reaches.
     LeaderNeverQuiet,
-    /// Clients are told numbers of links that fall.
+    /// The link numbers that clients get decrease instead of increasing.
     LinksGoBack,
-    /// A crash loses the newest snapshot, though the log behind it was purged.
+    /// A crash loses the snapshots, although the log that they replace has been purged.
     LogPurgedTooEarly,
     /// Some replicas apply the commands of a batch in another order.
     MapOrderInApply,
-    /// The names of new files are not synced.
+    /// Directories are not synced, so a power cut can lose the names of new files.
     NamesNotSynced,
-    /// A program says that it knows rules that it does not know.
+    /// An old release claims to support the newest rules version.
     NewerRulesClaimed,
     /// The cluster stays at rules version 5, which believes every report after an outage.
     NobodyExcused,
     /// SUSPECT has the number of an older link.
     NumbersMixed,
-    /// Members are reached at the first address that they had.
+    /// A member is always dialled at its first address, even after it has moved.
     OldAddressKept,
-    /// An older copy of a disk is put back, and is taken for the disk.
+    /// A disk is replaced with an older copy of itself.
     OldCopyTaken,
     /// A node reads its room at an instance that has not welcomed it.
     ReadsAnywhere,
-    /// Two secrets whose hashes begin alike are one.
+    /// Secrets are compared only by the first byte of their hashes.
     SecretsByPrefix,
-    /// A CONNECT counts by the time at which it arrives, and not by its `seq`.
+    /// CONNECTs are ordered by their arrival, and not by their `seq`.
     SeqsIgnored,
-    /// The sessions of a life stay open when it is over.
+    /// Client sessions stay open when their incarnation ends.
     SessionsOutliveLives,
-    /// Words about the head are said of the tail, and the other way round.
+    /// Updates for the head are sent as updates for the tail, and the other way round.
     SidesSwapped,
-    /// A caller that waits with a repair id, and is no client, is not in snapshots.
+    /// Snapshots omit the unknown sockets that wait with a repair id.
     SnapshotWithoutCallers,
     /// The cluster stays at rules version 2, which takes a superseded request for a new one.
     StaleRequestsCount,
-    /// The name of a store follows from the number of its instance, and not from chance.
+    /// The store id is derived from the instance's id instead of being random, so a wiped disk
+    /// looks like the old disk.
     StoresLookAlike,
-    /// An instance ignores its own member list, so that is never compared with its history.
+    /// An instance ignores its configured member list, so a foreign member in it goes unnoticed.
     StrangerTaken,
-    /// An instance that tells SUSPECT reports the partner as lost as well.
+    /// An instance that sends SUSPECT also reports the partner as lost, which ends the link.
     SuspectsTear,
-    /// The syncs of files do nothing.
+    /// File syncs do nothing.
     SyncRemoved,
-    /// A new leader stamps entries by the time for which its process has run.
+    /// A new leader stamps entries by its own clock, so log time jumps ahead with each term.
     TermKeepsTimeBase,
-    /// A write to a room counts as one on its present version.
+    /// Every write to a room's state is treated as if it named the current version.
     VersionsIgnored,
-    /// The disk says that a vote is durable, and forgets it.
+    /// A vote is reported as durable, but never stored.
     VoteNotStored,
-    /// A vote may take no longer than on a quick disk.
+    /// The vote timeout is 250 ms, which is too short for slow disks.
     VotesHurried,
-    /// After a change of leaders some effects do not reach the sessions.
+    /// After a leader change, the effects of some entries do not reach the sessions.
     WaiterNotTold,
-    /// An empty disk is put in the place of a voter's, and is taken for the disk.
+    /// A voter's disk is replaced with an empty disk.
     WipedDiskTaken,
 }
 
-/// The number of seeds within which a mistake must be found.
+/// The number of seeds within which a planted bug must be caught.
 const SEEDS_MAX: u64 = 20;
 
-/// Where a mistake is looked for.
+/// The scenario and seeds with which a planted bug is searched for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Search {
     play: Play,
@@ -121,20 +122,20 @@ impl fmt::Display for Search {
     }
 }
 
-/// How a run without a mistake fails, once it is known; `None` if it passes.
+/// The failure of a run without a planted bug, or `None` if it passes. It is computed once.
 type Verdict = Arc<OnceLock<Option<String>>>;
 
-/// What is known of runs without a mistake.
+/// Caches the results of runs without a planted bug, because many tests need the same run.
 static SOUND: Mutex<BTreeMap<(u64, Play), Verdict>> = Mutex::new(BTreeMap::new());
 
-/// Runs a seed without a mistake, once for all tests.
+/// Asserts that a seed passes without a planted bug, which shows that the bug caused the failure.
 fn assert_sound(seed: u64, play: Play) {
     let known = Arc::clone(SOUND.lock().unwrap().entry((seed, play)).or_default());
     let failure = known.get_or_init(|| run(seed, play, Planted::Nothing).failure);
     assert_eq!(failure, &None, "seed {seed} of {play:?} fails without a mistake");
 }
 
-/// For how long this thread has been on a processor.
+/// Returns the CPU time that this thread has used.
 fn busy() -> Duration {
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let first = told.split(' ').next().and_then(|ns| ns.parse().ok());
@@ -155,10 +156,11 @@ fn assert_found(planted: Planted, Search { play, seed }: Search, promise: &str) 
     assert_sound(found, play);
 }
 
-/// Has every mistake found by its promise, each in a test of its own.
+/// Declares a test for each row: the test's name, the bug, the scenario, the first seed, and the
+/// start of the expected failure message. Alternative messages are separated by " or ".
 macro_rules! found {
     ($($test:ident $planted:ident $play:ident $seed:literal $promise:literal)*) => {
-        /// Every mistake, where it is looked for, and the promise by which it is found.
+        /// Every planted bug, with where it is searched for and the failure that it must cause.
         pub(crate) const TABLE: &[(Planted, Search, &str)] = &[
             $((Planted::$planted, Search { play: Play::$play, seed: $seed }, $promise)),*
         ];

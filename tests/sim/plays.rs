@@ -1,5 +1,5 @@
-//! What is done with a cluster, move by move, where chance would seldom do it: each play is about
-//! one promise, and fails if it is broken.
+//! Scripted scenarios for events that random faults would rarely produce. Each scenario targets one
+//! property, and fails if that is violated.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -25,10 +25,10 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long a cluster that nothing is wrong with may take to serve.
+/// How long a cluster without faults may take to serve.
 const SERVES_MAX: Duration = Duration::from_secs(10);
 
-/// How long an instance that must end, or leave service, may take.
+/// How long an instance may take to exit, or to answer a request for a leadership transfer.
 const ENDS_MAX: Duration = Duration::from_secs(10);
 
 const fn ms(ms: u64) -> Duration {
@@ -36,12 +36,13 @@ const fn ms(ms: u64) -> Duration {
 }
 
 impl World {
-    /// Lets so much time pass.
+    /// Runs the simulation for this much virtual time.
     pub(crate) async fn pass(&mut self, time: Duration) {
         self.go_on_until(now() + time).await;
     }
 
-    /// Lets time pass until something holds. False if that takes longer than `most`.
+    /// Runs the simulation until a condition holds. Returns false if that takes longer than `most`,
+    /// or the run fails first.
     pub(crate) async fn wait_for(&mut self, most: Duration, holds: impl Fn(&Self) -> bool) -> bool {
         let end = now() + most;
         while !holds(self) {
@@ -53,7 +54,7 @@ impl World {
         true
     }
 
-    /// Waits until all serve.
+    /// Waits until all instances serve. If they do not, it fails the run and returns false.
     pub(crate) async fn all_serve(&mut self) -> bool {
         let serves = |world: &Self| world.instances.values().all(|it| it.is_serving());
         let all = self.wait_for(SERVES_MAX, serves).await;
@@ -63,7 +64,7 @@ impl World {
         all
     }
 
-    /// The leader, and the others in any order.
+    /// Returns the leader, and the other instances in random order.
     pub(crate) fn roles(&mut self) -> (InstanceId, Vec<InstanceId>) {
         let mut others = self.ids();
         self.chance.shuffle(&mut others);
@@ -72,7 +73,7 @@ impl World {
         (leader, others)
     }
 
-    /// Waits until an instance has ended for good, which it may only with these words.
+    /// Waits until an instance has exited with its expected error, and otherwise fails `property`.
     async fn ends(&mut self, id: InstanceId, promise: &str) {
         let over = |world: &Self| world.instances[&id].last_words().is_some();
         if !self.wait_for(ENDS_MAX, over).await {
@@ -87,7 +88,7 @@ impl World {
     }
 }
 
-/// Again and again the leader loses its power and comes back before the others have missed it.
+/// Crashes the leader 20 times, and restarts it before the followers notice.
 pub(crate) async fn leader_comes_back(world: &mut World) {
     for _ in 0..20 {
         world.pass(ms(700)).await;
@@ -99,7 +100,8 @@ pub(crate) async fn leader_comes_back(world: &mut World) {
     }
 }
 
-/// Every sync takes long, and again and again the leader dies.
+/// Every sync takes 150 or 500 ms, and the leader crashes five times. A leader must be elected in
+/// time after each start.
 pub(crate) async fn slow_disks(world: &mut World) {
     let (sync, elected_max) = world.chance.pick(&[(150, 5), (500, 15)]);
     let elected_max = Duration::from_secs(elected_max);
@@ -120,8 +122,8 @@ pub(crate) async fn slow_disks(world: &mut World) {
     }
 }
 
-/// L4: a round trip takes 300 ms, and again and again the leader dies. Another one leads after a
-/// few of them, and until it dies as well.
+/// L4: a round trip takes 300 ms, and the leader crashes five times. Each time, a new leader must
+/// be elected within 2.5 s, and must then stay the leader.
 pub(crate) async fn far_apart(world: &mut World) {
     let ids = world.ids();
     for way in ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to))) {
@@ -145,8 +147,9 @@ pub(crate) async fn far_apart(world: &mut World) {
     }
 }
 
-/// An older copy of a disk is put back while the only one that knows better is slow to reach,
-/// and one that has forgotten asks for a vote.
+/// An instance restarts from an older copy of its disk. The only member that knows its later state
+/// is slow to reach, while the third member, which has restarted and forgotten that state, asks for
+/// its vote. The instance must exit without voting.
 pub(crate) async fn older_copy(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -175,7 +178,7 @@ pub(crate) async fn older_copy(world: &mut World) {
     world.ends(old, "rollback: an older copy is refused").await;
 }
 
-/// An instance comes back with a list that names a stranger.
+/// An instance restarts with a member list that names a foreign instance. It must exit.
 pub(crate) async fn stranger(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -189,7 +192,8 @@ pub(crate) async fn stranger(world: &mut World) {
     world.ends(others[0], "member-list: a list that names a stranger is refused").await;
 }
 
-/// The registry of one instance is damaged in its memory.
+/// One instance's registry is corrupted in memory. That instance must stop serving, while the other
+/// two continue.
 pub(crate) async fn damaged(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -208,8 +212,8 @@ pub(crate) async fn damaged(world: &mut World) {
     }
 }
 
-/// The leader of five reaches one other only; that one and two more reach each other, and the
-/// fifth is down.
+/// L3: of five instances, one is down and the leader reaches only one follower. The three running
+/// followers reach each other, so they must take over.
 pub(crate) async fn leader_cut_off(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -227,7 +231,7 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
     world.heal(Fault::Down(*gone));
 }
 
-/// A member comes back at another address, which the operator tells the others.
+/// A member restarts at another address, which the operator has told the cluster.
 pub(crate) async fn moves(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -253,13 +257,14 @@ pub(crate) async fn moves(world: &mut World) {
 }
 
 impl World {
-    /// Whether the cluster of a play has to come right in the end.
+    /// Whether the cluster must recover fully after the scenario. It need not if an instance has
+    /// exited for good, or was corrupted on purpose.
     pub(crate) fn comes_right(&self) -> bool {
         self.instances.values().all(|it| it.last_words().is_none()) && !self.oracle.excuses_any()
     }
 }
 
-/// All stand still, as on a machine that sleeps, and go on.
+/// Pauses all instances for 5 s, twice, as when their machine sleeps.
 pub(crate) async fn all_sleep(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -273,7 +278,8 @@ pub(crate) async fn all_sleep(world: &mut World) {
     }
 }
 
-/// S1: the leader hears the others, and for a while they do not hear its answers.
+/// S1: a follower's proposals reach the leader, but the answers are lost, so the follower retries.
+/// No command may take effect twice.
 pub(crate) async fn answers_lost(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -289,7 +295,7 @@ pub(crate) async fn answers_lost(world: &mut World) {
 }
 
 impl World {
-    /// From here on it is looked whether those that are well serve.
+    /// Starts the checks of L3, without starting random faults.
     fn look_on(&mut self) {
         self.forget_plans();
         self.is_wild = true;
@@ -299,7 +305,8 @@ impl World {
     }
 }
 
-/// L3: two are cut off one after the other, long enough that the others give them up.
+/// L3: each of two followers in turn is cut off for long enough that the leader presumes it dead.
+/// Both must serve again afterwards.
 pub(crate) async fn given_up(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -320,7 +327,7 @@ pub(crate) async fn given_up(world: &mut World) {
     world.pass(Duration::from_secs(14)).await;
 }
 
-/// The leader's disk hangs. The others serve, and in the end it gives up.
+/// The leader's disk hangs. The other instances must serve, and the leader must exit.
 pub(crate) async fn leader_hangs(world: &mut World) {
     for id in world.ids() {
         world.crash(id);
@@ -341,7 +348,8 @@ pub(crate) async fn leader_hangs(world: &mut World) {
     world.ends(leader, "hung-disk: an instance whose disk hangs ends").await;
 }
 
-/// A voter is down when the leadership is to be handed to it, and then to any other.
+/// Transfers the leadership while a voter is down. A transfer to that voter must be refused, and a
+/// transfer without a named target must succeed.
 pub(crate) async fn hands_over(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -367,8 +375,10 @@ pub(crate) async fn hands_over(world: &mut World) {
     }
 }
 
-/// What the leader and one other have applied is forgotten by that one, whose disk goes back,
-/// and was never heard of by the third. These two go on without it, and then the leader comes back.
+/// The leader and one follower commit entries while the third instance is down. Then both crash,
+/// and the follower's disk is rolled back. The follower and the third instance continue without
+/// those entries. When the former leader returns, it must notice that entries which it has applied
+/// were replaced, and exit.
 pub(crate) async fn forgotten(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -389,7 +399,7 @@ pub(crate) async fn forgotten(world: &mut World) {
     if !world.wait_for(SERVES_MAX, serve).await {
         return world.oracle.fail("I7: everything comes right: two do not serve".to_owned());
     }
-    // With any words: openraft has assertions of its own in debug builds.
+    // Accept any exit message here, because openraft has assertions of its own in debug builds.
     world.instances.get_mut(&knows).expect("it is there").may_end = Some("");
     world.start(knows);
     let promise = "overwrite: what was applied is never another entry";

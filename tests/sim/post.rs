@@ -1,4 +1,5 @@
-//! How news get from the tasks of the instances to the world, in the order in which they happen.
+//! The queue by which the instances' and connections' tasks notify the world's event loop, in the
+//! order of their events.
 
 use std::{
     collections::VecDeque,
@@ -8,20 +9,20 @@ use std::{
 use emnetchain::ids::InstanceId;
 use tokio::sync::Notify;
 
-/// News.
+/// An event for the world's event loop.
 #[derive(Clone, Debug)]
 pub(crate) enum Letter {
-    /// An instance has ended by itself.
+    /// An instance has exited by itself.
     Ended(InstanceId),
-    /// Something is wrong; the run is over.
+    /// A check has failed, which ends the run.
     Failure,
-    /// A client hears something over this connection.
+    /// Bytes have arrived at the client of this connection.
     Heard(u64, Vec<u8>),
     /// A client finds this connection closed or broken.
     Over(u64),
 }
 
-/// The letter box; clones share it.
+/// A queue of notices. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Post(Arc<(Mutex<VecDeque<Letter>>, Notify)>);
 
@@ -31,12 +32,12 @@ impl Post {
         self.0.1.notify_one();
     }
 
-    /// The next letter, if there is one.
+    /// Takes the next notice, if there is any.
     pub(crate) fn take(&self) -> Option<Letter> {
         self.0.0.lock().unwrap().pop_front()
     }
 
-    /// Waits until there is one.
+    /// Waits until a notice is sent.
     pub(crate) async fn wait(&self) {
         self.0.1.notified().await;
     }

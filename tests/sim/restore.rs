@@ -1,4 +1,5 @@
-//! R4 across a restore: all instances are lost, and a new cluster grows from an older backup.
+//! The restore scenario (R4): all instances are lost, and a new cluster is built from an older
+//! backup. The watcher must be told of the restore, and must rebuild the new registry.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -12,9 +13,10 @@ use crate::{
     world::World,
 };
 
-/// The probing clients write enough for a snapshot in this time.
+/// The probers write enough entries for a snapshot in this time.
 const SNAPSHOT_MS: u64 = 10_000;
 
+/// The instance that is restored from the backup.
 const HEIR: InstanceId = InstanceId(4);
 
 fn member(id: InstanceId) -> Member {
@@ -40,7 +42,8 @@ fn copy_onto(disk: &dyn storage::Disk, from: &Path, to: &Path) {
     disk.sync_dir(to).unwrap();
 }
 
-/// The real command works on real files only.
+/// Restores a backup and starts the new instance. The production code restores only to real files,
+/// so the result is copied from a temporary directory onto the simulated disk.
 fn restore(backup: &[u8], world: &mut World) {
     let dir = TempDir::new().unwrap();
     let [file, data] = ["backup", "data"].map(|name| dir.path().join(name));
@@ -62,8 +65,8 @@ pub(crate) async fn play(world: &mut World) {
     join(1, &mut room, world).await;
     join(3, &mut room, world).await;
     let backup = world.instances[&InstanceId(1)].disk().newest_snapshot();
-    // The watcher learns of a member that the backup lacks. It does not return, nor does one that
-    // the backup has.
+    // The watcher learns of a member that the backup lacks (2). Neither that member nor one member
+    // of the backup (3) returns after the restore.
     join(2, &mut room, world).await;
     room.nodes.truncate(1);
     world.ids().into_iter().for_each(|id| _ = world.crash(id));

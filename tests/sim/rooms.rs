@@ -1,5 +1,6 @@
-//! R1 to R3: hosts write the room's state while leaders die and hosts are paused. Each write
-//! appends a line to the state that it has read, so the state is the history of all that counted.
+//! The room scenario (R1 to R3): hosts write the room's state while leaders die and hosts are
+//! paused. Each write appends a line to the state that its writer has read, so the state lists
+//! every write that took effect.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +20,14 @@ use crate::{
     world::World,
 };
 
-/// So that the state fits into one message.
+/// Keeps the state small enough for one message.
 const LINES_MAX: usize = 150;
 
-/// A writer gives a request up after this long, as the library does, and goes on with the next.
+/// A writer gives up on a request after this long, as the client library does, and continues with
+/// the next request.
 const ANSWER_PATIENCE_MS: u64 = 15_000;
 
-/// A version, and its lines of an epoch and a request's id.
+/// A version of the room's state, and its lines. Each line is the epoch and request id of a write.
 type State = (u64, Vec<(u64, u64)>);
 
 fn state_of(registry: &Registry) -> State {
@@ -35,11 +37,11 @@ fn state_of(registry: &Registry) -> State {
 
 #[derive(Default)]
 struct Writer {
-    /// The last epoch in which it was the host. It goes on writing in that when it is deposed.
+    /// The last epoch in which it was the host. A deposed host keeps writing with that epoch.
     epoch: Option<u64>,
-    /// What it has read last, and before that.
+    /// The last two states that it has read, the newest first.
     read: [State; 2],
-    /// Its request, and the connection that has had it.
+    /// Its unanswered request, and the connection on which that was last sent.
     pending: Option<(Value, u64)>,
     next_at: u64,
 }
@@ -118,14 +120,15 @@ impl History {
     }
 }
 
-/// Three nodes, under rounds in which the host is paused, and the leader killed or paused.
+/// Runs three nodes through six rounds, each of which pauses the leader, pauses the host or kills
+/// the leader.
 pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;
     }
     world.forget_plans();
     let (mut room, mut history) = (Room::default(), History::default());
-    // These numbers announce `probe`.
+    // Clients with these numbers announce the `probe` capability; multiples of 3 do not.
     let mut writers = [1, 2, 4].map(|number| (number, Writer::default()));
     for (number, _) in &writers {
         room.nodes.push(Node::new(Person::talker(*number)));

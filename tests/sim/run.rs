@@ -1,5 +1,5 @@
-//! One run: everything follows from a seed. First faults and life at once, then peace, in which
-//! everything must come right.
+//! One run of the simulator, which its seed determines completely. A scenario first injects faults
+//! while clients use the cluster. Then all faults are healed, and the cluster must recover.
 
 use std::{future::Future, time::Duration};
 
@@ -28,63 +28,64 @@ use crate::{
     world::World,
 };
 
-/// How long everything may take to come right: a dead instance is noticed, its clients are waited
-/// for, and silent ones in a gap.
+/// How long the recovery may take (I7). It includes detecting a dead instance, the resume grace of
+/// its clients, and the wait for silent clients in a gap.
 const PEACE_MAX: Duration = Duration::from_secs(90);
 
-/// How often it is looked at.
+/// The interval between two checks of whether the cluster has recovered.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What is done with a cluster.
+/// What happens to the cluster in a run. `plays.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Play {
-    /// Everything that can go wrong does, and then it must come right.
+    /// Random faults of every kind, for 15 to 40 s.
     Wild,
-    /// Again and again the leader loses its power and comes back before the others have missed it.
+    /// The leader repeatedly crashes, and restarts before the followers notice.
     LeaderComesBack,
-    /// Every sync takes long, and again and again the leader dies.
+    /// Every sync is slow, and the leader crashes repeatedly.
     SlowDisks,
-    /// The instances are far from each other, and again and again the leader dies.
+    /// The latency between instances is high, and the leader crashes repeatedly.
     FarApart,
-    /// An older copy of a disk is put back.
+    /// An instance restarts from an older copy of its disk.
     OlderCopy,
-    /// An instance comes back with a list that names a stranger.
+    /// An instance restarts with a member list that names a foreign instance.
     Stranger,
-    /// The registry of one instance is damaged in its memory.
+    /// One instance's registry is corrupted in memory.
     Damaged,
-    /// The leader of five reaches one other only.
+    /// The leader of five instances reaches only one follower.
     LeaderCutOff,
     /// A member comes back at another address.
     Moves,
-    /// All stand still, as on a machine that sleeps.
+    /// All instances are paused, as when their machine sleeps.
     AllSleep,
-    /// The leader's answers are lost, and what it was asked is not.
+    /// A follower's proposals reach the leader, but the answers are lost.
     AnswersLost,
-    /// Two are given up one after the other, and come back.
+    /// Two followers are presumed dead, one after the other, and return.
     GivenUp,
     /// The leader's disk hangs.
     LeaderHangs,
     /// The leadership is handed over while a voter is down.
     HandsOver,
-    /// An older copy of a disk is put back where no instance is left that knows better.
+    /// An instance restarts from an older copy of its disk, while no running member can detect
+    /// that.
     Forgotten,
     /// A legacy request waits at a paused follower while its client moves on.
     LateRequest,
-    /// Disks are lost around the founding of a cluster: one case of them all.
+    /// Disks are lost around bootstrap: one random case of `lost_disks.rs`.
     LostDisks,
-    /// Instances of two versions run side by side while everything goes wrong, and the rules are
+    /// Instances of two releases run side by side under random faults, and the rules version is
     /// raised.
     Mixed,
     /// One, two or all instances are killed under a chain whose nodes stay alive.
     Outages,
-    /// Hosts write the state of their room while they are paused, and leaders die.
+    /// Hosts write their room's state, while hosts are paused and leaders die.
     Rooms,
     /// All instances are lost, and a backup is restored.
     Restore,
 }
 
 impl Play {
-    /// How many instances there are; by default chance says so.
+    /// Returns the number of initial instances that the scenario needs, or `None` if any will do.
     fn instances(self) -> Option<u64> {
         match self {
             Self::Wild | Self::LeaderComesBack | Self::SlowDisks | Self::FarApart | Self::Mixed => {
@@ -95,7 +96,7 @@ impl Play {
         }
     }
 
-    /// How the world begins.
+    /// Creates the world in which the scenario starts.
     fn begin(self, chance: Chance, shared: Shared) -> World {
         match self {
             Self::Wild | Self::LeaderComesBack | Self::Mixed => World::new(chance, shared),
@@ -105,18 +106,18 @@ impl Play {
     }
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) failure: Option<String>,
-    /// The last things that happened.
+    /// The last lines of the trace.
     pub(crate) trace: String,
-    /// Of all that happened.
+    /// The digest of the whole trace.
     pub(crate) digest: u64,
     pub(crate) figures: Figures,
 }
 
-/// Runs a seed, with a planted mistake or without.
+/// Runs a scenario with a seed, and with a planted bug unless that is [`Planted::Nothing`].
 pub(crate) fn run(seed: u64, play: Play, planted: Planted) -> Outcome {
     on_a_runtime(seed, simulate(Chance::from_seed(seed), play, planted))
 }
@@ -175,7 +176,8 @@ pub(crate) fn run_case(number: u64, case: &Case) -> Outcome {
     on_a_runtime(number, playing)
 }
 
-/// Ends a run, in peace if everything has to come right.
+/// Ends a run. With `checks_recovery`, it first heals all faults and checks that the cluster
+/// recovers.
 async fn finish(mut world: World, in_peace: bool) -> Outcome {
     let oracle = world.oracle.clone();
     if oracle.failure().is_none() && in_peace && world.comes_right() {
@@ -186,7 +188,7 @@ async fn finish(mut world: World, in_peace: bool) -> Outcome {
     Outcome { failure: oracle.failure(), trace, digest, figures }
 }
 
-/// A cluster that has just been started.
+/// Creates the world and the cluster for a scenario.
 fn build(mut chance: Chance, play: Play, planted: Planted) -> World {
     let any = chance.pick(&[3, 3, 3, 4, 5]);
     let count = play.instances().unwrap_or(any);
@@ -212,7 +214,7 @@ fn build(mut chance: Chance, play: Play, planted: Planted) -> World {
     play.begin(chance, shared)
 }
 
-/// Heals everything, and waits for everything to come right.
+/// Heals all faults, and fails the run unless the cluster recovers in time (I7).
 async fn make_peace(world: &mut World) {
     world.oracle.note("peace".to_owned());
     world.heal_all();

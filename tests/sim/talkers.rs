@@ -1,5 +1,5 @@
-//! Clients of protocol 2 in the world: each stays connected, to whichever instance there is, comes
-//! back over a new connection when the old one is lost or slow, and does as it is told.
+//! What the simulated protocol 2 clients do. Each keeps a session with some instance, opens a new
+//! connection when the old connection is lost or slow, and follows the service's updates.
 
 use std::time::Duration;
 
@@ -16,15 +16,15 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long a slow CONNECT is on its way, in milliseconds: newer ones overtake it.
+/// The range of a slow CONNECT's delay, in milliseconds. It lets newer CONNECTs overtake it.
 const SLOW_MS: (u64, u64) = (300, 2_500);
 
 const LEAVE: &str = "{\"msg\":\"LEAVE\"}\n";
 const PING: &str = "{\"msg\":\"PING\"}\n";
 
 impl World {
-    /// A client of protocol 2 connects to any instance, and says CONNECT with a higher `seq` than
-    /// ever. Now and then it has other sockets by then.
+    /// Connects a protocol 2 client to a random instance, and sends a CONNECT with the next `seq`.
+    /// Sometimes the client changes its sockets first.
     pub(crate) fn sign_in(&mut self, number: usize) {
         let instance = self.any_instance();
         let source = self.people[number].source();
@@ -50,8 +50,9 @@ impl World {
         self.connections.insert(connection, talk);
     }
 
-    /// Another program, at another address, says CONNECT with the sockets of a client that has a
-    /// place, and with a secret that begins like its own.
+    /// Sends an impostor's CONNECT from another address (P5). It claims the sockets of a linked
+    /// client, with a wrong secret whose hash has the same first byte as that of the client's
+    /// secret.
     fn guess(&mut self, number: usize) {
         let (instance, source) = (self.any_instance(), [10, 8, 8, 8].into());
         let Some((connection, visit)) = self.visit(instance, Protocol::Chain, source) else {
@@ -69,12 +70,12 @@ impl World {
         self.connections.insert(connection, guess);
     }
 
-    /// A client of protocol 2 hears a message.
+    /// Handles a message that arrives on a protocol 2 connection.
     pub(crate) fn hear_news(&mut self, number: u64, message: &Value) {
         let connection = &self.connections[&number];
         let (person, seq) = (connection.person, connection.seq);
         if connection.ask == Ask::Guess {
-            // Its sockets are free if it has left or moved meanwhile.
+            // The impostor may have the sockets if their client has left or changed them meanwhile.
             let Person { alive, talker, .. } = &self.people[person];
             let is_there = *alive && talker.as_ref().is_some_and(|talker| talker.seq == seq);
             if message["msg"] == "WELCOME" && !is_there {
@@ -103,7 +104,8 @@ impl World {
         }
     }
 
-    /// A client is told what a socket of it is. What has a lower number than it knows is stale.
+    /// Handles an update for a client's socket. An update with a lower link number than the client
+    /// has seen is stale, and is ignored.
     fn hear_word(&mut self, number: usize, message: &Value) {
         let part = if message["part"] == "head" { Part::Head } else { Part::Tail };
         let link = message["link"].as_u64().expect("each word has one");
@@ -118,7 +120,7 @@ impl World {
         }
     }
 
-    /// The newest connection of a client of protocol 2.
+    /// Returns the newest connection of a protocol 2 client, and its number.
     fn talk_of(&mut self, number: usize) -> Option<(u64, &mut Connection)> {
         let its = self
             .connections
@@ -127,7 +129,7 @@ impl World {
         its.map(|(id, connection)| (*id, connection)).max_by_key(|(_, talk)| talk.seq)
     }
 
-    /// A client says that a partner does not answer, as soon as it has a connection.
+    /// Sends LOST for a socket's partner. A client without a connection tries again later.
     pub(crate) fn say_lost(&mut self, number: usize, part: Part, lost: Endpoint) {
         let link = self.people[number].word(part).expect("it was told a partner");
         let Some((_, talk)) = self.talk_of(number) else {
@@ -140,7 +142,7 @@ impl World {
         *self.people[number].told(part) = None;
     }
 
-    /// A client of protocol 2 says that it leaves, over the connection that is returned.
+    /// Sends LEAVE for a protocol 2 client, and returns the connection that carries it.
     pub(crate) fn leave(&mut self, number: usize) -> Option<u64> {
         let (id, talk) = self.talk_of(number)?;
         talk.visit.say(LEAVE.to_owned());
@@ -149,8 +151,8 @@ impl World {
         Some(id)
     }
 
-    /// A client of protocol 2 says that it is there. If the last time was not answered, it goes to
-    /// another instance. Now and then another program would like to have its place.
+    /// Sends a protocol 2 client's PING, or reconnects if the previous PING is still unanswered.
+    /// Sometimes it also starts an impostor for this client.
     pub(crate) fn ping(&mut self, number: usize) {
         let Some((id, talk)) = self.talk_of(number) else { return };
         if talk.has_pinged {

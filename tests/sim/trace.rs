@@ -1,4 +1,5 @@
-//! What happened, for people, and a digest of it that tells whether two runs are the same.
+//! The trace of a run: its last lines, which are printed after a failure, and a digest of all
+//! lines, which shows whether two runs were the same.
 
 use std::collections::VecDeque;
 
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use crate::now_ms;
 
-/// Lines that are kept, unless `EMNETCHAIN_SIM_LINES` says otherwise.
+/// How many lines are kept, unless `EMNETCHAIN_SIM_LINES` sets another number.
 const LINES_MAX: usize = 200;
 
 fn lines_max() -> usize {
@@ -14,7 +15,7 @@ fn lines_max() -> usize {
     given.map_or(LINES_MAX, |text| text.parse().expect("a number of lines"))
 }
 
-/// What happened.
+/// The most recent events of a run, and a digest of all its events.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     lines: VecDeque<String>,
@@ -31,7 +32,7 @@ impl Trace {
         self.lines.push_back(line);
     }
 
-    /// The last lines, without the words that every line would repeat.
+    /// Returns the kept lines, without the type and field names that would clutter every line.
     pub(crate) fn tail(&self) -> String {
         let words = "SessionId InstanceId Incarnation Socket ChainName RepairId HeadAddr TailAddr \
                      OrphanAddr session: instance: incarnation: connection: Tell message: 198.51.";

@@ -1,5 +1,6 @@
-//! A client's connection to an instance: the stream under the real session code at one end, and the
-//! client's end, whose news go to the world.
+//! A simulated connection from a client to an instance. The real session code uses the
+//! [`ServerEnd`]. The world writes to the [`ClientEnd`], and gets what arrives there through its
+//! mailbox.
 
 use std::{
     future::poll_fn,
@@ -25,7 +26,7 @@ pub(crate) struct Guest {
     incoming: Arc<Pipe>,
     outgoing: Arc<Pipe>,
     arrival: Mutex<Option<Pin<Box<Sleep>>>>,
-    /// False for a planted mistake.
+    /// Whether it reports how long data has waited in the socket. False only for a planted bug.
     pub(crate) knows_ages: bool,
 }
 
@@ -40,7 +41,7 @@ impl ClientStream for Guest {
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.outgoing.write(bytes)?;
         if self.outgoing.is_unread() {
-            // The far kernel has no process to give it to.
+            // The client's process is gone, so its kernel answers with a reset.
             self.outgoing.reset();
             self.incoming.reset();
         }
@@ -76,7 +77,7 @@ impl ClientStream for Guest {
     }
 }
 
-/// The process is gone, or has closed the connection: its kernel says so.
+/// The instance has crashed or closed the connection, and its kernel tells the client.
 impl Drop for Guest {
     fn drop(&mut self) {
         self.outgoing.push(Vec::new());
@@ -93,7 +94,7 @@ pub(crate) struct Visit {
 }
 
 impl Visit {
-    /// A connection with this number. What the client hears is posted under it.
+    /// Opens a connection. What arrives at the client goes to `mailbox`, tagged with `number`.
     pub(crate) fn begin(number: u64, delays: [Duration; 2], post: Post) -> (Self, Box<Guest>) {
         let [there, back] = delays.map(|delay| Pipe::new(delay, false));
         let (incoming, outgoing) = (Arc::clone(&there), Arc::clone(&back));
@@ -103,28 +104,29 @@ impl Visit {
         (Self { there, back, listening }, Box::new(guest))
     }
 
-    /// What the client says from now on takes this time.
+    /// Sets the latency of what the client sends from now on.
     pub(crate) fn slow_down(&self, delay: Duration) {
         self.there.set_delay(delay);
     }
 
-    /// The client says something.
+    /// Sends text to the instance.
     pub(crate) fn say(&self, text: String) {
         self.there.push(text.into_bytes());
     }
 
-    /// The client closes its sending side, and reads on.
+    /// Closes the client's sending side. The client can still read.
     pub(crate) fn half_close(&self) {
         self.there.push(Vec::new());
     }
 
-    /// The client's process is gone.
+    /// Simulates the exit of the client's process: its kernel sends FIN, and answers further data
+    /// with a reset.
     pub(crate) fn die(&self) {
         self.back.leave_unread();
         self.half_close();
     }
 
-    /// The connection breaks, as the instance sees it.
+    /// Resets the connection at the instance's end, without notifying the client.
     pub(crate) fn breaks_there(&self) {
         self.there.reset();
         self.back.leave_unread();
@@ -144,6 +146,6 @@ async fn listen(mut end: End, number: u64, post: Post) {
         post.send(Letter::Heard(number, buffer[..count].to_vec()));
     }
     post.send(Letter::Over(number));
-    // The end stays open: half a connection is one still.
+    // Keep `end` alive, because dropping it would also close the client's sending side.
     std::future::pending::<()>().await;
 }

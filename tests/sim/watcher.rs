@@ -1,5 +1,6 @@
-//! R4: a back end that watches every chain, in every play. It moves to another instance all the
-//! time, also in the middle of an entry, and now and then it is away.
+//! Checks R4 in every scenario, by simulating a back end that watches all chains. It keeps
+//! switching instances, even in the middle of an entry's events, and is sometimes offline. The
+//! registry that it rebuilds from its events must equal the instance's registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,13 +14,13 @@ use crate::mirror::Mirror;
 
 #[derive(Default)]
 pub(crate) struct Watcher {
-    /// Planted: it is not given every seventh event.
+    /// Planted bug: it misses every seventh event.
     pub(crate) omits: bool,
     mirror: Mirror,
     last: Option<FeedId>,
-    /// Its last id of a history that a restore has ended.
+    /// The last event id that it got before a restore, until it has been told of that restore.
     stale: Option<FeedId>,
-    /// The instances whose registry it has been compared with, in this history.
+    /// The instances whose registry it has been compared with since the last restore.
     pub(crate) agreed_with: BTreeSet<InstanceId>,
     events: u64,
     /// The first and the last entry that each instance has applied since its start or snapshot.
@@ -27,7 +28,7 @@ pub(crate) struct Watcher {
 }
 
 impl Watcher {
-    /// Returns one for a cluster that is founded now, with the same planted fault.
+    /// Returns a fresh watcher for a newly bootstrapped cluster, with the same planted bug.
     pub(crate) fn anew(&self) -> Self {
         Self { omits: self.omits, ..Self::default() }
     }
@@ -41,7 +42,7 @@ impl Watcher {
         self.applied.remove(&who);
     }
 
-    /// An instance has applied an entry.
+    /// Called when an instance has applied an entry. Sometimes the watcher then reads from it.
     pub(crate) fn applied(
         &mut self,
         who: InstanceId,

@@ -1,6 +1,7 @@
-//! What watches one life of one instance from within: the raft log shows it every entry that goes
-//! in and every entry that has been applied. It tells the oracle, and hands the effects of the
-//! entry to the sessions of this instance, as the service's dispatcher does.
+//! A witness observes one boot of an instance from inside. The Raft log shows it every entry that
+//! is appended or applied, and it reports those to the oracle. It also passes each entry's effects
+//! to the instance's client sessions, in place of the service's dispatcher. Many planted bugs are
+//! injected here.
 
 use std::{
     collections::BTreeSet,
@@ -27,20 +28,20 @@ use tokio::sync::mpsc;
 
 use crate::{now_ms, oracle::Oracle, planted::Planted};
 
-/// The witness of one life.
+/// Observes one boot of an instance.
 pub(crate) struct Witness {
     instance: InstanceId,
     life: u64,
     pub(crate) planted: Planted,
     oracle: Arc<Oracle>,
     outbox: Arc<Outbox>,
-    /// For a planted mistake.
+    /// Where [`Planted::SuspectsTear`] sends its false reports.
     reports: mpsc::Sender<Queued>,
     effects: Mutex<mpsc::Receiver<ApplyOutcome>>,
     view: OnceLock<RegistryView>,
-    /// A life has begun.
+    /// Whether an incarnation has begun in this process.
     begun: AtomicBool,
-    /// The registry is to be damaged.
+    /// Whether to corrupt the registry at the next entry that has an `AddPeer` command.
     damage: AtomicBool,
     state: Mutex<State>,
 }
@@ -51,16 +52,16 @@ struct State {
     next: u64,
     /// The term of the last entry applied.
     term: u64,
-    /// Entries whose effects a planted mistake drops.
+    /// Counts down the entries whose effects [`Planted::WaiterNotTold`] drops.
     deaf: u32,
-    /// Batches that went into the log.
+    /// The batches that this process has appended as the leader, for [`Planted::AppliedTwice`].
     batches: BTreeSet<BatchId>,
-    /// For how long the process was stopped, and since when it is now.
+    /// The total length of earlier pauses, and the start of the current pause.
     paused_ms: u64,
     paused_at: Option<u64>,
-    /// The life, as the registry counts it, whose sessions are open.
+    /// The incarnation whose client sessions are open.
     open: Option<Incarnation>,
-    /// The instance has crashed: all that still runs of it is no longer real.
+    /// The instance has crashed, so anything that its remaining tasks report is ignored.
     is_over: bool,
 }
 
@@ -70,7 +71,7 @@ impl State {
     }
 }
 
-/// Numbers that are made like this fall where they rose.
+/// Mirrors a link number, so that increasing numbers decrease.
 fn fall(link: &mut Serial) {
     link.0 = u64::from(u32::MAX) - link.0;
 }
@@ -135,22 +136,23 @@ impl Witness {
         })
     }
 
-    /// From now on the registry can be seen.
+    /// Gives the witness access to the instance's registry.
     pub(crate) fn sees(&self, view: RegistryView) {
         assert!(self.view.set(view).is_ok(), "a life has one registry");
     }
 
-    /// From now on the registry of this instance is not what it should be.
+    /// Makes this instance's registry diverge, by dropping the next `AddPeer` commands that it
+    /// applies.
     pub(crate) fn damages(&self) {
         self.damage.store(true, Ordering::Relaxed);
     }
 
-    /// The life whose sessions are open.
+    /// Returns the incarnation whose sessions are open, or `None` if the instance does not serve.
     pub(crate) fn is_open(&self) -> Option<Incarnation> {
         self.state.lock().unwrap().open
     }
 
-    /// The instance has crashed.
+    /// Records that the instance has crashed.
     pub(crate) fn ends(&self) {
         let mut state = self.state.lock().unwrap();
         (state.open, state.is_over) = (None, true);
@@ -161,7 +163,7 @@ impl Witness {
         self.state.lock().unwrap().is_over
     }
 
-    /// The effects that concern sessions that are open here.
+    /// Keeps only the effects for sessions of this instance's current incarnation.
     fn mine(&self, effects: Vec<Effect>) -> Vec<Effect> {
         let life = self.is_open();
         let is_mine = |effect: &Effect| {
@@ -171,12 +173,12 @@ impl Witness {
         effects.into_iter().filter(is_mine).collect()
     }
 
-    /// The instance has opened its log; it has a beginning or is empty.
+    /// Reports that the instance has opened its log, and whether that was empty.
     pub(crate) fn opens(&self, is_empty: bool) {
         self.oracle.opens(self.instance, is_empty);
     }
 
-    /// The instance is about to give a vote.
+    /// Reports a vote that the instance has stored and is about to send.
     pub(crate) fn votes(&self, vote: &Vote) {
         if self.is_over() {
             return;
@@ -184,7 +186,7 @@ impl Witness {
         self.oracle.votes(self.instance, vote);
     }
 
-    /// Entries go into the log, behind this one.
+    /// Reports entries that are appended to the log after the entry `before`.
     pub(crate) fn appends(&self, before: Option<LogId>, entries: &[Entry]) {
         if self.is_over() {
             return;
@@ -195,7 +197,8 @@ impl Witness {
         }
     }
 
-    /// An entry has been applied, and nothing behind it.
+    /// Reports an applied entry, and passes its effects to the sessions. No later entry has been
+    /// applied yet.
     pub(crate) fn applied(&self, entry: &Entry) {
         if self.is_over() {
             return;
@@ -226,7 +229,7 @@ impl Witness {
         }
     }
 
-    /// What planted mistakes make of news on their way to a client.
+    /// Planted bugs: alters a protocol 2 update on its way to a client.
     fn alter_told(&self, effect: &mut Effect) {
         let Effect::Tell { session, message: Message::News(news), .. } = effect else { return };
         match (self.planted, news) {
@@ -245,7 +248,8 @@ impl Witness {
         }
     }
 
-    /// A planted mistake: a new leader makes the dispatcher forget.
+    /// Planted bug: returns whether to drop this entry's effects, as it does for the first entries
+    /// of each term.
     fn is_deaf(&self, entry: &Entry) -> bool {
         let mut state = self.state.lock().unwrap();
         let term = entry.log_id.committed_leader_id().term;
@@ -257,7 +261,7 @@ impl Witness {
         state.deaf > 0
     }
 
-    /// A planted mistake: the leader answers when it has written, and not when it has applied.
+    /// Planted bug: answers clients when an entry is appended, instead of when it is applied.
     fn answer_early(&self, entry: &Entry) {
         let EntryPayload::Normal(proposal) = &entry.payload else { return };
         let Some(view) = self.view.get() else { return };
@@ -266,14 +270,14 @@ impl Witness {
         self.tell(entry.log_id.index, self.mine(effects));
     }
 
-    /// What a planted mistake makes of entries on their way into the log.
+    /// Planted bugs: alters the leader's own entries before they are appended to the log.
     pub(crate) fn alter_appended(&self, entries: Vec<Entry>) -> Vec<Entry> {
         let mut state = self.state.lock().unwrap();
         let alter = |mut entry: Entry| {
             let leader = *entry.log_id.committed_leader_id();
             let EntryPayload::Normal(proposal) = &mut entry.payload else { return entry };
             if leader.node_id != self.instance.0 {
-                return entry; // another instance has made it
+                return entry; // another leader created this entry
             }
             match (self.planted, proposal.batch) {
                 (Planted::AppliedTwice, Some(batch)) if !state.batches.insert(batch) => {
@@ -295,7 +299,8 @@ impl Witness {
         entries.into_iter().map(alter).collect()
     }
 
-    /// A planted mistake: a write to a room is made to pass one of its two checks.
+    /// Planted bugs: rewrites a write to a room's state, so that it passes the check of its version
+    /// or of its epoch.
     fn forge_write(&self, command: &mut Command) {
         let (Command::Room(request), Some(view)) = (command, self.view.get()) else { return };
         let RoomAction::SetState { epoch, version, .. } = &mut request.action else { return };
@@ -309,14 +314,15 @@ impl Witness {
         });
     }
 
-    /// The process is stopped where it stands, or goes on.
+    /// Records that the process is paused or resumed.
     pub(crate) fn pauses(&self, paused: bool) {
         let mut state = self.state.lock().unwrap();
         state.paused_ms = state.paused_ms();
         state.paused_at = paused.then(now_ms);
     }
 
-    /// What a planted mistake makes of an entry on its way to the registry.
+    /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. It also
+    /// counts the snapshots that were installed, which show as gaps in the applied indexes.
     pub(crate) fn alter_applied(&self, mut entry: Entry) -> Entry {
         let follows = {
             let mut state = self.state.lock().unwrap();
@@ -351,8 +357,8 @@ impl Witness {
         entry
     }
 
-    /// A planted mistake: the registry came from a snapshot, and a caller that waits without being
-    /// a client is not in it.
+    /// Planted bug: after a snapshot, disconnects the waiting unknown sockets on this replica
+    /// alone, as if the snapshot had omitted them.
     fn forget_callers(&self, proposal: &mut Proposal) {
         let view = self.view.get().expect("it sees the registry before it applies");
         let forget =

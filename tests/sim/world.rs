@@ -1,5 +1,5 @@
-//! Everything outside the instances: clients, their connections, and an agenda of what happens
-//! when.
+//! The simulator's event loop. The [`World`] owns the instances, the network, the clients and a
+//! schedule of future events. Other modules add the methods that handle those events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use crate::{
     post::{Letter, Post},
 };
 
-/// What happens.
+/// An event that can be scheduled.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A connection of a client breaks.
@@ -34,65 +34,66 @@ pub(crate) enum Event {
     ChangeMembers,
     /// A client dies.
     Die,
-    /// Something goes wrong between or under the instances.
+    /// A random fault hits an instance, a disk or the network.
     Fault,
     /// A client closes its sending side.
     HalfClose(u64),
-    /// What went wrong goes right again.
+    /// A fault ends.
     Heal(Fault),
-    /// A client connects and asks.
+    /// A client connects, and sends or retries a request.
     Knock(usize, Ask),
-    /// A new client comes.
+    /// A new client arrives.
     Join,
-    /// It is looked whether those that are well serve.
+    /// L3 is checked: a healthy quorum must serve.
     Look,
     /// A client finds its connection gone.
     Lose(u64),
-    /// A client misses the partner that a socket of it was told.
+    /// A client notices that the partner of one of its sockets does not answer.
     Miss(usize, Part, Endpoint),
-    /// The client that looks after an instance asks something.
+    /// This instance's prober sends its next request.
     Probe(InstanceId),
-    /// An instance that was removed is stopped.
+    /// Instances that were removed from the cluster may be stopped.
     Retire,
-    /// A client looks whether it still waits for something that no one works on.
+    /// A client checks its links, and whether it has waited too long for a repair.
     Review(usize),
-    /// Some are spared for a while.
+    /// A new quorum is chosen to be spared from faults.
     Spare,
-    /// An instance that has sent its clients away stops.
+    /// A drained instance stops.
     Stop(InstanceId),
 }
 
-/// Everything outside the instances.
+/// The whole simulation: the instances, and everything around them.
 pub(crate) struct World {
     pub(crate) chance: Chance,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) instances: BTreeMap<InstanceId, Instance>,
     pub(crate) network: crate::network::Network,
     pub(crate) health: Health,
-    /// Those that found the cluster.
+    /// The instances that bootstrap the cluster.
     pub(crate) founders: BTreeSet<InstanceId>,
-    /// Those that nothing happens to at present.
+    /// The instances that are currently spared from faults.
     pub(crate) spared: BTreeSet<InstanceId>,
-    /// What a new instance is given.
+    /// The settings for new instances.
     pub(crate) shared: Shared,
     pub(crate) people: Vec<Person>,
-    /// What those of them that speak protocol 2 said and were told.
+    /// Checks the messages that the protocol 2 clients send and receive.
     pub(crate) links: Links,
-    /// Whether the two sides of a gap may ask with a common id. It pairs them, with anything that
-    /// stands between them by now, so the chain need not become one path then.
+    /// Whether the two sides of a gap may use the same repair id. That pairs them regardless of any
+    /// clients between them by then, so such a run does not require one path in the end.
     pub(crate) has_common_ids: bool,
-    /// Whether faults, deaths and newcomers go on.
+    /// Whether random faults, deaths of clients and new clients still occur.
     pub(crate) is_wild: bool,
     post: Post,
     pub(crate) connections: BTreeMap<u64, Connection>,
-    /// The connections that a play handles itself.
+    /// The connections that a scenario reads itself.
     pub(crate) inboxes: BTreeMap<u64, Inbox>,
     agenda: BTreeMap<(Instant, u64), Event>,
+    /// A counter that gives unique numbers to events, connections and requests.
     pub(crate) events: u64,
 }
 
 impl World {
-    /// A world whose founders have just been started, and in which everything goes wrong.
+    /// Creates a world whose initial members have just started, with random faults and clients.
     pub(crate) fn new(chance: Chance, shared: Shared) -> Self {
         let mut world = Self::quiet(chance, shared);
         world.is_wild = true;
@@ -106,7 +107,7 @@ impl World {
         world
     }
 
-    /// A world whose founders have just been started, and in which nothing goes wrong.
+    /// Creates a world whose initial members have just started, with only their probers as clients.
     pub(crate) fn calm(chance: Chance, shared: Shared) -> Self {
         let mut world = Self::quiet(chance, shared);
         for id in world.founders.clone() {
@@ -115,7 +116,7 @@ impl World {
         world
     }
 
-    /// A world in which nothing happens by itself, and no instance exists yet.
+    /// Creates a world without instances or scheduled events.
     pub(crate) fn quiet(mut chance: Chance, shared: Shared) -> Self {
         let has_common_ids = chance.percent(40);
         let founders: BTreeSet<_> = shared.members.keys().copied().collect();
@@ -140,14 +141,14 @@ impl World {
         }
     }
 
-    /// An instance begins to exist, and is started.
+    /// Creates and starts an instance and its prober.
     fn start_instance(&mut self, id: InstanceId) {
         self.create_instance(id);
         self.start(id);
         self.plan(500, 1_000, Event::Probe(id));
     }
 
-    /// An instance exists from now on, with an empty disk.
+    /// Creates an instance with an empty disk, without starting it.
     pub(crate) fn create_instance(&mut self, id: InstanceId) {
         let disk = Disk::new(self.chance.fork(), self.shared.planted);
         self.oracle.knows(id, &disk);
@@ -165,17 +166,17 @@ impl World {
         self.instances.get_mut(&id).expect("it is one of them").start();
     }
 
-    /// How many answers clients were given.
+    /// Returns how many effects, such as answers, the instances have passed to client sessions.
     pub(crate) fn told(&self) -> u64 {
         self.oracle.count(|_| {}).told
     }
 
-    /// Nothing happens any more that was planned.
+    /// Cancels all scheduled events.
     pub(crate) fn forget_plans(&mut self) {
         self.agenda.clear();
     }
 
-    /// Another instance, under a number that none ever had.
+    /// Creates and starts an instance with an id that was never used.
     pub(crate) fn add_instance(&mut self) -> InstanceId {
         let last = self.instances.keys().last().expect("there are some");
         let id = InstanceId(last.0 + 1);
@@ -183,7 +184,7 @@ impl World {
         id
     }
 
-    /// Has something happen in this number of milliseconds.
+    /// Schedules an event after a random delay of `least` to `most` milliseconds.
     pub(crate) fn plan(&mut self, least: u64, most: u64, event: Event) {
         let at = now() + Duration::from_millis(self.chance.between(least, most));
         self.plan_at(at, event);
@@ -194,7 +195,7 @@ impl World {
         self.agenda.insert((at, self.events), event);
     }
 
-    /// Lets everything happen until a moment, or until something is wrong.
+    /// Handles notices and scheduled events until the time `end`, or until a check fails.
     pub(crate) async fn go_on_until(&mut self, end: Instant) {
         loop {
             while let Some(letter) = self.post.take() {
