@@ -1,5 +1,8 @@
-//! Draws sequences of commands from a seed. Few clients, sockets, ids and sources, so that they
-//! collide; the weights decide whether the sequence looks like life or like malice.
+//! Generates random sequences of registry commands from a seed. It uses few clients, sockets,
+//! repair ids and sources, so that they often collide. The [`Weights`] decide whether a sequence
+//! resembles honest or hostile use.
+//!
+//! Clients are numbered from 0. Client `n` has the tail socket `2n` and the head socket `2n + 1`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +23,7 @@ use emnetchain::{
 
 use crate::chance::Chance;
 
-/// The only token that there is.
+/// The only chain token that the sequences use.
 const TOKEN: SecretHash = SecretHash([9; 32]);
 
 /// One command, and how it reaches the registry.
@@ -28,15 +31,16 @@ const TOKEN: SecretHash = SecretHash([9; 32]);
 pub(crate) struct Step {
     /// How much log time passes before it.
     pub(crate) wait_ms: u64,
-    /// How far the leader's stamp is behind the registry's time, which then counts.
+    /// How far the leader's timestamp lags behind the registry's time. The registry must then keep
+    /// its own time.
     pub(crate) behind_ms: u64,
-    /// What happens.
+    /// The command to apply.
     pub(crate) command: Command,
-    /// Whether a replica is rebuilt from the image before it.
+    /// Whether the replica is rebuilt from the registry's image before this step.
     pub(crate) rebuild: bool,
 }
 
-/// How likely each kind of step is.
+/// The relative frequency of each kind of step, and the options of a kind of sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weights {
     connect: u64,
@@ -53,21 +57,23 @@ pub(crate) struct Weights {
     death: u64,
     /// Two neighbours report each other, once or twice.
     flap: u64,
-    /// Of 100 requests, how many mix up sockets, sources, chains and spellings.
+    /// The percentage of requests with an unusual socket, source or chain. The chance of other
+    /// oddities, such as another spelling of a socket, is derived from it.
     mixed: u64,
-    /// Whether the first policy has tight bounds and short times.
+    /// Whether the sequence begins with a policy that has small limits and short timeouts.
     tight: bool,
-    /// Whether the first policy has room for a few of everything.
+    /// Whether the sequence begins with a policy whose tables hold only a few entries each.
     crowd: bool,
-    /// How many clients join before anything else happens.
+    /// The most clients that join before anything else happens. At least four do, unless this is 0.
     joined: u64,
-    /// Whether two of three clients speak protocol 2.
+    /// Whether most clients speak protocol 2: two in three, or five in six with `outages`.
     keyed: bool,
     /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
-    /// Whether they are raised to version 6 instead.
+    /// Whether the rules are raised to version 6 instead.
     outages: bool,
-    /// Whether they are raised to version 7 or 8 instead, and most clients with `ice` have keys.
+    /// Whether the rules are raised to version 7 or later instead, and most clients with `ice` have
+    /// keys.
     keys: bool,
 }
 
@@ -95,7 +101,7 @@ pub(crate) const LIFE: Weights = Weights {
     keys: false,
 };
 
-/// Everything at once.
+/// Every kind of command, often with mismatched sockets, sources and chains.
 pub(crate) const WILD: Weights = Weights {
     connect: 20,
     reconnect: 22,
@@ -119,12 +125,12 @@ pub(crate) const WILD: Weights = Weights {
     keys: false,
 };
 
-/// Bounds are hit and times run out.
+/// Small limits and short timeouts, so that tables fill up and deadlines pass.
 pub(crate) const TIGHT: Weights =
     Weights { tight: true, mixed: 10, peer: 8, tick: 14, policy: 4, ..WILD };
 
-/// A longer chain, of which parts are cut off, return and are cut off again: neighbours report each
-/// other, both ends of a run are in one hand, clients keep silent and come back.
+/// A longer chain, whose runs are cut off, return and are cut off again. Neighbours report each
+/// other, one source owns both ends of a run, and clients fall silent and return.
 pub(crate) const RUNS: Weights = Weights {
     connect: 16,
     reconnect: 46,
@@ -148,12 +154,13 @@ pub(crate) const RUNS: Weights = Weights {
     keys: false,
 };
 
-/// Neighbours that lose each other again and again, with others beside them that do.
+/// Neighbours that repeatedly report each other, which causes hold-downs (rule 7).
 pub(crate) const DOUBTS: Weights =
     Weights { reconnect: 24, disconnect: 20, death: 6, flap: 20, mixed: 8, ..RUNS };
 
-/// More clients, strangers and entries than there is room for, from sources of which some are in
-/// one network; parts of the chain are cut off, or silent without a partner.
+/// More clients, unknown sockets and EMNet entries than the tables hold, which causes evictions
+/// (rule 19). Some sources share an IPv6 /48, and some clients are cut off, or silent without a
+/// partner.
 pub(crate) const CROWD: Weights = Weights {
     connect: 34,
     reconnect: 26,
@@ -177,16 +184,17 @@ pub(crate) const CROWD: Weights = Weights {
     keys: false,
 };
 
-/// Clients of protocol 2 beside others: they lose each other, move, and come back with messages of
-/// before.
+/// Protocol 2 clients among legacy clients. They report each other, change their sockets, and send
+/// stale messages.
 pub(crate) const KEYED: Weights =
     Weights { connect: 30, reconnect: 30, death: 4, mixed: 16, joined: 5, keyed: true, ..RUNS };
 
-/// Mostly clients of protocol 2, whose links flap and whose sessions end, in a small table.
+/// Mostly protocol 2 clients, whose links flap and whose sessions end, in a small table.
 pub(crate) const CHURN: Weights =
     Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..KEYED };
 
-/// Clients with and without `ice` that signal, report paths, and join while others lose each other.
+/// Clients with and without `ice` that signal, report paths, and join while neighbours report each
+/// other.
 pub(crate) const ICE: Weights =
     Weights { connect: 40, reconnect: 10, disconnect: 8, flap: 24, policy: 4, ice: true, ..KEYED };
 
@@ -197,44 +205,48 @@ pub(crate) const OUTAGES: Weights =
 /// Clients bind keys, replace them and lose them, also in a strict chain.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
-/// Draws the steps of one sequence; it hears the effects, so that it knows which sessions live.
+/// Generates the steps of one sequence. It is shown the registry's effects, so that it knows which
+/// sessions are still open.
 #[derive(Debug)]
 pub(crate) struct Generator {
     random: Chance,
     weights: Weights,
+    /// The number of steps that remain.
     left: u64,
     people: u64,
     lives: [u64; 2],
     connections: u64,
     open: Vec<SessionId>,
     offered: Vec<SessionId>,
-    /// The sessions of protocol 2, by person.
+    /// The open protocol 2 session of each client.
     talks: BTreeMap<u64, SessionId>,
-    /// All that there were.
+    /// Every protocol 2 session so far.
     talked: BTreeSet<SessionId>,
-    /// The links that they were told of.
+    /// The latest link number that each session got for each of its sockets.
     links: BTreeMap<(SessionId, Part), Serial>,
     seq: u64,
     first: bool,
     joining: std::ops::Range<u64>,
-    /// The dead, as numbers of persons.
+    /// The numbers of the clients that have died.
     dead: BTreeSet<u64>,
-    /// The sockets whose loss is reported next.
+    /// The sockets that report their partners next.
     reports: Vec<u64>,
-    /// Draws what rules version 3 adds, so that a seed has the same steps under both versions.
+    /// A separate generator for what rules version 3 and later add, so that a seed has the same
+    /// basic steps under every version.
     extra: Chance,
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
     has_graces: bool,
-    /// Whether a sequence with `ice` stays at the frozen version 4.
+    /// Whether the sequence uses the older of its possible rules versions: 4 with `ice`, or 7 with
+    /// `keys`.
     is_frozen: bool,
-    /// Commands that come next, beside the counted steps.
+    /// Extra commands that come next, and do not count as steps.
     pending: Vec<Command>,
 }
 
 impl Generator {
-    /// The generator of one seed.
+    /// Creates the generator for a seed.
     pub(crate) fn new(seed: u64, weights: Weights) -> Self {
         let mut random = Chance::from_seed(seed);
         let left = 5 + random.under(6) + if random.percent(10) { random.under(30) } else { 0 };
@@ -277,7 +289,7 @@ impl Generator {
         }
     }
 
-    /// Takes note of what sessions were told.
+    /// Updates the open sessions, offers and link numbers from the registry's effects.
     pub(crate) fn hear(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Tell {
@@ -307,7 +319,7 @@ impl Generator {
         self.talks.retain(|_, open| *open != session);
     }
 
-    /// The next step, until the sequence is long enough.
+    /// Returns the next step, or `None` at the end of the sequence.
     pub(crate) fn step(&mut self) -> Option<Step> {
         if self.raise_at.take_if(|at| *at == self.left).is_some() {
             self.is_raised = true;
@@ -348,7 +360,8 @@ impl Generator {
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
     }
 
-    /// Adds what only rules version 3 has: ages, probes, and the operator's new commands.
+    /// Adds what rules version 3 introduced: ages of requests, probes, and new operator commands.
+    /// With `keys`, it also adds the events of rules 29 and 39.
     fn extend(&mut self, command: Command) -> Command {
         let extra = &mut self.extra;
         if let Command::SignIn(request) = &command {
@@ -478,9 +491,10 @@ impl Generator {
         self.weights.keyed && if self.weights.outages { person % 6 != 4 } else { person % 3 != 1 }
     }
 
-    /// CONNECT by protocol 2; now and then with other sockets, of before, or for another client.
+    /// Returns a protocol 2 CONNECT. Sometimes it has other sockets, a stale `seq`, or another
+    /// client's secret.
     fn sign_in(&mut self, person: u64) -> Command {
-        // Now and then over a connection that is there, even if it is another client's.
+        // Sometimes reuse an open session, even that of another client.
         let any = self.random.under(self.people);
         let talks = self.talks.get(if self.random.percent(70) { &person } else { &any }).copied();
         let session = talks.filter(|_| self.random.percent(20));
@@ -523,7 +537,7 @@ impl Generator {
         }))
     }
 
-    /// Other terms for the second chain; the first one takes all.
+    /// Sets or drops the join policy of the chain "blue". The default chain never has a policy.
     fn terms(&mut self) -> Command {
         let chain = ChainName(Arc::from("blue"));
         if self.random.percent(20) {
@@ -539,7 +553,7 @@ impl Generator {
         }))
     }
 
-    /// LOST, now and then for a link of before, or LEAVE.
+    /// Returns a LOST, which sometimes names the wrong link, or occasionally a LEAVE.
     fn lose(&mut self, person: u64, part: Part) -> Command {
         let Some(session) = self.talks.get(&person).copied() else { return self.sign_in(person) };
         if self.random.percent(5) {
@@ -607,8 +621,8 @@ impl Generator {
         self.request(source, socket)
     }
 
-    /// A client between two others dies. A run in which that happens again and again has pieces
-    /// that lie apart in the order of joining, which random reports seldom bring about.
+    /// A client dies, and both of its living neighbours report it. Repeated deaths leave a run
+    /// whose clients did not join one after another, which random reports rarely do.
     fn death(&mut self) -> Command {
         let person = self.random.under(self.people);
         let living = |other: &u64| !self.dead.contains(other);
@@ -659,7 +673,7 @@ impl Generator {
     }
 
     fn half_close(&mut self) -> Command {
-        // In protocol 2 a FIN is the end.
+        // Only legacy sessions half-close: in protocol 2, a FIN ends the session.
         match self.any_open().filter(|session| !self.talked.contains(session)) {
             Some(session) => Command::HalfClose { session },
             None => Command::Tick,
@@ -706,7 +720,8 @@ impl Generator {
     }
 
     fn policy(&mut self) -> Policy {
-        // With short timeouts, a wait of days renews each session's requests 100,000 times.
+        // Sequences with `ice` also get the default timeouts. With short timeouts, a wait of days
+        // would renew each session's requests 100,000 times.
         let crowd = self.weights.crowd || self.weights.ice;
         let r = &mut self.random;
         if crowd {
@@ -756,8 +771,9 @@ impl Generator {
         (!self.open.is_empty()).then(|| self.random.pick(&self.open))
     }
 
-    /// The source of a person: two local ones, which have no bound of their own, and a public one;
-    /// in a crowd a local one, two public ones, and five of one IPv6 /48.
+    /// Returns a client's source address. Usually there are two private addresses, which have no
+    /// quota, and one public address. With `crowd` there is one private address, two public IPv4
+    /// addresses, and five sources in one IPv6 /48.
     fn source_of(&self, person: u64) -> IpAddr {
         let few = ["10.0.0.1", "192.0.2.1", "10.0.0.2"];
         let many = [
@@ -779,7 +795,7 @@ impl Generator {
         self.source_of(person)
     }
 
-    /// A socket; now and then in another spelling.
+    /// Returns the socket with this number, sometimes spelled as an IPv4-mapped IPv6 address.
     fn socket(&mut self, number: u64) -> Socket {
         let (ip, port) = (format!("198.51.100.{}", number / 2), 1000 + number);
         let text = match self.random.percent(self.weights.mixed / 3) {

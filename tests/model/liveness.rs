@@ -1,4 +1,5 @@
-//! I7: survivors that all ask become one path once the gather window has passed.
+//! Checks invariant I7 on the registry alone: surviving clients that all ask for partners become
+//! one path, once their gather windows and hold-downs have passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,10 @@ use crate::{
     generate::{Generator, Weights},
 };
 
-/// The longest that a doubt lasts (rule 7): a link of a minute, and five seconds.
+/// The longest hold-down (rule 7): a short link's 60 s, plus 5 s.
 const DOUBT_MS_MAX: u64 = 65_000;
 
-/// A registry, and what its sessions were told.
+/// A registry, and the partner that it last gave each socket.
 #[derive(Default)]
 struct World {
     registry: Registry,
@@ -53,14 +54,16 @@ impl World {
         effects
     }
 
-    /// Connections of a third instance, so that they are none of the generator's.
+    /// Returns a new session at a third instance, so that it cannot collide with the generator's
+    /// sessions.
     fn session(&mut self) -> SessionId {
         self.connections += 1;
         let (instance, incarnation) = (InstanceId(3), Incarnation(0));
         SessionId { instance, incarnation, connection: self.connections }
     }
 
-    /// The socket asks: by CONNECT if it did before, or else with an id of its own.
+    /// Requests a partner for a socket: by CONNECT if it is waiting by CONNECT, and otherwise by
+    /// RECONNECT with a unique repair id.
     fn ask(&mut self, client: &Client, part: Part, id: u64) {
         let (session, socket) = (self.session(), client.socket(part).clone());
         self.asked.insert(session, (client.clone(), part));
@@ -89,7 +92,8 @@ impl World {
         clients.map(|serial| self.registry.client(serial).expect("it is shown").clone()).collect()
     }
 
-    /// Every offer arrives, and what is due is done.
+    /// Confirms the delivery of every offer (rule 15), and then processes the deadlines that are
+    /// due.
     fn come_to_rest(&mut self, chain: &ChainName) {
         loop {
             let clients = self.clients(chain);
@@ -108,9 +112,9 @@ impl World {
     }
 }
 
-/// After any sequence, some clients of the chain die. The others ask for any partner that they
-/// lost, until they are told of a living one: all of them are one path soon, and nothing moves
-/// after that.
+/// Runs a random sequence, and then kills about 30 % of the chain's clients. The survivors ask for
+/// a partner until they get a living partner. They must form one path within seven rounds, and
+/// nothing may change after that.
 pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
     let mut world = World::default();
     let mut generator = Generator::new(seed, weights);
@@ -143,7 +147,7 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
         let mut asks = world.lost_sockets(&chain, &living);
         random.shuffle(&mut asks);
         for (n, (client, part)) in asks.into_iter().enumerate() {
-            // It may have been told meanwhile, and so may its side of another session.
+            // Skip a socket whose state an earlier request of this round has changed.
             let serial = world.registry.find(client.socket(part).endpoint());
             let now = serial.and_then(|(serial, _)| world.registry.client(serial)).cloned();
             if now.is_some_and(|now| now.side(part) == client.side(part)) {
@@ -162,7 +166,7 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
         let heads = path.iter().map(|client| client.head.0.endpoint());
         heads.filter(|head| living.contains(head)).collect::<Vec<_>>()
     };
-    // A single one may have asked as long as it may.
+    // A lone survivor may have been removed meanwhile, because its requests have timed out.
     let mut before = heads(&path);
     before.retain(|head| world.registry.find(*head).is_some());
     assert_eq!(before, heads(&world.path(&chain)), "seed {seed}: it is at rest");
@@ -170,7 +174,7 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
 }
 
 impl World {
-    /// Whether the living are linked from the first to the last of them.
+    /// Whether all living clients are consecutive in the path, and linked to each other.
     fn is_one_path(&self, chain: &ChainName, living: &BTreeSet<Endpoint>) -> bool {
         let known = |client: &Client| living.contains(&client.head.0.endpoint());
         let (path, all) = (self.path(chain), self.clients(chain));
@@ -180,8 +184,8 @@ impl World {
         places.len() == alive && places.windows(2).all(next_to)
     }
 
-    /// The runs for people: dead clients in brackets, `?` asks, `=` is linked, `p` is paired, `!`
-    /// was reported and `.` is open.
+    /// Draws the runs for a failure message. Dead clients are in brackets. A socket is `?` if it
+    /// waits, `=` if linked, `p` if paired, `!` if reported and `.` if open.
     fn picture(&self, chain: &ChainName, living: &BTreeSet<Endpoint>) -> String {
         let window = self.registry.window(chain, Place::Start, usize::MAX).unwrap_or_default();
         let sign = |side: &Side| match side {
@@ -209,8 +213,8 @@ impl World {
         format!("path {}\ncut off {cut_off:#?}", picture(window.clients.first().copied()))
     }
 
-    /// The sockets of the living that have no living neighbour and do not ask, or asked an instance
-    /// that is gone.
+    /// Returns the sockets of living clients that have to send a request: they are not linked to a
+    /// living neighbour, and have no request at a running instance.
     fn lost_sockets(&self, chain: &ChainName, living: &BTreeSet<Endpoint>) -> Vec<(Client, Part)> {
         let mut lost = Vec::new();
         let clients = self.clients(chain).into_iter();
@@ -222,7 +226,7 @@ impl World {
                 let is_lost = match client.side(part) {
                     Side::Open(_) => true,
                     Side::Asking(ask) => ask.line == Line::Detached,
-                    Side::Paired { .. } => true, // by an id of the sequence
+                    Side::Paired { .. } => true, // by a repair id of the random sequence
                     Side::Linked { .. } => {
                         !neighbour.is_some_and(|it| living.contains(&it.head.0.endpoint()))
                     }
@@ -234,7 +238,8 @@ impl World {
     }
 }
 
-/// A chain of 200, of which 30 % are killed at once; what counts is what the survivors were told.
+/// Kills 30 % of a chain of 200 clients at once. Exactly the two survivors at each gap must be
+/// given each other's sockets.
 pub(crate) fn a_third_is_killed_at_once(seed: u64) {
     const LENGTH: usize = 200;
     let mut random = Chance::from_seed(seed);

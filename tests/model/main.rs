@@ -1,15 +1,16 @@
-//! Holds the registry against a second, independent implementation of
+//! Tests the registry against a *model*: a second, independent implementation of
 //! `proto-docs/protocol/chains.md`.
 //!
-//! Sequences of commands are drawn from seeds. After each command the registry, the model, a
-//! replica that is rebuilt at random points, and the invariants over what sessions were told must
-//! agree; at the end a replay of the whole log must give the same registry. A failure names its
-//! seed and the shortest sequence that shows it. A quarter of the sequences stay at rules version
-//! 2, a quarter are raised to version 3 (4 or 5 with `ICE`, 6 with `OUTAGES`) at a random step,
-//! and the rest at once.
+//! Each seed generates a sequence of commands. After each command, the registry must agree with the
+//! model, and with a replica that is rebuilt from the image at random points. The answers to
+//! sessions must also satisfy the invariants in `told`. At the end, a replay of the whole log must
+//! give the same registry. A failure prints its seed, and a minimised sequence that reproduces it.
 //!
-//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0;
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs this number of each kind.
+//! A quarter of the sequences stay at rules version 2. A quarter are raised to a later version at a
+//! random step, and the rest at the start. The `Weights` choose that version.
+//!
+//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0.
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs that many sequences of each kind.
 
 #[path = "../support/chance.rs"]
 #[allow(dead_code, unreachable_pub, clippy::print_stderr, reason = "other programs use the rest")]
@@ -82,13 +83,14 @@ fn the_ends_of_a_gap_are_linked_as_its_window_passes() {
     assert_agrees(243_245_716, DOUBTS);
 }
 
-/// In this sequence, a request expires in the millisecond in which a hold-down before it ends.
+/// In this sequence, a request expires in the same millisecond as a hold-down earlier in the chain.
 #[test]
 fn the_end_of_a_hold_down_may_be_told_before_the_link() {
     assert_agrees(390_467_556, OUTAGES);
 }
 
-/// In this sequence, a newcomer replaces the first client of a cut-off run, whose rest returns.
+/// In this sequence, a newcomer replaces the first client of a cut-off run, and the rest of that
+/// run returns.
 #[test]
 fn a_run_returns_behind_a_newcomer_as_it_joins() {
     assert_agrees(390_467_683, ICE);
@@ -142,7 +144,8 @@ fn mistakes_about_keys_are_found() {
     assert_found(KEYS, &Planted::OF_KEYS);
 }
 
-/// Each rule that a hostile or an unlucky client made necessary is missed when it is taken out.
+/// Removes, one at a time, the rules that protect honest clients from hostile or unlucky clients.
+/// Some scenario must fail without each rule.
 #[test]
 #[ignore = "long"]
 fn mistakes_that_hurt_honest_clients_are_found() {
@@ -156,7 +159,7 @@ fn mistakes_that_hurt_honest_clients_are_found() {
     assert!(!(0..20).any(|seed| finds(&Planted::Nothing, seed)));
 }
 
-/// The sequences notice each mistake, and without one they notice nothing.
+/// Asserts that the sequences detect each of these planted bugs, and report nothing without a bug.
 fn assert_found(weights: Weights, mistakes: &[Planted]) {
     let finds = |planted| (0..400).find(|seed| run::finds(*seed, weights, planted));
     let found: Vec<_> = mistakes.iter().map(|planted| (planted, finds(*planted))).collect();

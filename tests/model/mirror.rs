@@ -1,4 +1,5 @@
-//! What a watcher knows from its events alone. It takes none that is doubled or out of order.
+//! Rebuilds the rooms from watch events alone, as a back end does. An event that is duplicated or
+//! out of order is an error.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ struct MirroredRoom {
 pub(crate) struct Mirror(BTreeMap<ChainName, MirroredRoom>);
 
 impl Mirror {
-    /// Returns what a watcher of everything should know.
+    /// Returns the state that a watcher of all chains should have rebuilt from this registry.
     pub(crate) fn of(registry: &Registry) -> Self {
         let mut rooms = BTreeMap::<_, MirroredRoom>::new();
         for (_, record) in registry.image().records.iter() {

@@ -1,5 +1,5 @@
-//! A backup may be made at any moment. What is restored from it must keep the invariants, and get
-//! through its deadlines although no client returns.
+//! Restores backups that are taken in the middle of random sequences. A restored registry must keep
+//! its invariants while its deadlines pass, although no client returns.
 
 use emnetchain::{
     ids::{InstanceId, Timestamp},
@@ -11,7 +11,7 @@ use crate::generate::{Generator, Weights};
 /// The steps of a sequence between two backups.
 const BACKUP_EVERY: usize = 10;
 
-/// Those of the generator's sessions.
+/// The instances at which the generator opens sessions.
 const INSTANCES: [InstanceId; 2] = [InstanceId(1), InstanceId(2)];
 
 pub(crate) fn assert_runs_on(seed: u64, weights: Weights) {

@@ -1,5 +1,6 @@
-//! A second implementation of rules 33 to 38 and 40, for one chain. It takes the member list from
-//! the registry, which the other properties check, and predicts all that the room adds.
+//! A model of rooms: a second implementation of rules 33 to 38 and 40, for one chain. It takes the
+//! member list from the registry, because the main model checks that list. It predicts everything
+//! else: refusals, removals, bans, closing and the room's state.
 
 #![allow(
     clippy::unwrap_used,
@@ -40,7 +41,7 @@ struct Ban {
     secret: Option<u8>,
     user: Option<u8>,
     until: u64,
-    /// Such a one does not hold against a moderator.
+    /// A host's ban does not apply to a moderator.
     is_by_host: bool,
 }
 
@@ -52,14 +53,15 @@ struct World {
     /// By secret.
     clients: BTreeMap<u8, Client>,
     bans: Vec<Ban>,
-    /// How often the program with each secret has been started again.
+    /// How many times the program with each secret has been restarted.
     runs: [u32; 7],
-    /// The secrets whose present run is refused, as what, and until when.
+    /// The secrets whose current process is refused, with the reason and the end of the refusal.
     dismissed: BTreeMap<u8, (&'static str, u64)>,
-    /// By client, its last successful change of the room, and the result.
+    /// For each client, its last successful change of the room, and the result (rule 40).
     receipts: BTreeMap<u64, (RoomCommand, u64)>,
     /// The user and the id of each replaced client, the oldest first.
     replaced: Vec<(Option<u8>, u64)>,
+    /// Whether the back end has closed the room, so that a host cannot open it.
     is_held: bool,
     mirror: Mirror,
     state: (u64, Vec<u8>),
@@ -85,7 +87,8 @@ impl World {
         self.registry.rules() >= Rules::V10
     }
 
-    /// Returns the secrets of those whose seat a client takes.
+    /// Returns the secrets of the clients that a new client replaces, because they have the same
+    /// user and either side is exclusive (rule 37).
     fn rivals(&self, secret: u8, user: Option<u8>, grants: Grants) -> Vec<u8> {
         let same = self
             .clients
@@ -166,7 +169,8 @@ impl World {
         members.map(|(rank, account)| (account.client.0, rank.0)).collect()
     }
 
-    /// A client without a token either needs none, or has an invalid one.
+    /// Returns why a CONNECT must be refused, or "" if it must be accepted. A client without a user
+    /// either needs no token, or has an invalid token (`is_invalid`).
     fn expected_refusal(
         &self,
         secret: u8,
@@ -380,7 +384,8 @@ impl World {
         match random.under(12) {
             0 => self.sign_in(secret, random),
             1 => {
-                // An absence that ends the membership, and is well within the retention.
+                // An absence that is long enough to end the membership, but far shorter than the
+                // retention.
                 self.apply(Command::Disconnect { session });
                 self.clients.get_mut(&secret).unwrap().session = None;
                 self.pass(3_500);
@@ -413,7 +418,7 @@ impl World {
         }
     }
 
-    /// A stranger tries to join while a client is absent.
+    /// Lets a random other client try to connect while a client is absent.
     fn step_others(&mut self, absent: u8, random: &mut Chance) {
         let secret = 1 + random.under(6) as u8;
         if secret != absent {

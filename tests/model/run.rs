@@ -1,5 +1,5 @@
-//! Runs one sequence against the registry, the model and two replicas, and makes a failing
-//! sequence short.
+//! Runs one sequence against the registry, the model and two replicas, and minimises a sequence
+//! that fails.
 
 use std::{
     collections::BTreeMap,
@@ -22,31 +22,33 @@ use crate::{
     told::{Seen, Told},
 };
 
-/// Everything that watches one sequence.
+/// The registry under test, and everything that it is compared with during one sequence.
 #[derive(Default)]
 struct Run {
     registry: Registry,
     model: Model,
     told: Told,
-    /// The numbers that name clients and links: the registry's, by the model's.
+    /// Maps the model's node ids and link numbers to the registry's.
     numbers: BTreeMap<u64, u64>,
-    /// The latest host of each chain that ever had one: its epoch and its number.
+    /// The latest host of each chain that ever had a host: its epoch and its node id.
     hosts: BTreeMap<ChainName, (Serial, Serial)>,
-    /// Rebuilt from the image at rest, now and then.
+    /// A second registry, which is sometimes rebuilt from the image between two commands.
     replica: Registry,
-    /// The image as the changed records alone write it.
+    /// The stored image, which is updated only from the records that the registry reports as
+    /// changed.
     disk: BTreeMap<Serial, Vec<u8>>,
-    /// Follows the changed records alone.
+    /// A digest that is also updated only from the changed records.
     running: RunningDigest,
     log: Vec<(Proposal, Applied)>,
-    /// Whether all is compared and checked after every command, which takes most of the time.
+    /// Whether the whole state is compared and checked after every command, which is slow.
     thorough: bool,
 }
 
 impl Run {
-    /// What time brings about comes first, so that each watcher sees it apart from the command.
+    /// Advances the time with a separate `Tick` first, so that the checks can tell the effects of
+    /// deadlines from those of the command.
     fn step(&mut self, step: &Step) -> Result<Vec<Effect>, String> {
-        // A window of no length is over when it opens, and carried out by the next command.
+        // A window of length 0 is over when it opens, and is processed by the next command.
         let is_due = self.registry.next_deadline().is_some_and(|at| at <= self.registry.now());
         if step.wait_ms == 0 && !is_due {
             return self.command(step);
@@ -130,7 +132,7 @@ impl Run {
         Ok(())
     }
 
-    /// The same memberships end, for the same reasons, in no promised order.
+    /// Checks that the same memberships end for the same reasons, in any order.
     fn same_departures(&self, changes: &[MemberChange], expected: &Brought) -> Result<(), String> {
         let ended = changes.iter().filter(|change| change.has_ended);
         let mut ours: Vec<_> = ended.map(|change| (Some(change.client.0), change.why)).collect();
@@ -141,7 +143,7 @@ impl Run {
         equal("the model's departures", &ours, &its)
     }
 
-    /// The model numbers links in its own way.
+    /// Translates the registry's link number in a command into the model's.
     fn in_the_models_words(&self, command: &Command) -> Command {
         let mut command = command.clone();
         let rename = |link: &mut Serial| {
@@ -158,8 +160,8 @@ impl Run {
         command
     }
 
-    /// Puts the registry's numbers in the place of the model's. Each must have one, and a client is
-    /// told rising ones.
+    /// Replaces the model's node ids and link numbers in its effects with the registry's. The
+    /// mapping must be one to one, and must never change.
     fn rename(&mut self, ours: &[Effect], its: &mut [Effect]) -> Result<(), String> {
         let mut theirs: Vec<&mut Effect> = its.iter_mut().collect();
         theirs.sort_by_key(|effect| effect.session());
@@ -185,7 +187,7 @@ impl Run {
         self.registry.check().map_err(|violation| format!("check: {violation}"))
     }
 
-    /// A registry made of nothing but the bytes on disk, or of a copy of the image.
+    /// Rebuilds a registry, alternately from a copy of the image and from the stored bytes.
     fn rebuilt(&self) -> Result<Registry, String> {
         if self.log.len().is_multiple_of(2) {
             let image = self.registry.image().clone();
@@ -206,7 +208,8 @@ impl Run {
         Ok(Image { meta, records })
     }
 
-    /// Equal logs give equal registries, also when their commands travel in larger proposals.
+    /// The final checks. A replay of the log must give the same registry, even when commands with
+    /// the same time are batched into one proposal.
     fn finish(&self) -> Result<(), String> {
         self.check()?;
         let mut replay = Registry::default();
@@ -226,7 +229,7 @@ impl Run {
     }
 }
 
-/// The numbers that name clients and links. The cause of a repair is no matter of rule 21.
+/// Returns the node ids and link numbers in an effect.
 fn numbers_in(effect: &mut Effect) -> Vec<&mut Serial> {
     let Effect::Tell { message: Message::News(news), .. } = effect else { return Vec::new() };
     match news {
@@ -240,8 +243,8 @@ fn numbers_in(effect: &mut Effect) -> Vec<&mut Serial> {
     }
 }
 
-/// Every session is told the same in the same order, and so are the two of a pair. What happens in
-/// different places at once has no promised order.
+/// Checks that each session gets the same messages in the same order, and that two new partners are
+/// told in the right order. Between other sessions the order is unspecified.
 fn same_effects(ours: &[Effect], expected: &Brought) -> Result<(), String> {
     let sort = |effects: &[Effect]| {
         let mut effects = effects.to_vec();
@@ -253,7 +256,7 @@ fn same_effects(ours: &[Effect], expected: &Brought) -> Result<(), String> {
             if let Effect::Tell { message: Message::News(News::Partner(partner)), .. } = effect
                 && partner.by != LinkedBy::Join
             {
-                partner.by = LinkedBy::Repair; // which kind of repair is no matter of a client
+                partner.by = LinkedBy::Repair; // the kind of repair does not matter to a client
             }
         }
         effects
@@ -274,7 +277,8 @@ fn is_same_message(one: &Effect, other: &Effect) -> bool {
     one == other
 }
 
-/// A newcomer's two links are results in different places, if a run returns behind it at once.
+/// Puts a session's answer for its tail before that for its head. If a run returns behind a
+/// newcomer at once, the order of the newcomer's two links is unspecified.
 fn tails_first(effects: &mut [Effect]) {
     for at in 1..effects.len() {
         if let [
@@ -310,7 +314,7 @@ fn equal<T: PartialEq + std::fmt::Debug>(what: &str, ours: &T, other: &T) -> Res
     Err(format!("{what} differ(s)\n  only registry: {only_ours}\n  only other: {only_other}"))
 }
 
-/// Runs the sequence of a seed; a failure is told with the shortest sequence that still shows it.
+/// Runs the sequence of a seed. The error lists a minimised sequence that still fails.
 pub(crate) fn run_seed(seed: u64, weights: Weights) -> Result<(), String> {
     let mut steps = Vec::new();
     let mut generator = Generator::new(seed, weights);
@@ -330,7 +334,7 @@ pub(crate) fn run_seed(seed: u64, weights: Weights) -> Result<(), String> {
     })
 }
 
-/// Whether the sequence of a seed finds a mistake of the model.
+/// Whether the sequence of a seed detects a planted bug in the model.
 pub(crate) fn finds(seed: u64, weights: Weights, planted: Planted) -> bool {
     let mut generator = Generator::new(seed, weights);
     let mut run = Run { thorough: true, model: Model::with(planted), ..Run::default() };
@@ -361,7 +365,7 @@ fn guarded(work: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
 const SIMPLER: [fn(&mut Step); 3] =
     [|step| step.wait_ms = 0, |step| step.behind_ms = 0, |step| step.rebuild = false];
 
-/// Leaves out all that is not needed for a failure.
+/// Minimises a failing sequence, by removing and simplifying steps for as long as it still fails.
 fn shrink(mut steps: Vec<Step>, replay: &impl Fn(&[Step]) -> Result<(), String>) -> Vec<Step> {
     loop {
         let before = format!("{steps:?}");
@@ -387,7 +391,7 @@ fn shrink(mut steps: Vec<Step>, replay: &impl Fn(&[Step]) -> Result<(), String>)
     }
 }
 
-/// Debug text without what every line would repeat.
+/// Returns the `Debug` text without the type and field names that would clutter every line.
 fn plain(value: &impl std::fmt::Debug) -> String {
     let words = "Step SessionId InstanceId Incarnation Socket ChainName RepairId HeadAddr TailAddr \
                  OrphanAddr instance: incarnation: connection: 198.51.100.";

@@ -1,8 +1,10 @@
-//! Clients as they live, minute by minute: each talks with its partners, notices after a while that
-//! one does not answer, and asks for another one. Some exit, lose their connections, or read an
-//! answer and hang up; and some are hostile: they answer no partner, and do all that keeps them
-//! between two others. What the service does is judged by what honest clients are told alone, so a
-//! rule that lets one hurt another is found here even if the registry and the model agree on it.
+//! Simulates legacy clients second by second. An honest client talks to its partners, notices after
+//! a delay that a partner is silent, and asks for a repair. Some clients exit, lose their
+//! connections, or hang up right after an answer. Hostile clients answer no partner, and try to
+//! keep their place between two honest clients.
+//!
+//! The checks use the outcome for honest clients. So they find a rule that lets one client harm
+//! another, even if the registry and the model agree on that rule.
 
 mod plots;
 
@@ -21,7 +23,7 @@ use emnetchain::{
 use crate::{chance::Chance, model::Model};
 use plots::{HEAD, Person, Side, TAIL, Way, people};
 
-/// What serves the clients: the registry, or the model with a mistake in it.
+/// The service under test: the registry, or the model with a planted bug.
 pub(crate) trait Service {
     fn serve(&mut self, at: Timestamp, command: Command) -> Vec<Effect>;
 
@@ -54,31 +56,31 @@ impl Service for Model {
     }
 }
 
-/// How long a connection without a sign of life stays: TCP gives up then.
+/// How long a dead connection stays open before TCP gives up on it.
 const HANGS_MS: u64 = 60_000;
 
-/// When all must be well, and stay so.
+/// The length of a scenario. The chain must have healed by its end.
 const END_MS: u64 = 400_000;
 
 const STEP_MS: u64 = 1_000;
 
-/// One service, its clients, and what went wrong.
+/// One run of a scenario: the service, its clients, and the first failure.
 struct World<S> {
     service: S,
     plot: Plot,
     now: u64,
     people: Vec<Person>,
-    /// Of each session its person.
+    /// The client of each session. Connection `n` is at index `n - 1`.
     sessions: Vec<usize>,
     later: Vec<(u64, Command)>,
-    /// Since when honest clients are cut off.
+    /// Since when each honest client that is cut off has been so.
     cut: BTreeMap<usize, u64>,
-    /// Who was told what, and when.
+    /// A log of the answers that clients got, for a failure message.
     story: Vec<String>,
     wrong: Option<String>,
 }
 
-/// Lets a plot unfold.
+/// Runs a scenario, and returns the first violation together with a picture of the chain.
 pub(crate) fn unfold(service: impl Service, seed: u64, plot: Plot) -> Result<(), String> {
     let mut random = Chance::from_seed(seed);
     let mut world = World {
@@ -92,7 +94,7 @@ pub(crate) fn unfold(service: impl Service, seed: u64, plot: Plot) -> Result<(),
         story: Vec::new(),
         wrong: None,
     };
-    // The defences against hostile clients must hold under both versions.
+    // The defences against hostile clients must hold under rules versions 2 and 3.
     if seed % 2 == 1 {
         world.apply(Command::Raise { rules: Rules::V3 });
     }
@@ -115,7 +117,7 @@ impl<S: Service> World<S> {
         for who in 0..self.people.len() {
             let person = self.people[who].clone();
             if person.exits <= self.now {
-                self.hang_up(who); // once it has no more sessions, nothing happens
+                self.hang_up(who); // does nothing once its sessions are closed
             } else if self.now < person.joins {
                 self.live_before_joining(who);
             } else if !person.joined {
@@ -137,7 +139,8 @@ impl<S: Service> World<S> {
         self.note_cut();
     }
 
-    /// Two strangers are paired by their common id: the head of one, the tail of the other.
+    /// In [`Scenario::Strangers`], two clients are paired by a repair id before they join: the head
+    /// of one client with the tail of the other.
     fn live_before_joining(&mut self, who: usize) {
         let count = self.people.len();
         if self.plot == Plot::Strangers && self.now == STEP_MS {
@@ -146,13 +149,14 @@ impl<S: Service> World<S> {
         }
     }
 
+    /// One step of an honest client's socket.
     fn live(&mut self, who: usize, part: usize) {
         let answers = self.answers(who, part);
         let (now, notices) = (self.now, self.people[who].notices);
         let side = &mut self.people[who].sides[part];
         if side.read.is_some() {
             if side.session.is_none() {
-                self.connect(who); // it had hung up, and asks again
+                self.connect(who); // it hung up after reading an offer, and retries
             }
             return;
         }
@@ -173,7 +177,8 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// A hostile client sees whether its partner has left it.
+    /// One step of a hostile client's socket: it asks again if its partner has left it, or reports
+    /// that partner first.
     fn harm(&mut self, who: usize, part: usize) {
         let (way, side) = (self.people[who].way, self.people[who].sides[part].clone());
         if part == TAIL && matches!(way, Way::AsksAhead | Way::Betrays) {
@@ -263,7 +268,7 @@ impl<S: Service> World<S> {
             Message::Link { part: Part::Head, ip } => (HEAD, ip.endpoint()),
             Message::Repair { ip } => match self.people[who].sides.iter().position(asked) {
                 Some(part) => (part, ip.endpoint()),
-                None => return, // a socket of its own that only waits
+                None => return, // the answer is for the extra socket of `Behaviour::Pairs`
             },
             Message::News(_)
             | Message::PeerAdded { .. }
@@ -293,7 +298,7 @@ impl<S: Service> World<S> {
         (side.partner, side.since, side.had, side.silent) = (Some(ip), now, true, None);
         side.read = read;
         if then == Then::Confirm {
-            // The reset comes before its kernel has said that it has the bytes.
+            // The connection is reset before the client's kernel has acknowledged the offer.
             for side in &mut self.people[who].sides {
                 side.session = None;
             }
@@ -301,7 +306,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// Whether a partner talks with this socket and no other.
+    /// Whether this socket's partner is alive, and has this socket as its own partner.
     fn is_mutual(&self, who: usize, part: usize) -> bool {
         let Some(partner) = self.people[who].sides[part].partner else { return false };
         let (other, its) = owner(partner);
@@ -334,7 +339,8 @@ impl<S: Service> World<S> {
         (0..self.people.len()).filter(lives).collect()
     }
 
-    /// A client that lives is not cut off for longer than the gather window.
+    /// In [`Scenario::Losses`], checks that no living honest client stays cut off for longer than
+    /// the gather window.
     fn note_cut(&mut self) {
         if self.plot != Plot::Losses {
             return;
@@ -350,7 +356,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// Whether the honest clients that live talk with each other in one row.
+    /// Whether the living honest clients form one line of working links.
     fn is_one_path(&self) -> bool {
         let living = self.living();
         let mut fronts = living.iter().filter(|who| !self.answers(**who, TAIL));
@@ -381,7 +387,7 @@ fn session_id(connection: u64) -> SessionId {
     SessionId { instance: InstanceId(1), incarnation: Incarnation(0), connection }
 }
 
-/// Each client is at an address of its own.
+/// Returns a client's socket. Each client has its own IP address.
 fn socket(who: usize, part: usize) -> Socket {
     Socket::parse(&format!("198.51.100.{who}:{}", 1 + part)).expect("a socket")
 }

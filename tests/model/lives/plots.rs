@@ -1,4 +1,4 @@
-//! The clients of the lives in [`super`], and what happens to them.
+//! The scenarios that [`super`] runs, and the clients of each scenario.
 
 use emnetchain::ids::Endpoint;
 
@@ -10,15 +10,16 @@ pub(super) const HEAD: usize = 1;
 /// What happens to a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Plot {
-    /// Hostile clients are among the others, and a client exits.
+    /// One or two hostile clients sit between honest clients. With one of them, a client also
+    /// exits.
     Hostile,
-    /// Clients exit, one of them at the end, while a newcomer waits.
+    /// Clients exit, one of them at the end of the chain, just before a newcomer joins.
     Losses,
-    /// Clients lose their partners, and then all their connections.
+    /// A client loses both partners, and then all its connections.
     Breaks,
-    /// Clients close their sending sides, read the answer, hang up and ask again.
+    /// Clients half-close, read the answer, hang up and ask again.
     Hasty,
-    /// Two clients that an id has paired join their chain later.
+    /// Two clients are paired by a repair id, and join the chain later.
     Strangers,
 }
 
@@ -27,22 +28,23 @@ impl Plot {
         [Self::Hostile, Self::Losses, Self::Breaks, Self::Hasty, Self::Strangers];
 }
 
-/// What a client does.
+/// How a client behaves. Every variant except `Honest` is hostile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {
     Honest,
-    /// It asks whenever its partner has left it.
+    /// It answers no partner, and asks for a repair whenever its partner has left it.
     Asks,
-    /// The same, but only for its later neighbour.
+    /// As `Asks`, but only for its head.
     AsksAhead,
-    /// The same, but it never takes an answer.
+    /// As `Asks`, but it half-closes and never acknowledges an offer.
     AsksDeaf,
     /// It reports its partners before they report it.
     Reports,
-    /// It talks with its later neighbour until the two are cut off, or for some time, and then
-    /// reports it first.
+    /// It talks to its later neighbour until it is cut off, or for 100 s, and then reports that
+    /// neighbour first.
     Betrays,
-    /// It reports its earlier neighbour first, and has an id pair it with a socket of its own.
+    /// It reports its earlier neighbour first, and uses a repair id to pair its tail with an extra
+    /// socket of its own.
     Pairs,
 }
 
@@ -52,14 +54,14 @@ const HOSTILE: [Way; 6] =
 #[derive(Clone, Debug, Default)]
 pub(super) struct Side {
     pub(super) partner: Option<Endpoint>,
-    /// Since when it has it.
+    /// Since when it has had this partner.
     pub(super) since: u64,
-    /// Since when that does not answer.
+    /// Since when the partner has been silent.
     pub(super) silent: Option<u64>,
     pub(super) session: Option<u64>,
     /// Whether it ever had a partner.
     pub(super) had: bool,
-    /// What it read before it hung up, to ask again.
+    /// The partner in an offer that it read before it hung up. Its retry must get the same partner.
     pub(super) read: Option<Endpoint>,
 }
 
@@ -70,14 +72,14 @@ pub(super) struct Person {
     pub(super) joined: bool,
     /// When it exits.
     pub(super) exits: u64,
-    /// How long a partner is silent until it notices.
+    /// How long it takes to notice that a partner is silent.
     pub(super) notices: u64,
     /// When its connections break.
     pub(super) breaks: u64,
     pub(super) sides: [Side; 2],
 }
 
-/// Draws the clients of a plot.
+/// Generates the clients of a scenario.
 pub(super) fn people(random: &mut Chance, plot: Plot) -> Vec<Person> {
     let count = 4 + random.under(5) as usize;
     let mut people: Vec<Person> = (0..count)
@@ -95,8 +97,9 @@ pub(super) fn people(random: &mut Chance, plot: Plot) -> Vec<Person> {
     match plot {
         Plot::Hostile => {
             let at = one(random);
-            // Two that report first can stand around an honest one and say that it is gone, as two
-            // honest ones do with a hostile one: their word is as good.
+            // Two hostile clients get only the behaviours that do not report first. Otherwise they
+            // could surround an honest client and report it, which the service cannot tell from two
+            // honest clients that report a hostile client.
             let hostile = 1 + random.under(2);
             for person in people.iter_mut().skip(at).take(hostile as usize) {
                 person.way = HOSTILE[random.under(if hostile == 1 { 6 } else { 3 }) as usize];
@@ -104,7 +107,8 @@ pub(super) fn people(random: &mut Chance, plot: Plot) -> Vec<Person> {
             if hostile == 1 {
                 let gone = one(random);
                 people[gone].exits = 10_000 + 1_000 * random.under(30);
-                // What is between the two may be cut off, if one of the neighbours is slow.
+                // One neighbour of the exited client notices late, so that the clients between it
+                // and the hostile client may be cut off.
                 people[at - 1].notices = 4_000;
                 people[gone - 1].notices = 16_000;
                 people[gone + 1].notices = 4_000;

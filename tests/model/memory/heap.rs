@@ -1,4 +1,5 @@
-//! The registry's heap for each entry, and its return when entries expire.
+//! Measures the heap memory that the registry uses per entry, and checks that it is freed when
+//! entries expire.
 
 use emnetchain::{
     ids::{Incarnation, InstanceId, OrphanAddr, PeerId, RepairId, SessionId, Socket, Source},
@@ -22,7 +23,7 @@ fn heap_of(payload: Payload, fill: impl FnOnce(&mut Driver)) -> (Driver, u64) {
     (driver, u64::try_from(allocated() - before).unwrap())
 }
 
-/// Resident memory exceeds the heap by the allocator's headers and holes.
+/// Allows 20 % on top of the heap, for the allocator's headers and fragmentation.
 #[track_caller]
 fn assert_within_budget(bound: &str, heap_each: u64) {
     assert!(heap_each * 6 / 5 <= budget(bound), "{heap_each} bytes for each of {bound}");
@@ -62,7 +63,7 @@ fn the_largest_clients_stay_within_the_documented_budget() {
     let workloads: [fn(&mut Driver); 3] = [
         |driver| drop(driver.fill(ROOMS, 1)),
         |driver| driver.churn(ROOMS / 2),
-        // The second client of each room is reported and cut off, which needs sections.
+        // The second client of each room is reported and cut off, which adds `Section` records.
         |driver| {
             let second = driver.fill(ROOMS / 2, 2).split_off(ROOMS as usize / 2);
             let gone = second.into_iter().map(|session| Command::Disconnect { session });
@@ -77,7 +78,7 @@ fn the_largest_clients_stay_within_the_documented_budget() {
     }
 }
 
-/// Returns the session and the socket of a stranger with its own IPv6 network.
+/// Returns the session, source and address of an unknown socket in its own IPv6 network.
 fn stranger(number: u64) -> (SessionId, Source, Socket) {
     let (instance, incarnation) = (InstanceId(1), Incarnation(1));
     let socket = Socket::parse(&format!("[2a00:0:{number:x}::1]:1000")).unwrap();
@@ -88,7 +89,7 @@ fn stranger(number: u64) -> (SessionId, Source, Socket) {
 #[test]
 fn the_largest_repairs_and_peers_stay_within_the_documented_budgets() {
     const COUNT: u64 = 1000;
-    // The first COUNT callers pair up, and each leaves an answer; as many again wait alone.
+    // The first COUNT sockets pair up, and each leaves a cached answer. Another COUNT keep waiting.
     let callers = (0..2 * COUNT).map(|number| {
         let (session, source, socket) = stranger(number);
         let id = if number < COUNT { number / 2 } else { number };

@@ -1,5 +1,5 @@
-//! Memory: the heap that the registry takes for each entry, and the budgets and bounds of
-//! `deploy/` that rest on it. Allocations are counted, so no figure depends on the machine's load.
+//! Memory tests: the heap that the registry uses per entry, and the budgets and limits in `deploy/`
+//! that are based on it. The tests count allocations, so the machine's load does not affect them.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

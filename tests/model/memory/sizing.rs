@@ -1,4 +1,5 @@
-//! The manifests' bounds against their memory limits, by the table in `deploy/README.md`.
+//! Checks that the table limits in each deployment manifest fit its memory limit, according to the
+//! sizing table in `deploy/README.md`.
 
 use std::{fmt::Debug, fs, path::Path, str::FromStr};
 
@@ -55,7 +56,7 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
     }
 }
 
-/// A limit without bounds would turn a full registry into a crash loop.
+/// A memory limit without lower table limits would turn a full registry into a crash loop.
 #[test]
 fn the_systemd_unit_has_no_limit_that_the_default_bounds_exceed() {
     let unit = read("systemd/emnetchain.service");

@@ -1,4 +1,4 @@
-//! Rule 21: clients of protocol 2.
+//! The model's protocol 2 clients (rule 21).
 
 use emnetchain::{
     ids::{Part, SessionId, Source, Timestamp},
@@ -14,7 +14,7 @@ use super::{
     version6::HANDSHAKE_MS,
 };
 
-/// What only such a client has.
+/// The additional state of a protocol 2 client.
 #[derive(Clone, Debug)]
 pub(super) struct Keyed {
     pub(super) secret: SecretHash,
@@ -22,17 +22,18 @@ pub(super) struct Keyed {
     pub(super) session: Option<SessionId>,
     pub(super) probe: ProbeState,
     pub(super) profile: Profile,
-    /// What it was told last of its tail and its head: a number, and why there is no partner.
+    /// The last update for its tail and its head: the link number, and the reason if there is no
+    /// partner.
     words: [(u64, Option<Lack>); 2],
-    /// It has come back, and is told again.
+    /// Whether the state of both sockets must be sent again, after a resume or a spreading probe.
     pub(super) again: bool,
-    /// Orders its deadlines among equal ones.
+    /// The id of its account, which orders its deadlines among equal deadlines.
     pub(super) account: Name,
     /// Until when it is excused (29).
     pub(super) excused: Option<Timestamp>,
     /// When its session resumed it (29).
     pub(super) resumed: Option<Timestamp>,
-    /// Those of its last CONNECT (32).
+    /// The keys of its last CONNECT (32).
     pub(super) keys: Option<BoundKeys>,
 }
 
@@ -99,7 +100,7 @@ impl Model {
         }
     }
 
-    /// Rule 32.
+    /// Replaces a client's keys with those of its new CONNECT (32).
     fn rebind(&mut self, name: Name, keys: Option<BoundKeys>) {
         if keys.is_none() && self.planted == Planted::KeysStay {
             return;
@@ -149,7 +150,7 @@ impl Model {
         self.ask_by_connect(name, *session);
     }
 
-    /// Gone for good, as far as another one at the same address can tell.
+    /// Whether a client's sockets are free for another client from `source` to take (21).
     pub(super) fn gives_way(&self, name: Name, source: Source) -> bool {
         let client = self.client(name);
         let back_until = client.refreshed.plus_ms(self.policy.resume_grace_ms);
@@ -159,7 +160,7 @@ impl Model {
             && back_until <= self.now
     }
 
-    /// A legacy client that has learnt protocol 2 keeps its place.
+    /// Lets a legacy client that switches to protocol 2 keep its position (21).
     fn adopt(&mut self, request: &SignIn) -> Option<Name> {
         let sockets = [&request.tail.0, &request.head.0];
         let is_same = |client: &&Client| {
@@ -188,6 +189,7 @@ impl Model {
         Some(name)
     }
 
+    /// Returns the reason for which the chain's join policy refuses a CONNECT, if it does (22).
     fn bars(&self, request: &SignIn, comes_again: bool) -> Option<Refusal> {
         let Some(terms) = self.terms.get(&request.chain) else {
             return request.needs_terms.then_some(Refusal::BadToken);
@@ -252,7 +254,7 @@ impl Model {
         }
     }
 
-    /// Both ends of a link have one number, which is new.
+    /// Gives both ends of a link the same new link number.
     pub(super) fn number_link(&mut self, ends: Vec<(Name, Part)>) {
         let number = if self.planted == Planted::LinksGoBack { 7 } else { self.new_name() };
         for (name, part) in ends {
@@ -265,11 +267,12 @@ impl Model {
         self.tell_news(session, News::Welcome { node: Serial(name), chain, is_resumed });
     }
 
-    /// The session of a client, if it speaks protocol 2 and listens.
+    /// Returns a client's protocol 2 session, if it has any.
     pub(super) fn listens(&self, name: Name) -> Option<SessionId> {
         self.clients.iter().find(|client| client.name == name)?.keyed.as_ref()?.session
     }
 
+    /// Returns the protocol 2 client that a session represents.
     pub(super) fn listener(&self, session: SessionId) -> Option<Name> {
         let mut all = self.clients.iter().map(|client| client.name);
         all.find(|name| self.listens(*name) == Some(session))
@@ -311,7 +314,8 @@ impl Model {
         }
     }
 
-    /// While it listens, a socket without a partner asks, but for the tail of the first.
+    /// While a client has a session, its sockets without a partner wait for one, except the tail of
+    /// the first client (21). Returns whether a request was added.
     pub(super) fn ask_for_listeners(&mut self) -> bool {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         let mut found = false;
@@ -329,7 +333,8 @@ impl Model {
         found
     }
 
-    /// When all is settled, each client that listens is told what has changed.
+    /// Once the rules have settled, sends each client with a session the updates for its sockets
+    /// (21).
     pub(super) fn say(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for (name, part) in names.iter().flat_map(|name| PARTS.map(|part| (*name, part))) {

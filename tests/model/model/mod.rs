@@ -1,6 +1,9 @@
-//! A second implementation of `proto-docs/protocol/chains.md`, written from that page alone. It is
-//! as naive as can be: runs are lists of clients, asks are one list, and every question is answered
-//! by looking at all of them. Numbers in comments are the page's rules.
+//! The model: a second implementation of `proto-docs/protocol/chains.md`, written from that page
+//! alone. It is as naive as possible: each run is a list of clients, all requests are in one list,
+//! and every question is answered by a linear search.
+//!
+//! A number in a comment, such as (15), names a rule of that page. Two terms differ from the
+//! page's: an *ask* is a socket's request for a partner, and a *stranger* is an unknown socket.
 
 mod keyed;
 mod planted;
@@ -30,7 +33,7 @@ use emnetchain::{
     },
 };
 
-/// Tells clients and asks apart; the older one has the lower name.
+/// The id of a client, ask or other entry. An older entry has a lower id.
 type Name = u64;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -40,7 +43,7 @@ enum Partner {
     Paired(Socket),
 }
 
-/// What became of the partner that a socket had.
+/// How a socket lost its last partner, or `New` if it never had a partner.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Past {
     New,
@@ -48,32 +51,33 @@ enum Past {
     Parted(Parted),
 }
 
-/// One of two partners said that the other is gone.
 /// The stored duration of a link whose failure an absence has explained (7).
 const EXPLAINED_MS: u64 = 1 << 31;
 
+/// Records that a link ended because one side reported the other (7).
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Parted {
     from: Name,
     since: Timestamp,
-    /// How long they were partners, if a repair had made them so.
+    /// How long the link lasted, if it was a relink. Only then can it be short.
     lasted_ms: Option<u64>,
-    /// The other one said it, and this socket has not asked since.
+    /// Whether this socket is the reported side, and has not asked since.
     reported: bool,
 }
 
+/// A client. Each array has the tail's value and then the head's.
 #[derive(Clone, Debug)]
 struct Client {
-    /// Also its number.
+    /// Also the node id that a protocol 2 client is told.
     name: Name,
     chain: ChainName,
     sockets: [Socket; 2],
     partners: [Partner; 2],
-    /// Since when it has them.
+    /// Since when each socket has had its partner.
     since: [Timestamp; 2],
-    /// Whether a repair gave them.
+    /// Whether each partner came from a repair, rather than from a join.
     repaired: [bool; 2],
-    /// Whether they had parted before.
+    /// Whether each link is a relink: its two sockets had parted just before (7).
     again: [bool; 2],
     pasts: [Past; 2],
     source: Source,
@@ -81,7 +85,7 @@ struct Client {
     refreshed: Timestamp,
     counts_as_first: bool,
     is_abandoned: bool,
-    /// The numbers of its links.
+    /// The link number of each socket.
     links: [u64; 2],
     keyed: Option<keyed::Keyed>,
 }
@@ -89,17 +93,19 @@ struct Client {
 #[derive(Clone, Debug)]
 struct Run {
     chain: ChainName,
-    /// `None` for the path; else when it was cut off.
+    /// When it was cut off, or `None` for the path.
     cut: Option<Timestamp>,
     clients: Vec<Name>,
 }
 
+/// The socket that an ask is for.
 #[derive(Clone, Debug, PartialEq)]
 enum By {
     Client(Name, Part),
     Stranger(Socket, Source),
 }
 
+/// A socket's pending request for a partner.
 #[derive(Clone, Debug)]
 struct Ask {
     name: Name,
@@ -111,10 +117,11 @@ struct Ask {
     until: Timestamp,
     id: Option<RepairId>,
     half_closed: bool,
-    /// The ask whose address it was offered.
+    /// The ask whose socket has been offered to this ask (15).
     offered: Option<Name>,
 }
 
+/// A cached answer to a RECONNECT (14).
 #[derive(Clone, Debug)]
 struct Answer {
     name: Name,
@@ -125,7 +132,7 @@ struct Answer {
     until: Timestamp,
 }
 
-/// What a deadline is about; of equal ones the first in this order goes first.
+/// The subject of a deadline. Equal deadlines are processed in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Due {
     Ask(Order, Name),
@@ -135,7 +142,7 @@ enum Due {
     Free(Order),
 }
 
-/// The order of asks: clients before strangers, the older record first, tail before head.
+/// Request order: clients before strangers, older before newer, and a tail before its head.
 type Order = (bool, Name, Option<Part>);
 
 #[derive(Clone, Debug, Default)]
@@ -163,25 +170,25 @@ pub(crate) struct Model {
     departures: Vec<(Name, DepartureReason)>,
     /// The end of the latest recovery (29).
     recovery: Option<Timestamp>,
-    /// Its beginning, and the returns that have not extended it yet (39).
+    /// When that recovery began, and the returns that have not extended it yet (39).
     failed_at: Option<Timestamp>,
     returns: u64,
     has_returned: bool,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
-    /// A mistake, for a test of the sequences.
+    /// A planted bug, which tests that the sequences can detect it.
     planted: Planted,
-    /// Which two messages, by their places among the effects, make one pair.
+    /// The indexes in `effects` of each two messages that tell new partners of each other.
     pairs: Vec<(usize, usize)>,
 }
 
-/// What a command brings about.
+/// The results of a command.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Brought {
-    /// In an order that holds for each session.
+    /// Their order matters only within each session.
     pub(crate) effects: Vec<Effect>,
     pub(crate) ice_effects: Vec<IceEffect>,
-    /// The two messages that tell a pair of each other, the first before the second.
+    /// The two messages that tell new partners of each other, in the required order.
     pub(crate) pairs: Vec<(Effect, Effect)>,
     /// The clients whose memberships have ended, and why (28).
     pub(crate) departures: Vec<(Name, DepartureReason)>,
@@ -197,7 +204,7 @@ const OFFER_MS: u64 = 5_000;
 /// How long it stands after a reset (15).
 const RETURN_MS: u64 = 2_000;
 
-/// Within what time a protocol 2 client's repaired link must be reported to cause doubt (7).
+/// A protocol 2 client's relink is short if it is reported within this time (7).
 const SHORT_V2_MS: u64 = 10_000;
 
 impl Model {
@@ -216,12 +223,12 @@ impl Model {
         Brought { effects, ice_effects, pairs, departures, has_returned }
     }
 
-    /// A model with a mistake.
+    /// Creates a model with a planted bug.
     pub(crate) fn with(planted: Planted) -> Self {
         Self { planted, ..Self::default() }
     }
 
-    /// When something becomes due next.
+    /// Returns the time of the next deadline.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.next_due().map(|(at, _)| at)
     }
@@ -266,7 +273,7 @@ impl Model {
         all.into_iter().min()
     }
 
-    /// When a client is forgotten if it stays silent (18).
+    /// Returns when a client is removed if it stays silent (18).
     fn forgotten_at(&self, client: &Client) -> Option<Timestamp> {
         let policy = &self.policy;
         let reported = client.pasts.iter().filter_map(|past| match past {
@@ -311,7 +318,7 @@ impl Model {
         }
     }
 
-    /// Whether a client of protocol 2 has a session or, in version 3, a live partner.
+    /// Whether a protocol 2 client has a session or, from version 3 on, a live partner.
     fn is_present(&self, name: Name) -> bool {
         let is_its = |client: &Client| client.name == name && client.keyed.is_some();
         let is_vouched_for = |client: &Client| self.is_v3() && !client.is_abandoned;
@@ -458,7 +465,7 @@ impl Model {
             return self.refuse(session, Refusal::BadToken); // 22
         }
         if owners.is_empty() && !self.room_for_client(source, chain) {
-            return self.refuse(session, Refusal::NotOwner); // a mistake that was built in
+            return self.refuse(session, Refusal::NotOwner); // only with a planted bug
         }
         let partners = match owners.is_empty() {
             // 4
@@ -491,7 +498,8 @@ impl Model {
         self.tell_partners(name, session);
     }
 
-    /// The partner that an id gave to a stranger's socket, if that still has it.
+    /// Returns the partner that a socket got by a repair id before its client joined, if that pair
+    /// still holds (4).
     fn partner_by_id(&self, socket: &Socket, source: Source, own: &[Socket; 2]) -> Option<Socket> {
         if self.planted == Planted::JoinersForget {
             return None;
@@ -519,7 +527,7 @@ impl Model {
         self.tell_partners(name, session);
     }
 
-    /// Tells a client by CONNECT of the partners that it has.
+    /// Sends a legacy client its current partners again, as answers to its CONNECT.
     fn tell_partners(&mut self, name: Name, session: SessionId) {
         let partners: Vec<(Part, Socket)> =
             PARTS.iter().filter_map(|part| Some((*part, self.partner(name, *part)?))).collect();
@@ -530,7 +538,7 @@ impl Model {
         }
     }
 
-    /// Lets every socket of a client that has no partner ask, over this session.
+    /// Makes each socket of a client that has no partner wait on this session (4).
     fn ask_by_connect(&mut self, name: Name, session: SessionId) {
         for part in PARTS {
             let chain = &self.client(name).chain;
@@ -584,7 +592,7 @@ impl Model {
         }
     }
 
-    /// Whether the partner is a client that was reported or cut off since they are partners (14).
+    /// Whether a socket's partner has been reported or cut off since the two became partners (14).
     fn is_doubted(&self, name: Name, part: Part) -> bool {
         let since = self.client(name).since[at(part)];
         let Some(partner) = self.partner(name, part) else { return false };
@@ -607,7 +615,7 @@ impl Model {
         self.ask(By::Client(name, part), session, Some(id.clone()));
     }
 
-    /// A client says that the partner of a socket is gone (7).
+    /// Handles a client's report that the partner of a socket is gone (7).
     fn report(&mut self, name: Name, part: Part) {
         let client = self.client(name);
         let is_again = client.again[at(part)] || self.planted == Planted::DoubtsFromTheFirst;
@@ -672,13 +680,13 @@ impl Model {
         }
     }
 
-    /// Whether the instance that holds an ask has begun no new life.
+    /// Whether the instance that holds an ask is still in the same incarnation.
     fn lives_on(&self, name: Name) -> bool {
         let SessionId { instance, incarnation, .. } = self.found(name).session;
         self.lives.get(&instance).is_none_or(|life| *life <= incarnation)
     }
 
-    /// The one that was offered another ask has not taken it in time.
+    /// Ends the ask `name`, because its offer of the ask `other` was not delivered in time (15).
     fn fail_offer(&mut self, name: Name, other: Name) {
         let (silent, other) = (self.found(name), self.found(other));
         if let (By::Client(from, _), By::Client(left, part)) = (&silent.by, &other.by)
@@ -718,7 +726,8 @@ impl Model {
         }
     }
 
-    /// Makes two asks partners, or offers one of them the other. True, for something happened.
+    /// Makes the sockets of two asks partners, or makes an offer if a session is half-closed (15).
+    /// Always returns true, which tells `settle` that something changed.
     fn engage(&mut self, a: Name, b: Name) -> bool {
         let (a, b) = (self.found(a), self.found(b));
         let (first, other) = match (a.half_closed, b.half_closed) {
@@ -738,7 +747,7 @@ impl Model {
         true
     }
 
-    /// Makes partners of the offer that this ask has part in, if there is one.
+    /// If this ask is part of an offer, makes the two sockets of that offer partners.
     fn conclude_offer(&mut self, name: Name) {
         let part = |ask: &&Ask| ask.name == name || ask.offered == Some(name);
         let offer = self.asks.iter().filter(part).find_map(|ask| Some((ask.name, ask.offered?)));
@@ -754,6 +763,8 @@ impl Model {
         matches!(past, Past::Parted(Parted { lasted_ms: Some(EXPLAINED_MS), .. }))
     }
 
+    /// Makes the sockets of two asks partners, and notifies both. `offered` is the ask that has
+    /// already got its answer as an offer.
     fn conclude(&mut self, a: Name, b: Name, offered: Option<Name>) {
         let (a, b) = (self.found(a), self.found(b));
         self.asks.retain(|ask| ask.name != a.name && ask.name != b.name);
@@ -784,7 +795,7 @@ impl Model {
                 client.since[at(part)] = now;
                 client.repaired[at(part)] = repaired;
                 client.again[at(part)] = again;
-                client.pasts[at(part)] = Past::Lost; // whenever it ends
+                client.pasts[at(part)] = Past::Lost; // applies once this link ends
                 client.partners[at(part)] = match other.by {
                     By::Client(its_name, its_part) if linked => Partner::Linked(its_name, its_part),
                     By::Client(..) | By::Stranger(..) => Partner::Paired(socket.clone()),
@@ -830,14 +841,14 @@ impl Model {
         matches!(by, By::Client(name, part) if self.client(*name).pasts[at(*part)] == Past::New)
     }
 
-    /// Forgets a client (16), and closes what it has.
+    /// Removes a client, ends its links and closes its sessions (16).
     fn forget(&mut self, name: Name, why: Why) {
         if why == Why::TakenOut {
             self.end_member(name, DepartureReason::Removed); // 28
         }
         for ask in self.asks_of(name) {
             if self.find(ask).is_some_and(|ask| ask.offered.is_none()) {
-                self.conclude_offer(ask); // 15: it was the other one
+                self.conclude_offer(ask); // 15: its socket was offered to another ask
             }
         }
         for part in PARTS {
@@ -890,7 +901,7 @@ impl Model {
         }
     }
 
-    /// Rule 16, from version 8 on.
+    /// Whether a client has keys, which from version 8 on keep a disconnect from removing it (16).
     fn is_somebody(&self, name: Name) -> bool {
         self.rules >= Rules::V8
             && self.client(name).keyed.as_ref().is_some_and(|it| it.keys.is_some())
@@ -912,7 +923,7 @@ impl Model {
         }
     }
 
-    /// Lets a socket ask; if it asks already, its ask goes over to the session.
+    /// Makes a socket wait for a partner. If it is waiting already, its ask moves to this session.
     fn ask(&mut self, by: By, session: SessionId, id: Option<RepairId>) {
         let until = self.now.plus_ms(self.policy.ask_ms_max);
         let known = |ask: &&mut Ask| match &id {
@@ -1049,7 +1060,8 @@ impl Model {
         }
     }
 
-    /// The client's socket that this one is linked or paired with, if it is a client's.
+    /// Returns the client's socket that this socket is linked or paired with. Returns `None` if
+    /// there is no partner, or the partner is a stranger.
     fn partner_client(&self, name: Name, part: Part) -> Option<(Name, Part)> {
         let (own, partner) = (&self.client(name).sockets[at(part)], self.partner(name, part)?);
         let sides = self.clients.iter().flat_map(|client| PARTS.map(|part| (client.name, part)));
@@ -1098,7 +1110,7 @@ impl Model {
         self.run(name).clients.iter().copied().skip_while(|other| *other != name).nth(1)
     }
 
-    /// Whether these are the head of a client and the tail of the next one, either way round.
+    /// Whether these are the head of a client and the tail of the next client, in either order.
     fn face(&self, a: &By, b: &By) -> bool {
         match (a, b) {
             (By::Client(a, Part::Head), By::Client(b, Part::Tail))
@@ -1136,6 +1148,7 @@ fn owns_any(client: &Client, sockets: &[Socket]) -> bool {
     client.sockets.iter().any(|own| sockets.iter().any(|socket| same(own, socket)))
 }
 
+/// Returns a socket's index in the arrays of a [`Client`].
 fn at(part: Part) -> usize {
     match part {
         Part::Tail => 0,

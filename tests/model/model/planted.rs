@@ -1,25 +1,25 @@
-//! Mistakes that show that the sequences find what they are for: with one in the model, the
-//! registry must seem wrong.
+//! Planted bugs, which test the generated sequences themselves. With such a bug in the model, some
+//! sequence must show a difference between the model and the registry.
 
-/// A mistake that is built into the model.
+/// A bug that is injected into the model on purpose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Planted {
-    /// None: this is the page.
+    /// No bug: the model follows the specification.
     #[default]
     Nothing,
     /// Abandoned clients are evicted no sooner than others.
     AbandonedStay,
-    /// A late request is treated as a fresh one.
+    /// A late request is treated as a fresh request.
     AgesIgnored,
     /// A hold-down applies although no other client could take the place.
     EndsHeldDown,
     /// A client without a session is abandoned although its neighbour is connected.
     NeighboursIgnored,
-    /// A repair id that the client used before its current one reports the current partner.
+    /// A RECONNECT with a client's earlier repair id reports its current partner.
     OldIdsCount,
-    /// A probed client keeps the asks that it had.
+    /// A probed client keeps its asks.
     ProbedTipsAsk,
-    /// The threshold of doubt is a minute for protocol 2 clients too.
+    /// A relink counts as short for 60 s even for protocol 2 clients, instead of 10 s.
     WorkingLinksDoubted,
     /// A deserted client is cut off although it is excused.
     ExcusedAreCut,
@@ -27,80 +27,80 @@ pub(crate) enum Planted {
     LostEndsStay,
     /// Only reported clients are probed.
     ProbesStop,
-    /// A resume without keys keeps the earlier ones.
+    /// A resume without keys keeps the earlier keys.
     KeysStay,
     /// A strict chain admits clients without keys.
     StrictAdmitsAll,
-    /// Of all answers the oldest makes room, whichever source has the most.
+    /// The oldest cached answer is evicted, regardless of which source has the most answers.
     AnswersByAge,
-    /// Clients that ask make room as readily as silent ones.
+    /// Waiting clients are evicted as readily as silent clients.
     AskingGo,
-    /// Clients that ask make no room for those of other sources.
+    /// Waiting clients are never evicted for a newcomer from another source.
     AskingStay,
-    /// Sources are bounded in a table that is less than half full.
+    /// Quotas apply even while a table is less than half full.
     BoundedAlways,
-    /// A client without a partner is forgotten when its connections break, unless it was reported.
+    /// A client without a partner is removed when its connections break, unless it was reported.
     BreaksForget,
-    /// Clients that are cut off make room before others.
+    /// Clients that are cut off are evicted first.
     CutOffGo,
     /// A newcomer is refused when the registry is full.
     FullRefuses,
-    /// The operator's own networks are bounded like others.
+    /// The operator's own networks have quotas too.
     LocalsBounded,
-    /// A doubt begins again with each ask.
+    /// A hold-down starts again with each new ask.
     DoubtsAnew,
-    /// A doubt lasts for one gather window.
+    /// A hold-down lasts 5 s, regardless of the link's duration.
     DoubtsAreShort,
-    /// One neighbour that doubts a client is enough to cut it off.
+    /// One neighbour's hold-down is enough to cut a client off.
     DoubtsCutAlone,
-    /// The first report is as good as the second.
+    /// The first report already causes a hold-down, without a relink.
     DoubtsFromTheFirst,
-    /// No client is doubted, however often it is reported.
+    /// There are no hold-downs.
     DoubtsNever,
-    /// What is cut off is not split behind a client that asks, however often it is doubted.
+    /// A cut-off run is not split behind a waiting head, even if the next tail holds it down.
     FrontsHold,
     /// A newcomer always joins at the tip.
     GapsStay,
     /// A member that returns gets its old place in the list.
     HostsComeBack,
-    /// A socket that an id gave a partner asks for another one when its client joins.
+    /// A socket that was paired by a repair id asks for another partner when its client joins.
     JoinersForget,
-    /// Clients whose partners went count as lone.
+    /// Clients that have lost their partners are evicted as early as clients that never had any.
     LosersLone,
-    /// The numbers of links do not rise.
+    /// Link numbers do not increase.
     LinksGoBack,
-    /// A newcomer that waits is as good a witness of a loss as a neighbour.
+    /// A waiting newcomer counts as a witness of a gap (9).
     NewcomersCut,
-    /// Offers stand for as long as a connection may hang.
+    /// An offer stands for 60 s instead of 5 s.
     OffersLast,
-    /// A neighbour that does not take an offer is offered the same again.
+    /// An expired offer causes no hold-down, so the same neighbour gets the same offer again.
     OffersRenew,
-    /// A CONNECT of before counts.
+    /// A CONNECT with a stale `seq` is accepted.
     OldSeqs,
-    /// The oldest client of a source makes room.
+    /// A source's oldest client is evicted, instead of its newest.
     OldestGoes,
-    /// Clients that others reported make room before those of a source that has more.
+    /// Reported clients are evicted before the clients of a larger source.
     ReportedGo,
-    /// Clients that were reported are forgotten after the retention.
+    /// A client without a partner is removed after the retention, which is too early (18).
     ReportedSoonForgotten,
-    /// A reset says that an offer was not read.
+    /// A reset cancels an offer at once, although the client may have read it.
     ResetsFree,
-    /// Two secrets that begin alike are one.
+    /// Secrets are compared only by the first byte of their hashes.
     SecretsByPrefix,
-    /// The sources of one IPv6 /48 are bounded one by one only.
+    /// An IPv6 /48 has no quota; only each of its sources has.
     SitesUnbounded,
     /// A signal or a path report counts whatever its link number.
     StaleSignalsPass,
-    /// A session that breaks ends the links of its client.
+    /// A disconnect ends the links of its client.
     SuspectsTear,
-    /// Of equal sources the one with the highest address makes room.
+    /// Among equally large sources, the highest address loses an entry.
     TiesByAddress,
-    /// Of equal sources also that of the tip makes room.
+    /// Among equally large sources, the tip's source is not passed over.
     TipsGo,
 }
 
 impl Planted {
-    /// Those about rule 19, and about how long what is lost is remembered.
+    /// The bugs in eviction (19), and in how long a client without a partner is kept (18).
     pub(crate) const OF_ROOM: [Self; 14] = [
         Self::AnswersByAge,
         Self::AskingGo,
@@ -118,7 +118,7 @@ impl Planted {
         Self::TipsGo,
     ];
 
-    /// Those about rules 7 and 8.
+    /// The bugs in hold-downs and obstacles (7 and 8).
     pub(crate) const OF_DOUBT: [Self; 5] = [
         Self::DoubtsAnew,
         Self::DoubtsAreShort,
@@ -127,7 +127,7 @@ impl Planted {
         Self::DoubtsNever,
     ];
 
-    /// Those about what rules version 3 adds.
+    /// The bugs in what rules version 3 adds.
     pub(crate) const OF_CHURN: [Self; 7] = [
         Self::AbandonedStay,
         Self::AgesIgnored,
@@ -138,22 +138,22 @@ impl Planted {
         Self::WorkingLinksDoubted,
     ];
 
-    /// Those about what rules versions 4 and 5 add.
+    /// The bugs in what rules versions 4 and 5 add.
     pub(crate) const OF_ICE: [Self; 3] =
         [Self::GapsStay, Self::HostsComeBack, Self::StaleSignalsPass];
 
-    /// Those about what rules version 6 adds.
+    /// The bugs in what rules version 6 adds.
     pub(crate) const OF_OUTAGES: [Self; 3] =
         [Self::ExcusedAreCut, Self::LostEndsStay, Self::ProbesStop];
 
-    /// Those about what rules version 7 adds.
+    /// The bugs in what rules version 7 adds.
     pub(crate) const OF_KEYS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
 
-    /// Those about rule 21.
+    /// The bugs in the handling of protocol 2 clients (21).
     pub(crate) const OF_SECRETS: [Self; 4] =
         [Self::LinksGoBack, Self::OldSeqs, Self::SecretsByPrefix, Self::SuspectsTear];
 
-    /// Those that let one client hurt another.
+    /// The bugs that let one client harm another.
     pub(crate) const OF_LIVES: [Self; 7] = [
         Self::BreaksForget,
         Self::DoubtsNever,

@@ -1,5 +1,5 @@
-//! Rule 19: the entries that make room for a newcomer. Everything is counted by looking at all of
-//! it.
+//! The model's eviction (rule 19): which entry a full table gives up for a newcomer. Every count is
+//! computed afresh from all entries.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use emnetchain::{
 
 use super::{Ask, By, Client, Model, Name, Partner, Past, Planted};
 
-/// A newcomer is too many.
+/// The limit that a newcomer would exceed: its source's quota, its IPv6 /48's quota, or the table's
+/// size.
 enum TooMany {
     OfSource,
     InNetwork,
@@ -18,8 +19,8 @@ enum TooMany {
 }
 
 impl Model {
-    /// Has clients make room, at most two; whether the newcomer comes in, as it always does without
-    /// a mistake.
+    /// Evicts up to two clients for a newcomer. Returns whether the newcomer is admitted, which it
+    /// always is without a planted bug.
     pub(super) fn room_for_client(&mut self, source: Source, chain: &ChainName) -> bool {
         for evicted in 0..2 {
             let sources: Vec<Source> = self.clients.iter().map(|client| client.source).collect();
@@ -43,7 +44,7 @@ impl Model {
         true
     }
 
-    /// This client makes room when the registry is full.
+    /// Chooses the client to evict when the whole table is full.
     fn makes_room(&self, source: Source, tip: Option<Name>) -> Option<Name> {
         let had_none = |client: &Client| client.pasts == [Past::New; 2];
         let is_new = |client: &Client| {
@@ -66,7 +67,8 @@ impl Model {
             .or_else(|| self.of_most(source, tip, |_| true, newest))
     }
 
-    /// What goes of those that have the most of what counts; not the tip, if that can be.
+    /// Finds the networks with the most clients that satisfy `counts`, and returns the newest of
+    /// the victims that `victim_of` picks in them. It avoids evicting the tip if there is a choice.
     fn of_most(
         &self,
         source: Source,
@@ -82,7 +84,8 @@ impl Model {
         most.into_iter().filter_map(&goes).max()
     }
 
-    /// The newest one: of those that are lone, else of those that are silent, else of all.
+    /// Returns a group's newest client in the first class that has any: lone clients, silent
+    /// clients, all clients.
     fn newest(&self, is_theirs: impl Fn(&Client) -> bool) -> Option<Name> {
         let theirs: Vec<&Client> = self.clients.iter().filter(|client| is_theirs(client)).collect();
         let newest = |may: &dyn Fn(&Client) -> bool| {
@@ -99,6 +102,8 @@ impl Model {
             .or_else(|| newest(&|_| true))
     }
 
+    /// Whether a client is silent, and each of its sockets either never had a partner or was
+    /// reported.
     fn is_lone(&self, client: &Client) -> bool {
         let has_none = client.partners.iter().all(|partner| *partner == Partner::None);
         let lost = client.pasts.iter().any(|past| match past {
@@ -110,7 +115,7 @@ impl Model {
         self.is_silent(client.name) && has_none && !lost
     }
 
-    /// Has strangers that wait make room, at most two.
+    /// Evicts up to two waiting strangers for a new stranger.
     pub(super) fn room_for_stranger(&mut self, source: Source) {
         for _ in 0..2 {
             let waits = |ask: &Ask| match &ask.by {
@@ -124,7 +129,7 @@ impl Model {
         }
     }
 
-    /// Has EMNet entries make room, at most two.
+    /// Evicts up to two EMNet entries for a new entry.
     pub(super) fn room_for_peer(&mut self, source: Source) {
         for _ in 0..2 {
             let entries = self.peers.values().map(|(name, source, _, _)| (*name, *source));
@@ -135,7 +140,7 @@ impl Model {
         }
     }
 
-    /// Forgets answers until there are no more than may be.
+    /// Evicts cached answers until their table is within its limit.
     pub(super) fn trim_answers(&mut self) {
         while self.answers.len() as u64 > self.policy.repairs_max.max(1) {
             let answers = self.answers.iter().map(|answer| (answer.name, answer.source));
@@ -146,7 +151,8 @@ impl Model {
         }
     }
 
-    /// What one more from this source would be too many for.
+    /// Returns the limit that one more entry from `source` would exceed. `of` has the source of
+    /// each entry, `table_max` is the table's size, and `quota` is the limit per source.
     fn too_many(&self, of: &[Source], source: Source, whole: u64, each: u64) -> Option<TooMany> {
         let count = |is_theirs: &dyn Fn(&Source) -> bool| {
             of.iter().filter(|source| is_theirs(source)).count() as u64
@@ -166,7 +172,7 @@ impl Model {
         (of.len() as u64 >= whole).then_some(TooMany::Altogether)
     }
 
-    /// Which of these entries makes room for one more; `None` if there is room.
+    /// Chooses the entry to evict for a new entry from `source`, or `None` if no limit is exceeded.
     fn goes(
         &self,
         entries: &[(Name, Source)],
@@ -193,15 +199,16 @@ impl Model {
         }
     }
 
-    /// The oldest entry of those that have the most.
+    /// Returns the oldest entry of the networks that have the most entries.
     fn oldest_of_most(&self, entries: &[(Name, Source)], newcomer: Option<Source>) -> Option<Name> {
         let sources: Vec<Source> = entries.iter().map(|(_, source)| *source).collect();
         let most = self.have_most(&sources, newcomer, |_| false);
         oldest(entries, |source| most.contains(&source.network()))
     }
 
-    /// The networks that have the most of these, without those that are spared, unless all are;
-    /// only the newcomer's, if it is among them.
+    /// Returns the networks that have the most of these sources. Spared networks are left out,
+    /// unless all are spared. If the newcomer's network is among the rest, only that network is
+    /// returned.
     fn have_most(
         &self,
         sources: &[Source],

@@ -1,4 +1,5 @@
-//! What the rules 5, 6 and 8 to 12 bring about by themselves, and when.
+//! The rules that apply without a command (5, 6 and 8 to 12): links, cuts, returns and pairs, and
+//! the deadlines of their windows.
 
 use std::collections::BTreeSet;
 
@@ -12,30 +13,30 @@ use super::{
     same,
 };
 
-/// Within what time a repaired link must be reported to give rise to doubt (7).
+/// A relink is short if it is reported within this time (7).
 const SHORT_MS: u64 = 60_000;
 
-/// By how much a doubt outlasts the link (7).
+/// A hold-down lasts for the link's duration plus this time (7).
 const DOUBT_MS: u64 = 5_000;
 
-/// An asking head and the next asking socket after it in its run, if that is a tail.
+/// A waiting head and the next waiting socket in its run, if that is a tail.
 struct Gap {
     head: Ask,
     tail: Ask,
-    /// The client before those between, and the one after them.
+    /// The clients of `head` and `tail`.
     ends: (Name, Name),
     between: Vec<Name>,
 }
 
 impl Parted {
-    /// Whether a repair had made them partners, and it did not last (7).
+    /// Whether the link was a relink that was reported soon (7).
     pub(super) fn was_short(&self) -> bool {
         self.lasted_ms.is_some_and(|lasted_ms| lasted_ms < SHORT_MS)
     }
 }
 
 impl Model {
-    /// Applies the rules until nothing is left to do: first what concerns runs, then ids.
+    /// Applies the rules until nothing changes: first the rules about runs, then repair ids.
     pub(super) fn settle(&mut self) {
         let chains: BTreeSet<ChainName> = self.clients.iter().map(|c| c.chain.clone()).collect();
         while self.ask_for_listeners()
@@ -65,7 +66,8 @@ impl Model {
         facing.is_some_and(|gap| self.engage(gap.head.name, gap.tail.name)) // 5
     }
 
-    /// The client whose tail is the last waiting socket before the client of an expiring ask.
+    /// For an ask that expires, returns the client whose tail is the last waiting socket before the
+    /// ask's client.
     pub(super) fn released_before(&self, due: Due) -> Option<Name> {
         let Due::Ask((false, owner, _), _) = due else { return None };
         let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
@@ -113,8 +115,8 @@ impl Model {
         gap.is_some_and(|gap| self.cut_off(&gap.between)) // 8
     }
 
-    /// Cuts off one client or two, asking or not, if those beside them say that they are gone
-    /// and one of these has said so again and again (8).
+    /// Cuts off an obstacle (8): one or two clients, even waiting clients, whose neighbours on both
+    /// sides have given up on them, and of which at least one is held down.
     fn cut_doubted(&mut self, chain: &ChainName) -> bool {
         let runs = self.runs.iter().filter(|run| run.chain == *chain);
         let mut stretches = runs.flat_map(|run| {
@@ -150,7 +152,7 @@ impl Model {
         between.is_some_and(|between| self.cut_off(&between))
     }
 
-    /// Whether two neighbours ask for others, and not for each other (8).
+    /// Whether two unlinked neighbours wait with their outer sockets, and not for each other (8).
     fn are_strangers(&self, first: Name, last: Name) -> bool {
         let asks = |name, part| self.ask_of(name, part).is_some();
         let linked = self.client(first).partners[at(Part::Head)].clone();
@@ -159,7 +161,7 @@ impl Model {
         asks(first, Part::Tail) && asks(last, Part::Head) && apart && !inner
     }
 
-    /// Whether a client and the next one had been partners for long when those beside them
+    /// Whether a client and the next client had been partners for 60 s when an outer neighbour
     /// reported them (8).
     fn are_old_partners(&self, first: Name, ends: &[(Name, Part, Name)]) -> bool {
         let client = self.client(first);
@@ -172,7 +174,7 @@ impl Model {
         matches!(client.partners[at(Part::Head)], Partner::Linked(..)) && ends.iter().any(reported)
     }
 
-    /// When the clients in a gap are cut off (9).
+    /// Returns when the clients in a gap are cut off (9).
     fn gap_ends(&self, gap: &Gap) -> Timestamp {
         let window_ms = self.policy.gather_ms;
         let [head, tail] = self.witnesses(gap);
@@ -186,7 +188,7 @@ impl Model {
         head_ends.max(tail_ends)
     }
 
-    /// Whether the head of a gap is a good witness, and its tail (9).
+    /// Returns whether the head and the tail of a gap are witnesses (9).
     fn witnesses(&self, gap: &Gap) -> [bool; 2] {
         let (left, right) = gap.ends;
         let pasts = [(left, Part::Head), (right, Part::Tail)];
@@ -199,7 +201,7 @@ impl Model {
         pasts.map(|past| is_sure(&past))
     }
 
-    /// The neighbour that an asking socket doubts, and until when (7).
+    /// Returns the neighbour that a waiting socket holds down, and until when (7).
     pub(super) fn doubt(&self, name: Name, part: Part) -> Option<(Name, Timestamp)> {
         let ask = self.ask_of(name, part)?;
         let Past::Parted(parted) = self.client(name).pasts[at(part)] else { return None };
@@ -216,7 +218,7 @@ impl Model {
         doubts.then_some((parted.from, until))
     }
 
-    /// Until when two neighbours that ask are not linked, for one doubts the other.
+    /// Returns until when a hold-down keeps two adjacent waiting sockets apart.
     fn doubted_until(&self, gap: &Gap) -> Option<Timestamp> {
         let (left, right) = gap.ends;
         let doubts = [(left, Part::Head, right), (right, Part::Tail, left)];
@@ -226,7 +228,7 @@ impl Model {
         doubts.into_iter().filter_map(until).max().filter(|_| gap.between.is_empty())
     }
 
-    /// Cuts off a silent client that has lost its partners, beside a socket that asks (8).
+    /// Cuts off a deserted client that a waiting socket faces (8).
     fn cut_lost(&mut self, chain: &ChainName) -> bool {
         let is_lost = |name: Name| {
             let is_new = |part: &Part| self.client(name).pasts[at(*part)] == Past::New;
@@ -270,7 +272,7 @@ impl Model {
         self.runs.iter().filter(move |run| run.chain == *chain && run.cut.is_some())
     }
 
-    /// Moves clients of a run that is cut off behind the tip.
+    /// Moves these clients from their cut-off run to the end of the path (10).
     fn bring_back(&mut self, chain: &ChainName, clients: Vec<Name>) -> bool {
         self.has_returned = true;
         self.take_from_run(&clients);
@@ -282,7 +284,7 @@ impl Model {
     fn cut_off(&mut self, clients: &[Name]) -> bool {
         let Run { chain, cut, clients: all } = self.run(clients[0]).clone();
         self.take_from_run(clients);
-        // What begins a run that is cut off stays so.
+        // The front of a run that was already cut off keeps the time of that cut.
         let cut = cut.filter(|_| all[0] == clients[0]).or(Some(self.now));
         self.runs.push(Run { chain, cut, clients: clients.to_vec() });
         true
@@ -325,7 +327,7 @@ impl Model {
         pair.is_some_and(|(a, b)| self.engage(a, b)) // 11
     }
 
-    /// Whether an ask by RECONNECT may be paired by its id.
+    /// Whether a RECONNECT's ask may be paired by its repair id (11).
     fn is_free(&self, ask: &Ask) -> bool {
         let is_over = self.now >= ask.since.plus_ms(self.policy.gather_ms);
         matches!(ask.by, By::Stranger(..)) || is_over && !self.is_end_of_gap(ask)
@@ -337,7 +339,9 @@ impl Model {
         gaps.any(|gap| gap.head.name == ask.name || gap.tail.name == ask.name)
     }
 
-    /// Cuts off the clients between a head and the next asking socket, and links the two.
+    /// Ends a gap's window or hold-down: cuts off the clients between a head and the next waiting
+    /// socket, and links the two. If no socket waits after the head, it cuts off the rest of the
+    /// run.
     pub(super) fn close_gap(&mut self, head: Name) {
         let gaps = self.gaps(&self.client(head).chain);
         let Some(gap) = gaps.into_iter().find(|gap| gap.ends.0 == head) else {
@@ -348,13 +352,14 @@ impl Model {
         let asks = (gap.head.name, gap.tail.name);
         if !gap.between.is_empty() {
             self.cut_off(&gap.between);
-        } // else a doubt is over
+        } // otherwise a hold-down has ended
         if self.doubted_until(&Gap { between: Vec::new(), ..gap }).is_none() {
             self.engage(asks.0, asks.1); // 9, before 8
         }
     }
 
-    /// Carries out the window of a tail before which no head asks.
+    /// Ends the window of a waiting tail that no waiting head precedes. In the path, its client is
+    /// marked as first (12). In a cut-off run, the part from this client on returns (10).
     pub(super) fn front(&mut self, name: Name) {
         let Run { chain, cut, clients } = self.run(name).clone();
         if cut.is_none() {
@@ -365,7 +370,7 @@ impl Model {
         self.bring_back(&chain, rest.collect()); // 10
     }
 
-    /// The windows of gaps, of tails and of ids.
+    /// Returns the deadlines of all gap windows, hold-downs, tail windows and repair ids.
     pub(super) fn windows(&self) -> Vec<(Timestamp, Due)> {
         let gather_ms = self.policy.gather_ms;
         let mut windows = Vec::new();
@@ -413,7 +418,7 @@ impl Model {
         windows
     }
 
-    /// The asking sockets of a run, in its order.
+    /// Returns the waiting sockets of a run, in order.
     fn asks_in(&self, run: &Run) -> Vec<(Name, Part, &Ask)> {
         let sides = run.clients.iter().flat_map(|c| [(*c, Part::Tail), (*c, Part::Head)]);
         sides.filter_map(|(c, part)| Some((c, part, self.ask_of(c, part)?))).collect()
@@ -442,7 +447,7 @@ impl Model {
         edges.into_iter().flatten().any(|edge| self.is_excused(*edge))
     }
 
-    /// Whether neither of its asks has part in an offer.
+    /// Whether neither of the gap's asks is part of an offer.
     fn is_undecided(&self, gap: &Gap) -> bool {
         self.has_no_offer(&gap.head) && self.has_no_offer(&gap.tail)
     }

@@ -22,7 +22,8 @@ impl Model {
         self.listens(name).is_some() || self.is_listed(name) && self.own_grace_ms(name) > 0
     }
 
-    /// A member that is not excused has reached its deadline.
+    /// Handles the deadline of a member that is not excused: it becomes away, stays away until a
+    /// recovery ends, or loses its membership.
     pub(super) fn go_away_or_leave(&mut self, name: Name) {
         let end: Timestamp = match self.away.contains(&name) {
             true => self.recovery.unwrap_or_default(),
@@ -35,6 +36,8 @@ impl Model {
         self.members.iter_mut().filter(|it| it.0 == name).for_each(|it| it.1 = Some(end));
     }
 
+    /// Sends SUSPECT to each client with a grace among the 32 that are linked beyond a reported
+    /// client.
     pub(super) fn alert_beyond(&mut self, reported: Name, part: Part) {
         if self.client(reported).keyed.is_none() {
             return;

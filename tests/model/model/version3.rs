@@ -24,13 +24,13 @@ impl Model {
         self.client(name).keyed.as_ref().map(|keyed| keyed.probe).unwrap_or_default()
     }
 
-    /// Moves a client's probe from one state to another; returns whether it was in the first.
+    /// Moves a client's probe from the state `from` to `to`. Returns false if it was not in `from`.
     pub(super) fn advance_probe(&mut self, name: Name, from: ProbeState, to: ProbeState) -> bool {
         let keyed = self.client_mut(name).keyed.as_mut();
         keyed.filter(|keyed| keyed.probe == from).map(|keyed| keyed.probe = to).is_some()
     }
 
-    /// A reported client stops asking until it answers (23).
+    /// Probes a reported client, which ends its asks until it answers (23).
     pub(super) fn begin_probe(&mut self, name: Name) {
         let is_probed = self.advance_probe(name, ProbeState::Idle, ProbeState::Pending);
         if is_probed {
@@ -61,7 +61,7 @@ impl Model {
         self.client(name).keyed.as_ref().is_some_and(|keyed| keyed.session.is_none())
     }
 
-    /// Since when a protocol 2 client is absent, as seen from one side (9).
+    /// Returns since when a protocol 2 client has been absent, as seen from one side (9).
     pub(super) fn absent_since(&self, name: Name, part: Part) -> Option<Timestamp> {
         let client = self.client(name);
         match client.pasts[at(part)] {
@@ -76,7 +76,7 @@ impl Model {
         }
     }
 
-    /// Updates which clients are abandoned, when all else is settled (24).
+    /// Updates which clients are abandoned, after all other rules have settled (24).
     pub(super) fn mark_abandoned(&mut self) {
         for index in 0..self.clients.len() {
             let client = &self.clients[index];
@@ -96,7 +96,7 @@ impl Model {
         }
     }
 
-    /// When a client expires for being abandoned (24).
+    /// Returns when an abandoned client is removed (24).
     pub(super) fn abandoned_until(&self, name: Name) -> Option<Timestamp> {
         let (client, ms) = (self.client(name), self.abandoned_ms.unwrap_or(ABANDONED_MS));
         (client.is_abandoned && ms > 0).then(|| client.refreshed.plus_ms(ms))
@@ -116,7 +116,8 @@ impl Model {
         })
     }
 
-    /// A request is superseded by all that its client has done since it arrived (25).
+    /// Handles a delayed legacy request. It is ignored if its client has made a request or got a
+    /// partner since it reached its instance (25).
     pub(super) fn late(&mut self, late: &LateRequest) {
         let age_ms = if self.planted == Planted::AgesIgnored { 0 } else { late.age_ms() };
         let arrived = Timestamp(self.now.0.saturating_sub(age_ms));
@@ -153,7 +154,8 @@ impl Model {
         }
     }
 
-    /// Whether the client has moved on since the answer at `index` (25).
+    /// Whether a socket has moved on to another partner or repair id since the cached answer at
+    /// `index`. If so, that answer's lifetime is shortened (25).
     pub(super) fn is_old_id(&mut self, index: usize, id: &RepairId, side: (Name, Part)) -> bool {
         let (name, part) = side;
         let is_old = match self.partner(name, part) {

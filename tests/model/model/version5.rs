@@ -13,7 +13,7 @@ pub(super) const REPORTED_MS: u64 = 2_000;
 pub(super) const DISCONNECTED_MS: u64 = 3_000;
 pub(super) const FAILOVER_MS: u64 = 30_000;
 
-/// The members of each chain in order: the head of each, and when its membership ends.
+/// The members of each chain in order, each with its head and the deadline of its membership.
 pub(super) type MemberLists = BTreeMap<ChainName, Vec<(Endpoint, Option<Timestamp>)>>;
 
 impl Model {
@@ -21,7 +21,7 @@ impl Model {
         self.listens(name).is_some() && self.probe(name) != ProbeState::Pending
     }
 
-    /// Running clients are members, without a deadline.
+    /// Makes every running client a member, and clears its deadline.
     pub(super) fn update_members(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for name in names {
@@ -40,7 +40,7 @@ impl Model {
         }
     }
 
-    /// A member that is not running has so much time left, at most.
+    /// Gives a member that is not running at most `ms` more, but not less than its excuse.
     pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
         if self.away.contains(&name) {
             return; // 41

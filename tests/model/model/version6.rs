@@ -10,7 +10,8 @@ use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
 /// A session that closes within this time of resuming leaves its client excused (29).
 pub(super) const HANDSHAKE_MS: u64 = 3_000;
 
-/// How far probes spread for each silent client, and how many of those count (30).
+/// How many clients probes spread to for each probed client, and the most probed clients that count
+/// (30).
 const REACH: usize = 32;
 
 /// Probes stop at a client that was active within this time (30).
@@ -21,7 +22,8 @@ impl Model {
         self.rules >= Rules::V6
     }
 
-    /// For the rules about links, a member that is away is none (41).
+    /// Whether a client is a member for the rules about links, where a member that is away does not
+    /// count (41).
     pub(super) fn is_member(&self, name: Name) -> bool {
         self.is_listed(name) && !self.away.contains(&name)
     }
@@ -55,7 +57,7 @@ impl Model {
         self.excuse(name, self.recovery.unwrap_or_default());
     }
 
-    /// The leader does not hear an instance (29).
+    /// Excuses the probed clients of an instance that the leader finds unresponsive (29).
     pub(super) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
             let is_there = self.listens(name).is_some_and(|it| it.instance == instance);
@@ -77,12 +79,12 @@ impl Model {
         }
     }
 
-    /// Whether a link that began at this time has seen a recovery.
+    /// Whether a link that began at this time began before the end of the latest recovery (29).
     pub(super) fn is_disrupted(&self, since: Timestamp) -> bool {
         Some(since) < self.recovery
     }
 
-    /// The ends of excuses and of memberships.
+    /// Returns the deadlines of all excuses and memberships.
     pub(super) fn member_deadlines(&self) -> Vec<(Timestamp, Due)> {
         let ends = self.members.iter().flat_map(|(name, until)| {
             let account = self.client(*name).keyed.as_ref().expect("it is a member").account;
@@ -120,7 +122,8 @@ impl Model {
         self.spread_probes(name);
     }
 
-    /// The links of a client that has turned out to be absent were not short (7).
+    /// Ends the hold-downs around a client that has turned out to be absent: its links do not count
+    /// as short (7).
     pub(super) fn end_doubts(&mut self, name: Name) {
         let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
         let explained = (self.rules >= Rules::V11).then_some(super::EXPLAINED_MS);
@@ -141,7 +144,8 @@ impl Model {
         }
     }
 
-    /// The clients that links lead to from one side of a client, the nearest first.
+    /// Returns the clients that are reached by following the links from one socket, the nearest
+    /// first.
     pub(super) fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
         let mut all = Vec::new();
         while let Partner::Linked(next, _) = self.client(name).partners[at(part)] {
@@ -183,7 +187,7 @@ impl Model {
         }
     }
 
-    /// When the clients behind the last waiting socket of the path, a head, are cut off (31).
+    /// Returns when the clients behind the path's last waiting socket, a head, are cut off (31).
     pub(super) fn lost_end(&self, name: Name, ask: &Ask) -> Option<Timestamp> {
         let next = self.after(name).filter(|_| self.planted != Planted::LostEndsStay)?;
         let is_gone = self.absent_since(next, Part::Tail).is_some() && !self.is_excused(next);

@@ -5,14 +5,14 @@ use emnetchain::registry::SecretHash;
 use super::{Model, Name};
 
 impl Model {
-    /// A client is about to resume on another session.
+    /// Counts a member's return, just before it resumes on another session.
     pub(super) fn note_return(&mut self, name: Name) {
         if self.is_member(name) && Some(self.client(name).refreshed) <= self.failed_at {
             self.returns += 1;
         }
     }
 
-    /// A client's session has disconnected.
+    /// Excuses a member that disconnects during an extended recovery, until that recovery ends.
     pub(super) fn excuse_if_extended(&mut self, name: Name) {
         let (Some(failed_at), Some(end)) = (self.failed_at, self.recovery) else { return };
         if end.ms_since(failed_at) > self.grace_end().ms_since(self.now) {
@@ -30,7 +30,7 @@ impl Model {
         }
     }
 
-    /// An instance is behind.
+    /// Handles an instance's report that it is behind with its handshakes.
     pub(super) fn extend_recovery(&mut self) {
         let (Some(failed_at), Some(old_end)) = (self.failed_at, self.recovery) else { return };
         if self.now >= old_end && self.now.ms_since(failed_at) >= 30_000 {

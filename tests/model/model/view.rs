@@ -1,4 +1,5 @@
-//! What the model and the registry both know, in one form, so that the two can be compared.
+//! Converts the states of the model and of the registry into one form, so that they can be
+//! compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use emnetchain::{
 
 use super::{Ask, By, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
 
-/// All that is known at rest.
+/// The state between two commands.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct View {
     totals: Totals,
@@ -30,11 +31,11 @@ struct ClientView {
     counts_as_first: bool,
     is_abandoned: bool,
     sides: [SideView; 2],
-    /// Whether each link is encrypted, and relayed.
+    /// For each link, whether it is encrypted, and whether it is relayed.
     transports: [Option<(bool, Option<bool>)>; 2],
-    /// Of a client of protocol 2.
+    /// The session of a protocol 2 client, if it has any. The outer `None` means a legacy client.
     session: Option<Option<SessionId>>,
-    /// Encoded, so that they have an order.
+    /// The client's keys, encoded so that they can be ordered.
     keys: Option<Vec<u8>>,
 }
 
@@ -42,7 +43,8 @@ struct ClientView {
 enum SideView {
     New,
     Lost,
-    /// The partner, if it is not gone for good; since when; after what time; who said so.
+    /// The former partner unless it has been removed, the time of the report, the link's duration,
+    /// and whether this socket is the reported side.
     Parted(Option<Endpoint>, Timestamp, u64, bool),
     Asking(AskView),
     Linked,
@@ -62,7 +64,7 @@ struct AskView {
 }
 
 impl Model {
-    /// What the model knows.
+    /// Returns the model's state in comparable form.
     pub(crate) fn view(&self) -> View {
         let all = |run: &Run| run.clients.iter().map(|name| self.client_view(*name)).collect();
         let path = |run: &&Run| run.cut.is_none();
@@ -83,7 +85,7 @@ impl Model {
         }
     }
 
-    /// How much of everything there is.
+    /// Counts the model's clients, links and other entries.
     pub(crate) fn totals(&self) -> Totals {
         let is_linked =
             |name: Name, part| matches!(self.client(name).partners[at(part)], Partner::Linked(..));
@@ -158,7 +160,7 @@ impl Model {
     }
 }
 
-/// What the registry knows.
+/// Returns the registry's state in comparable form.
 pub(crate) fn view_of(registry: &Registry) -> View {
     let mut view = View { totals: registry.totals(), ..View::default() };
     let records = || registry.image().records.iter().map(|(_, record)| record);

@@ -1,5 +1,6 @@
-//! The promises themselves, by their names in `proto-docs/protocol/chains.md` (I) and in the
-//! checker of whole histories (S).
+//! The invariants on the answers to legacy clients. Names with I are those of
+//! `proto-docs/protocol/chains.md`, and names with S are the simulator's
+//! (`proto-docs/internals/simulation.md`).
 
 use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
 
@@ -9,7 +10,8 @@ use super::{Fact, Key, Known, Request, Seen, Tell, Told, covers, told};
 const SUPERSEDED_MS: u64 = 5_000;
 
 impl Told {
-    /// A client that comes back is told the same again, tail first, and is no new client.
+    /// A client that resumes gets the same partners again, tail first, and is not added a second
+    /// time.
     pub(super) fn invariant_s8_i1_resume(
         &self,
         seen: Seen<'_>,
@@ -36,7 +38,7 @@ impl Told {
         Ok(())
     }
 
-    /// A client that repeats a RECONNECT is told the same again.
+    /// An unknown socket that repeats a RECONNECT within the retention gets the same partner again.
     pub(super) fn invariant_i4_retry(
         &self,
         seen: Seen<'_>,
@@ -55,13 +57,13 @@ impl Told {
         Ok(())
     }
 
-    /// A socket is told one partner as long as that is in force.
+    /// A socket gets no other partner while its previous answer is in force.
     pub(super) fn invariant_s1_one_partner(&self, tell: &Tell<'_>) -> Result<(), String> {
         let other = self.facts.get(&tell.me).is_some_and(|fact| fact.partner != tell.partner);
         require(!(other && self.in_force(&tell.me)), "S1: a socket has one partner")
     }
 
-    /// A socket that is told a new partner is its partner's partner.
+    /// If a socket gets a new partner, that partner gets this socket.
     pub(super) fn invariant_s2_i2_symmetric(
         &self,
         me: &Key,
@@ -72,7 +74,7 @@ impl Told {
         require(mutual || self.said.contains(&(partner, me.0)), "S2: partners are told each other")
     }
 
-    /// No two sockets are told the same partner, and none is told itself.
+    /// No two sockets get the same partner, and no client is linked to itself.
     pub(super) fn invariant_s3_i2_injective(&self, tell: &Tell<'_>) -> Result<(), String> {
         require(tell.me.0 != tell.partner, "S3: no client is linked to itself")?;
         let both = |c: &Known| c.owns(tell.me.0) && c.owns(tell.partner);
@@ -87,9 +89,8 @@ impl Told {
         require(by_id || !self.facts.iter().any(taken), "S3: a socket is told to one other")
     }
 
-    /// The links in force are paths, in the order of arrival. A client that was cut off and asks
-    /// comes back when the gather window has passed, or at once if its neighbours doubt it, behind
-    /// those that have joined by then.
+    /// The links in force form paths in join order. A cut-off client that returns counts as joining
+    /// at the time of its return. It returns after the gather window, or at once after a hold-down.
     pub(super) fn invariant_s4_i3_paths(&self) -> Result<(), String> {
         let link = |a: Endpoint, b: Endpoint, source: (Source, Source)| {
             let (a, b) = ((a, source.0, None), (b, source.1, None));
@@ -113,7 +114,8 @@ impl Told {
         Ok(())
     }
 
-    /// A repair id pairs two sockets that both waited with it, and stays with that.
+    /// A repair id pairs exactly two sockets that both waited with it, and a retry gets the same
+    /// partner.
     pub(super) fn invariant_s7_i4_exactly_two(
         &mut self,
         tell: &Tell<'_>,
@@ -130,7 +132,8 @@ impl Told {
             let free = !remembered || !tell.request.stranger;
             require(free, "S7: a retry of a repair is told the same partner")?;
         }
-        // A new session may have brought the partner another id while its address was offered.
+        // Only checked for unknown sockets: a client's partner may have switched to another repair
+        // id on a new session while its address was offered.
         let waited = |r: &Request| r.id.as_ref() == Some(id) && covers(r, tell.partner);
         if tell.request.stranger {
             require(self.requests.iter().any(waited), "S7: the partner waited with the same id")?;
@@ -139,7 +142,7 @@ impl Told {
         Ok(())
     }
 
-    /// A socket that is told asked for it, and was not known to be gone.
+    /// A socket is given out as a partner only if it has a request on a session that is still open.
     pub(super) fn invariant_s9_i5_no_phantom(&self, tell: &Tell<'_>) -> Result<(), String> {
         let asks = |r: &&Request| !r.gone && covers(r, tell.partner);
         let mut fitting =
@@ -150,7 +153,7 @@ impl Told {
         require(fitting.next().is_some(), "I5: only sockets that ask are told")
     }
 
-    /// Whether the two may have come together by a common id.
+    /// Whether the two sockets may have been paired by a common repair id.
     pub(super) fn by_id(&self, tell: &Tell<'_>) -> bool {
         let ids = |socket| {
             let of_it = self.requests.iter().filter(move |request| covers(request, socket));

@@ -1,12 +1,14 @@
-//! Invariants over what sessions were told. They know the commands and the effects, and nothing of
-//! how the registry or the model comes to them. The names are those of
-//! `proto-docs/protocol/chains.md` (I) and of the checker for histories of whole clusters (S).
+//! Checks invariants on the answers that sessions get. The checks see only commands and effects,
+//! and nothing of how the registry or the model computes them. The simulator uses them too, and
+//! `invariant.rs` has the invariants themselves.
 //!
-//! What a socket was told is *in force* until something happened that may end it: a RECONNECT for
-//! it or for its partner, a new pair that replaces one of the two, the gather window, or time.
+//! An answer that gave a socket a partner is *in force* until something happens that may end that
+//! link: a RECONNECT for either socket, a new client that replaces either client, the gather
+//! window, or a timeout.
 //!
-//! Clients of protocol 2 are known here by their sockets only: what legacy clients are told of them
-//! is over when any of them has asked for a change. `tests/support/links.rs` holds their own words.
+//! Protocol 2 clients are tracked only by their sockets. A legacy client's link to such a client
+//! stops being in force whenever any protocol 2 client requests a change. `tests/support/links.rs`
+//! checks the messages of protocol 2 itself.
 
 mod invariant;
 
@@ -17,7 +19,7 @@ use emnetchain::{
     registry::{Applied, Command, Effect, Ended, Message, Note, Policy, SignIn, Then, What, Why},
 };
 
-/// A socket as one source address speaks of it; one of no client speaks under an id.
+/// A socket and the source that sent its request. An unknown socket also has its repair id.
 type Key = (Endpoint, Source, Option<RepairId>);
 
 #[derive(Clone, Debug)]
@@ -28,33 +30,35 @@ struct Request {
     chain: Option<ChainName>,
     sockets: Vec<(Endpoint, Option<Part>)>,
     id: Option<RepairId>,
-    /// A RECONNECT for a socket of no client.
+    /// Whether it is a RECONNECT for an unknown socket.
     stranger: bool,
     /// Its session is closed or lost.
     gone: bool,
 }
 
+/// The partner that a socket was given, and when by [`Told::clock`].
 #[derive(Clone, Debug)]
 struct Fact {
     partner: Endpoint,
     at: u64,
-    /// It came about by a common id, so it need not be a link of a path.
+    /// Whether it may come from a common repair id, and so need not be a link of a path.
     by_id: bool,
 }
 
+/// A legacy client, as far as its requests show it.
 #[derive(Clone, Debug, PartialEq)]
 struct Known {
     chain: ChainName,
     head: Endpoint,
     tail: Endpoint,
     source: Source,
-    /// When it was first seen, and when it last asked for anything.
+    /// When it was first seen, and when it made its last request.
     first: u64,
     last: u64,
     /// Since when its tail has waited for a partner.
     waits: Option<Timestamp>,
-    /// When its tail was told one after the gather window, as one that was cut off is, or when it
-    /// was seen to return.
+    /// When it may last have returned from being cut off: its tail got a partner after waiting for
+    /// a whole gather window, or the registry noted its return.
     back: u64,
 }
 
@@ -69,46 +73,49 @@ impl Known {
     }
 }
 
-/// One step from outside.
+/// One command and its results, as seen from outside the registry.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seen<'a> {
     pub(crate) command: &'a Command,
     pub(crate) applied: &'a Applied,
-    /// Log time before the command and after.
+    /// Log time before and after the command.
     pub(crate) since: Timestamp,
     pub(crate) now: Timestamp,
     pub(crate) policy: &'a Policy,
-    /// The sockets of clients that are known afterwards, with their owners.
+    /// The sockets of the registry's clients after the command, each with the source that owns it.
     pub(crate) known: &'a [(Endpoint, Source)],
-    /// Clients in the registry before and after.
+    /// The number of clients in the registry before and after the command.
     pub(crate) clients: (u64, u64),
 }
 
-/// What is known from outside.
+/// Tracks requests and answers, and checks the invariants on them.
 #[derive(Debug, Default)]
 pub(crate) struct Told {
+    /// A logical clock that orders requests and answers.
     clock: u64,
     requests: Vec<Request>,
     clients: Vec<Known>,
-    /// The sockets of clients of protocol 2.
+    /// The sockets of protocol 2 clients.
     talkers: BTreeSet<Endpoint>,
     facts: BTreeMap<Key, Fact>,
-    /// What half-closed sessions were offered and did not confirm yet.
+    /// The offers to half-closed sessions whose delivery is not confirmed yet.
     offers: BTreeMap<Key, (Endpoint, SessionId)>,
+    /// When each socket's answer last stopped being in force.
     touched: BTreeMap<Key, u64>,
+    /// When all answers last stopped being in force.
     all_touched: u64,
-    /// What was told under an id, and when first, or earlier.
+    /// The answer to each RECONNECT, with a time at or before which it was first given.
     answers: BTreeMap<(RepairId, Endpoint, Source), (Endpoint, Timestamp)>,
-    /// When the first superseded retry of such an answer came.
+    /// When the first superseded retry of such a RECONNECT came.
     superseded: BTreeMap<(RepairId, Endpoint, Source), Timestamp>,
     new_policy: bool,
-    /// The clients that this step may take out: what they are told first is over with it.
+    /// The clients that this step may remove. Answers about them in this step are not in force.
     gone: Vec<Known>,
-    /// Every partner told in this step.
+    /// Each socket that got an answer in this step, with its partner.
     said: Vec<(Endpoint, Endpoint)>,
 }
 
-/// A message that made or repeated a partner.
+/// An answer that gave a socket a partner, or repeated that partner.
 struct Tell<'a> {
     me: Key,
     partner: Endpoint,
@@ -116,7 +123,7 @@ struct Tell<'a> {
 }
 
 impl Told {
-    /// Takes a step in and checks every invariant.
+    /// Records one step, and checks every invariant.
     pub(crate) fn see(&mut self, seen: Seen<'_>) -> Result<(), String> {
         let request =
             if let Command::Late(late) = seen.command { Some(late.command()) } else { None };
@@ -167,8 +174,8 @@ impl Told {
         if news { self.invariant_s4_i3_paths() } else { Ok(()) }
     }
 
-    /// A superseded request changes nothing: all that may come of it is the socket's present
-    /// partner. The rest of the step is the work of time.
+    /// A superseded request changes nothing, and may only be answered with the socket's current
+    /// partner. The step's other effects must come from deadlines.
     fn see_superseded(&mut self, seen: Seen<'_>, session: SessionId) -> Result<(), String> {
         let mut applied = seen.applied.clone();
         applied.effects.retain(|effect| effect.session() != session);
@@ -188,7 +195,7 @@ impl Told {
         }
     }
 
-    /// Notes what a client asks for, and what that may end.
+    /// Records a client's request, and invalidates the answers that it may end.
     fn ask(&mut self, seen: Seen<'_>) -> Result<(), String> {
         match seen.command {
             Command::Connect { session, source, chain, head, tail } => {
@@ -242,7 +249,7 @@ impl Told {
         Ok(())
     }
 
-    /// Notes a CONNECT, and ends what it may end. Comes back with the clients it replaces.
+    /// Records a legacy CONNECT. Returns the clients that it replaces.
     fn connected(&mut self, session: SessionId, client: Known) -> Vec<Known> {
         self.requests.push(Request {
             session,
@@ -269,7 +276,7 @@ impl Told {
         gone
     }
 
-    /// Takes clients out of which another one takes the place.
+    /// Removes and returns the clients that a newcomer replaces.
     fn take_out(&mut self, replaced: impl Fn(&Known) -> bool) -> Vec<Known> {
         let gone: Vec<Known> = self.clients.iter().filter(|c| replaced(c)).cloned().collect();
         self.clients.retain(|known| !gone.contains(known));
@@ -277,8 +284,8 @@ impl Told {
         gone
     }
 
-    /// Notes a CONNECT of protocol 2. A legacy client with its sockets is replaced, or has learnt
-    /// protocol 2.
+    /// Records a protocol 2 CONNECT. A legacy client with the same sockets is either replaced, or
+    /// is switching to protocol 2.
     fn signed_in(&mut self, seen: Seen<'_>, request: &SignIn) -> Vec<Known> {
         let id = u64::from_be_bytes(request.secret.0[..8].try_into().expect("eight bytes"));
         let sockets = [(Part::Head, &request.head.0), (Part::Tail, &request.tail.0)];
@@ -293,13 +300,14 @@ impl Told {
         gone
     }
 
-    /// Each link that a legacy client was told of with a client of protocol 2 may have ended.
+    /// Invalidates every answer that gave a legacy client a protocol 2 partner.
     fn touch_talkers(&mut self) {
         let theirs = self.facts.iter().filter(|(_, fact)| self.talkers.contains(&fact.partner));
         self.touched.extend(theirs.map(|(key, _)| (key.clone(), self.clock)));
     }
 
-    /// Notes a RECONNECT, and ends what it may end. Comes back with the clients it may take out.
+    /// Records a RECONNECT, and invalidates the answers that it may end. Returns the clients that
+    /// it may remove.
     fn reconnected(
         &mut self,
         seen: Seen<'_>,
@@ -329,7 +337,8 @@ impl Told {
         let answer = self.answers.remove(&key);
         let remembered = answer.map(|(partner, _)| partner).filter(|_| !known);
         let told = told(seen.applied, session);
-        // Another one that waits for the very socket is no partner of before.
+        // If the old partner is itself waiting with this id, getting it again is a new pair, and
+        // not the answer to a retry.
         let waits = |request: &Request| {
             let covers = |socket| request.stranger && !request.gone && covers(request, socket);
             request.id.as_ref() == Some(&key.0) && lost.is_some_and(covers)
@@ -349,7 +358,7 @@ impl Told {
         gone
     }
 
-    /// Takes a message in; true if it made a new partner.
+    /// Records and checks an answer. Returns true if it gave the socket a new partner.
     fn told(
         &mut self,
         tell: &Tell<'_>,
@@ -411,15 +420,15 @@ impl Told {
         Ok(!repeated)
     }
 
-    /// The session that a disconnect ends: one that was offered a partner may have read it, and
-    /// come back.
+    /// Returns the session that a disconnect ends. A session with an offer does not count, because
+    /// its client may have read the offer and may return.
     fn hung_up(&self, command: &Command) -> Option<SessionId> {
         let Command::Disconnect { session } = command else { return None };
         let may_have_read = self.offers.values().any(|(_, other)| other == session);
         (!may_have_read).then_some(*session)
     }
 
-    /// Whether an id gave this partner to a socket before its client joined.
+    /// Whether a repair id gave this partner to a socket before its client joined.
     fn was_answered(&self, (socket, source, _): &Key, partner: Endpoint) -> bool {
         let mut answers = self.answers.iter();
         answers.any(|((_, of, by), (told, _))| (of, by, *told) == (socket, source, partner))
@@ -434,7 +443,8 @@ impl Told {
         self.facts.get(key).is_some_and(|fact| fact.at > touched && !over(fact))
     }
 
-    /// What was cut off and asks comes back behind those that have joined by then, also at once.
+    /// Records the return of cut-off runs, which puts them behind all clients that have joined so
+    /// far.
     fn return_runs(&mut self, notes: &[Note]) {
         let returned = notes.iter().filter(|note| matches!(note.what, What::Returned { .. }));
         for tail in returned.filter_map(|note| note.about[0]) {
@@ -443,7 +453,8 @@ impl Told {
         }
     }
 
-    /// Whether more clients may have been taken out than the command says.
+    /// Whether more clients may have been removed than the `explained` clients that the command
+    /// accounts for.
     fn unsure(&self, seen: Seen<'_>, explained: usize) -> bool {
         let notes = &seen.applied.notes;
         let is_over =
@@ -470,7 +481,7 @@ impl Told {
         }
     }
 
-    /// Each link that a client was told of may have ended.
+    /// Invalidates the answers to a client's sockets, and the answers that named those sockets.
     fn touch(&mut self, client: &Known) {
         for socket in [client.head, client.tail] {
             let others = self.facts.iter().filter(|(_, fact)| fact.partner == socket);
@@ -494,7 +505,7 @@ fn superseded(seen: Seen<'_>) -> Option<SessionId> {
     seen.applied.notes.iter().any(is_ignored).then_some(session)
 }
 
-/// The partners that a session is told in a step.
+/// Returns the partners that a session gets in a step.
 fn told(applied: &Applied, session: SessionId) -> Vec<Endpoint> {
     let messages = applied.effects.iter().filter_map(|effect| match effect {
         Effect::Tell { session: to, message, .. } => Some(message).filter(|_| *to == session),
