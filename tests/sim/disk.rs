@@ -60,7 +60,7 @@ impl Durable {
     }
 
     /// Checks that `found`, the state read after a restart, includes all of this state.
-    pub(crate) fn is_in(&self, found: &Self) -> Result<(), String> {
+    pub(crate) fn check_contained_in(&self, found: &Self) -> Result<(), String> {
         if let Some(lost) = self.entries.values().find(|id| !found.has(**id)) {
             return Err(format!("S6: what was durable survives a crash: {lost} is gone"));
         }
@@ -76,9 +76,9 @@ impl Durable {
 pub(crate) struct Disk(Mutex<State>);
 
 struct State {
-    chance: Chance,
+    rng: Chance,
     /// The number of crashes so far. Only the process of the current boot may update `durable`.
-    life: u64,
+    boot: u64,
     disk: SimDisk,
     paces: BTreeMap<&'static str, Pace>,
     durable: Durable,
@@ -90,11 +90,11 @@ struct State {
 }
 
 impl Disk {
-    pub(crate) fn new(mut chance: Chance, planted: Planted) -> Arc<Self> {
-        let disk = SimDisk::new(chance.next());
+    pub(crate) fn new(mut rng: Chance, planted: Planted) -> Arc<Self> {
+        let disk = SimDisk::new(rng.next());
         Arc::new(Self(Mutex::new(State {
-            chance,
-            life: 0,
+            rng,
+            boot: 0,
             disk,
             paces: DIRS.map(|dir| (dir, USUAL)).into(),
             durable: Durable::default(),
@@ -130,8 +130,8 @@ impl Disk {
     /// Makes one of the next 30 modifying operations fail.
     pub(crate) fn fail_soon(&self) {
         let mut state = self.lock();
-        let at = state.disk.operations() + state.chance.between(1, 30);
-        state.disk.set_faults(Faults { fail_at: Some(at), ..state.lies() });
+        let at = state.disk.operations() + state.rng.between(1, 30);
+        state.disk.set_faults(Faults { fail_at: Some(at), ..state.planted_faults() });
         state.fails = true;
     }
 
@@ -141,10 +141,10 @@ impl Disk {
     }
 
     /// Rolls the registry's image back by some flushes, or damages it.
-    pub(crate) fn spoil_image(&self) {
+    pub(crate) fn roll_back_or_damage_image(&self) {
         let mut state = self.lock();
-        let flushes = state.chance.below(12);
-        match state.chance.percent(80) {
+        let flushes = state.rng.below(12);
+        match state.rng.percent(80) {
             true => state.disk.image_goes_back(flushes),
             false => state.disk.image_is_damaged(),
         }
@@ -161,9 +161,9 @@ impl Disk {
     }
 
     /// Updates the record of what is durable, unless the process of `boot` has crashed since.
-    pub(crate) fn note(&self, life: u64, change: impl FnOnce(&mut Durable)) {
+    pub(crate) fn update_durable(&self, boot: u64, change: impl FnOnce(&mut Durable)) {
         let mut state = self.lock();
-        if state.life == life {
+        if state.boot == boot {
             change(&mut state.durable);
         }
     }
@@ -173,10 +173,10 @@ impl Disk {
     pub(crate) fn crash(&self) {
         let mut guard = self.lock();
         let state = &mut *guard;
-        state.life += 1;
+        state.boot += 1;
         state.fails = false;
-        let mut rng = Chance::from_seed(state.chance.next());
-        let disk = match state.chance.below(4) {
+        let mut rng = Chance::from_seed(state.rng.next());
+        let disk = match state.rng.below(4) {
             0 => state.disk.after_kill(),
             1 => state.disk.after_power_cut(Survives::Nothing, &mut rng),
             2 => state.disk.after_power_cut(Survives::Everything, &mut rng),
@@ -184,7 +184,7 @@ impl Disk {
         };
         state.disk = disk;
         match state.planted {
-            Planted::LogPurgedTooEarly if state.chance.percent(70) => state.lose_snapshots(),
+            Planted::LogPurgedTooEarly if state.rng.percent(70) => state.lose_snapshots(),
             Planted::OldCopyTaken => match state.copy.take() {
                 Some(copy) => state.disk = copy,
                 None => state.copy = Some(state.disk.copy()),
@@ -197,9 +197,9 @@ impl Disk {
     }
 
     /// Replaces the disk with an empty disk. The instance must be down.
-    pub(crate) fn lose(&self) {
+    pub(crate) fn wipe(&self) {
         let mut state = self.lock();
-        state.disk = SimDisk::new(state.chance.next());
+        state.disk = SimDisk::new(state.rng.next());
         state.durable = Durable::default();
     }
 
@@ -226,17 +226,17 @@ impl Disk {
     /// Opens the disk for a new process. Returns the number of the boot, and the disk.
     pub(crate) fn open(&self) -> (u64, Arc<dyn storage::Disk>) {
         let state = self.lock();
-        state.disk.set_faults(state.lies());
+        state.disk.set_faults(state.planted_faults());
         for (dir, pace) in &state.paces {
             state.disk.set_pace(dir, *pace);
         }
-        (state.life, state.disk.share())
+        (state.boot, state.disk.share())
     }
 }
 
 impl State {
     /// Returns the faults by which a planted bug makes syncs do nothing.
-    fn lies(&self) -> Faults {
+    fn planted_faults(&self) -> Faults {
         Faults {
             file_sync_lies: self.planted == Planted::SyncRemoved,
             dir_sync_lies: self.planted == Planted::NamesNotSynced,

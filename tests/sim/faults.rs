@@ -8,7 +8,7 @@ use emnetchain::{cluster::change::Change, ids::InstanceId};
 use crate::{
     disk::DIRS,
     instance::Instance,
-    network::Way,
+    network::Route,
     sim_disk::Pace,
     world::{Event, World},
 };
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) enum Fault {
     /// No bytes arrive on these routes.
-    Cut(Vec<Way>),
+    Cut(Vec<Route>),
     /// An instance is down.
     Down(InstanceId),
     /// These instances are paused, as by SIGSTOP.
@@ -25,11 +25,11 @@ pub(crate) enum Fault {
     /// A disk is slow or hangs in this directory.
     SlowDisk(InstanceId, &'static str),
     /// A route has a high latency.
-    SlowWay(Way),
+    SlowRoute(Route),
 }
 
 /// Both directions between two instances.
-pub(crate) fn both((a, b): Way) -> [Way; 2] {
+pub(crate) fn both((a, b): Route) -> [Route; 2] {
     [(a, b), (b, a)]
 }
 
@@ -40,38 +40,38 @@ impl World {
 
     pub(crate) fn any_instance(&mut self) -> InstanceId {
         let ids = self.ids();
-        self.chance.pick(&ids)
+        self.rng.pick(&ids)
     }
 
     /// Picks a random instance that is not spared.
     fn victim(&mut self) -> Option<InstanceId> {
         let ids: Vec<_> = self.ids().into_iter().filter(|id| !self.spared.contains(id)).collect();
-        (!ids.is_empty()).then(|| self.chance.pick(&ids))
+        (!ids.is_empty()).then(|| self.rng.pick(&ids))
     }
 
     /// Whether a fault may hit this route. Routes between spared instances are exempt.
-    fn may_suffer(&self, (a, b): Way) -> bool {
+    fn is_unprotected(&self, (a, b): Route) -> bool {
         !(self.spared.contains(&a) && self.spared.contains(&b))
     }
 
-    fn any_way(&mut self) -> Way {
+    fn any_route(&mut self) -> Route {
         let mut ids = self.ids();
-        self.chance.shuffle(&mut ids);
+        self.rng.shuffle(&mut ids);
         (ids[0], ids[1])
     }
 
     /// Chooses a quorum that is spared from faults for the next 8 to 20 s, or sometimes none. That
     /// quorum must keep serving, whatever happens to the other instances (L3).
     pub(crate) fn choose_spared(&mut self) {
-        self.plan(8_000, 20_000, Event::Spare);
+        self.schedule(8_000, 20_000, Event::Spare);
         self.spared.clear();
-        if !self.is_wild || self.chance.percent(30) {
+        if !self.injects_faults || self.rng.percent(30) {
             return;
         }
         let members = self.oracle.members();
         let mut voters: Vec<_> = members.voters().into_iter().collect();
-        self.chance.shuffle(&mut voters);
-        if let (true, Some(leader)) = (self.chance.percent(60), self.leader()) {
+        self.rng.shuffle(&mut voters);
+        if let (true, Some(leader)) = (self.rng.percent(60), self.leader()) {
             voters.sort_by_key(|id| *id == leader); // last, so that it is not spared
         }
         let mut spared = BTreeSet::new();
@@ -88,40 +88,40 @@ impl World {
             DIRS.iter().for_each(|dir| self.heal(Fault::SlowDisk(id, dir)));
             for other in self.spared.clone().into_iter().filter(|other| *other != id) {
                 self.heal(Fault::Cut(vec![(id, other)]));
-                self.heal(Fault::SlowWay((id, other)));
+                self.heal(Fault::SlowRoute((id, other)));
             }
         }
     }
 
     /// Injects a random fault, and schedules the next fault.
     pub(crate) fn fault(&mut self) {
-        if !self.is_wild {
+        if !self.injects_faults {
             return;
         }
-        self.plan(100, 4_000, Event::Fault);
-        match self.chance.below(100) {
+        self.schedule(100, 4_000, Event::Fault);
+        match self.rng.below(100) {
             0..25 => self.crash_some(),
             25..33 => {
-                let way = self.any_way();
-                let one_way = self.chance.percent(50);
-                self.cut(if one_way { vec![way] } else { both(way).to_vec() }, 3_000);
+                let route = self.any_route();
+                let one_way = self.rng.percent(50);
+                self.cut(if one_way { vec![route] } else { both(route).to_vec() }, 3_000);
             }
             33..43 => self.isolate(),
             43..56 => self.partition(),
             56..64 => {
-                let way = self.any_way();
-                if self.may_suffer(way) {
-                    self.network.reset(way);
+                let route = self.any_route();
+                if self.is_unprotected(route) {
+                    self.network.reset(route);
                 }
             }
             64..72 => self.slow_disk(),
             72..74 => self.fail_disk(),
             74..82 => {
-                let way = self.any_way();
-                let most = self.chance.pick(&[20, 100, 400]);
-                if self.may_suffer(way) {
-                    self.network.set_delay(way, 1, most);
-                    self.plan(500, 5_000, Event::Heal(Fault::SlowWay(way)));
+                let route = self.any_route();
+                let most = self.rng.pick(&[20, 100, 400]);
+                if self.is_unprotected(route) {
+                    self.network.set_delay(route, 1, most);
+                    self.schedule(500, 5_000, Event::Heal(Fault::SlowRoute(route)));
                 }
             }
             82..92 => self.pause_some(),
@@ -132,20 +132,19 @@ impl World {
     /// A disk is slow or hangs, in one of its directories or in all.
     fn slow_disk(&mut self) {
         let Some(id) = self.victim() else { return };
-        let pace = self.chance.pick(&[
+        let pace = self.rng.pick(&[
             Pace::Slow(0, 40),
             Pace::Slow(50, 200),
             Pace::Slow(0, 900),
             Pace::Hangs,
         ]);
-        let dirs =
-            if self.chance.percent(30) { DIRS.to_vec() } else { vec![self.chance.pick(&DIRS)] };
+        let dirs = if self.rng.percent(30) { DIRS.to_vec() } else { vec![self.rng.pick(&DIRS)] };
         for dir in dirs {
             self.instances[&id].disk().set_pace(dir, Some(pace));
-            self.plan(500, 5_000, Event::Heal(Fault::SlowDisk(id, dir)));
+            self.schedule(500, 5_000, Event::Heal(Fault::SlowDisk(id, dir)));
         }
         self.oracle.note(format!("the disk of {id:?}: {pace:?}"));
-        self.oracle.count(|figures| figures.disk_faults += 1);
+        self.oracle.count(|stats| stats.disk_faults += 1);
     }
 
     /// Injects one I/O error into a disk, after which its instance has to exit.
@@ -154,34 +153,34 @@ impl World {
         if self.instances[&id].is_running() {
             self.instances[&id].disk().fail_soon();
             self.oracle.note(format!("the disk of {id:?} fails soon"));
-            self.oracle.count(|figures| figures.disk_faults += 1);
+            self.oracle.count(|stats| stats.disk_faults += 1);
         }
     }
 
-    fn cut(&mut self, mut ways: Vec<Way>, most_ms: u64) {
-        ways.retain(|way| self.may_suffer(*way));
-        self.oracle.note(format!("cut {ways:?}"));
-        self.oracle.count(|figures| figures.partitions += u64::from(!ways.is_empty()));
-        ways.iter().for_each(|way| self.network.set_cut(*way, true));
-        self.plan(200, most_ms, Event::Heal(Fault::Cut(ways)));
+    fn cut(&mut self, mut routes: Vec<Route>, most_ms: u64) {
+        routes.retain(|route| self.is_unprotected(*route));
+        self.oracle.note(format!("cut {routes:?}"));
+        self.oracle.count(|stats| stats.partitions += u64::from(!routes.is_empty()));
+        routes.iter().for_each(|route| self.network.set_cut(*route, true));
+        self.schedule(200, most_ms, Event::Heal(Fault::Cut(routes)));
     }
 
     /// Cuts all routes to a random instance, all routes from it, or both.
     fn isolate(&mut self) {
         let alone = self.any_instance();
-        let deaf = self.chance.percent(70);
-        let dumb = !deaf || self.chance.percent(70);
+        let cuts_incoming = self.rng.percent(70);
+        let cuts_outgoing = !cuts_incoming || self.rng.percent(70);
         let others: Vec<_> = self.ids().into_iter().filter(|id| *id != alone).collect();
-        let to = others.iter().filter(|_| deaf).map(|other| (*other, alone));
-        let from = others.iter().filter(|_| dumb).map(|other| (alone, *other));
+        let to = others.iter().filter(|_| cuts_incoming).map(|other| (*other, alone));
+        let from = others.iter().filter(|_| cuts_outgoing).map(|other| (alone, *other));
         self.cut(to.chain(from).collect(), 3_000);
     }
 
     /// Partitions the network in one of four shapes.
     fn partition(&mut self) {
         let mut ids = self.ids();
-        self.chance.shuffle(&mut ids);
-        let mut pairs: Vec<Way> = Vec::new();
+        self.rng.shuffle(&mut ids);
+        let mut pairs: Vec<Route> = Vec::new();
         for (n, a) in ids.iter().enumerate() {
             pairs.extend(ids[n + 1..].iter().map(|b| (*a, *b)));
         }
@@ -189,8 +188,8 @@ impl World {
         let is_left = |id: InstanceId| ids[..half].contains(&id);
         let leader = self.leader().unwrap_or(ids[0]);
         let friends: Vec<_> = ids.iter().copied().filter(|id| *id != leader).take(1).collect();
-        let shape = self.chance.below(4);
-        let ways: Vec<Way> = pairs
+        let shape = self.rng.below(4);
+        let routes: Vec<Route> = pairs
             .into_iter()
             .filter(|(a, b)| match shape {
                 // Two groups.
@@ -203,27 +202,27 @@ impl World {
                     (*a == leader || *b == leader) && !friends.contains(other)
                 }
                 // Each pair is cut at random.
-                _ => self.chance.percent(50),
+                _ => self.rng.percent(50),
             })
             .flat_map(both)
             .collect();
-        let most_ms = self.chance.pick(&[3_000, 12_000]);
-        self.cut(ways, most_ms);
+        let most_ms = self.rng.pick(&[3_000, 12_000]);
+        self.cut(routes, most_ms);
     }
 
     /// Crashes one instance, two, or all that are not spared. A single instance may be drained
     /// first.
     fn crash_some(&mut self) {
         let mut ids = self.ids();
-        self.chance.shuffle(&mut ids);
-        let count = match self.chance.below(10) {
+        self.rng.shuffle(&mut ids);
+        let count = match self.rng.below(10) {
             0 => ids.len(),
             1..3 => 2,
             _ => 1,
         };
         ids.retain(|id| !self.spared.contains(id));
         if let (1, Some(id)) = (count, ids.first())
-            && self.chance.percent(50)
+            && self.rng.percent(50)
         {
             return self.drain(*id);
         }
@@ -234,12 +233,12 @@ impl World {
     fn drain(&mut self, id: InstanceId) {
         self.oracle.note(format!("{id:?} takes no more clients"));
         self.instances[&id].drain();
-        self.plan(500, 3_000, Event::Stop(id));
+        self.schedule(500, 3_000, Event::Stop(id));
     }
 
     pub(crate) fn crash_for_a_while(&mut self, id: InstanceId) {
         if self.crash(id) {
-            self.plan(50, 3_000, Event::Heal(Fault::Down(id)));
+            self.schedule(50, 3_000, Event::Heal(Fault::Down(id)));
         }
     }
 
@@ -249,27 +248,27 @@ impl World {
         let is_up = instance.is_running();
         if is_up {
             instance.crash();
-            if self.chance.percent(10) {
-                instance.disk().spoil_image();
+            if self.rng.percent(10) {
+                instance.disk().roll_back_or_damage_image();
             }
             self.oracle.note(format!("{id:?} crashed"));
-            self.oracle.count(|figures| figures.crashes += 1);
+            self.oracle.count(|stats| stats.crashes += 1);
         }
         is_up
     }
 
     /// Pauses one instance, or all of them, as when their machine sleeps.
     fn pause_some(&mut self) {
-        let all = self.chance.percent(40);
+        let all = self.rng.percent(40);
         let paused = if all { self.ids() } else { self.victim().into_iter().collect() };
         if paused.is_empty() || all && !self.spared.is_empty() {
             return;
         }
         paused.iter().for_each(|id| self.instances[id].set_paused(true));
-        self.oracle.count(|figures| figures.pauses += 1);
+        self.oracle.count(|stats| stats.pauses += 1);
         self.oracle.note(format!("paused {paused:?}"));
-        let most = self.chance.pick(&[700, 4_000, 10_000]);
-        self.plan(100, most, Event::Heal(Fault::Paused(paused)));
+        let most = self.rng.pick(&[700, 4_000, 10_000]);
+        self.schedule(100, most, Event::Heal(Fault::Paused(paused)));
     }
 
     /// Returns a running instance that considers itself the leader.
@@ -286,17 +285,19 @@ impl World {
     }
 
     fn transfer(&mut self) {
-        let (to, _) = self.any_way();
-        self.ask_for(Change::TransferLeader(Some(to)));
+        let (to, _) = self.any_route();
+        self.request_change(Change::TransferLeader(Some(to)));
     }
 
     /// Ends a fault.
     pub(crate) fn heal(&mut self, fault: Fault) {
         match fault {
-            Fault::Cut(ways) => ways.iter().for_each(|way| self.network.set_cut(*way, false)),
+            Fault::Cut(routes) => {
+                routes.iter().for_each(|route| self.network.set_cut(*route, false))
+            }
             Fault::Down(id) => {
                 let instance = &self.instances[&id];
-                let is_over = instance.is_retired() || instance.last_words().is_some();
+                let is_over = instance.is_retired() || instance.exit_message().is_some();
                 if !instance.is_running() && !is_over {
                     self.start(id);
                 }
@@ -306,13 +307,13 @@ impl World {
                 paused.filter(|one| one.is_paused()).for_each(|one| one.set_paused(false));
             }
             Fault::SlowDisk(id, dir) => self.instances[&id].disk().set_pace(dir, None),
-            Fault::SlowWay(way) => self.network.set_delay(way, 1, 3),
+            Fault::SlowRoute(route) => self.network.set_delay(route, 1, 3),
         }
     }
 
     /// Ends all faults, and stops injecting new faults.
     pub(crate) fn heal_all(&mut self) {
-        self.is_wild = false;
+        self.injects_faults = false;
         self.spared.clear();
         let ids = self.ids();
         self.heal(Fault::Paused(ids.clone()));
@@ -320,16 +321,16 @@ impl World {
         for id in &ids {
             DIRS.iter().for_each(|dir| self.heal(Fault::SlowDisk(*id, dir)));
         }
-        self.heal_ways();
+        self.heal_routes();
     }
 
     /// Ends all cuts and delays between instances.
-    pub(crate) fn heal_ways(&mut self) {
+    pub(crate) fn heal_routes(&mut self) {
         let ids = self.ids();
         for id in &ids {
             for other in ids.iter().filter(|other| *other != id) {
                 self.heal(Fault::Cut(vec![(*id, *other)]));
-                self.heal(Fault::SlowWay((*id, *other)));
+                self.heal(Fault::SlowRoute((*id, *other)));
             }
         }
     }

@@ -12,9 +12,9 @@ use emnetchain::{ids::InstanceId, server::Protocol};
 use tokio::time::Instant;
 
 use crate::{
-    network::Way,
+    client_stream::ClientEnd,
+    network::Route,
     now,
-    visit::Visit,
     world::{Event, World},
 };
 
@@ -24,10 +24,10 @@ use crate::{
 const WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// A quorum counts as serving if none of its probers has waited longer than this.
-const SOON: Duration = Duration::from_secs(1);
+const PROMPT_ANSWER: Duration = Duration::from_secs(1);
 
 /// The interval between two liveness checks.
-const LOOK_EVERY_MS: u64 = 200;
+const CHECK_EVERY_MS: u64 = 200;
 
 /// The range of the interval at which an idle prober sends its next request.
 const PAUSE_MS: (u64, u64) = (20, 250);
@@ -38,14 +38,14 @@ const PAUSE_MS: (u64, u64) = (20, 250);
 struct Prober {
     /// When it began to wait for the current answer.
     since: Option<Instant>,
-    visit: Option<(u64, Visit)>,
+    stream: Option<(u64, ClientEnd)>,
 }
 
 /// Since when each instance and route has been healthy, and the probers that measure the service.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     instances: BTreeMap<InstanceId, Instant>,
-    ways: BTreeMap<Way, Instant>,
+    routes: BTreeMap<Route, Instant>,
     members_since: Option<(BTreeSet<InstanceId>, Instant)>,
     probers: BTreeMap<InstanceId, Prober>,
     /// The last check that found a leader.
@@ -66,13 +66,13 @@ fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
 impl Health {
     /// Returns each subset of `healthy` that is a quorum, and whose instances all reach each other.
     fn majorities(
-        well: &[InstanceId],
-        reach: impl Fn(Way) -> bool,
+        healthy: &[InstanceId],
+        reach: impl Fn(Route) -> bool,
         is_majority: impl Fn(&BTreeSet<u64>) -> bool,
     ) -> Vec<BTreeSet<InstanceId>> {
-        let subsets = (1_u32..1 << well.len()).map(|bits| {
+        let subsets = (1_u32..1 << healthy.len()).map(|bits| {
             let is_in = |(n, _): &(usize, &InstanceId)| bits & (1 << n) != 0;
-            well.iter().enumerate().filter(is_in).map(|(_, id)| *id).collect::<BTreeSet<_>>()
+            healthy.iter().enumerate().filter(is_in).map(|(_, id)| *id).collect::<BTreeSet<_>>()
         });
         let reaches_all = |set: &BTreeSet<InstanceId>| {
             set.iter().all(|a| set.iter().all(|b| a == b || reach((*a, *b))))
@@ -84,15 +84,15 @@ impl Health {
 
 impl World {
     /// Records which instances and routes are healthy now, and whether the membership has changed.
-    pub(crate) fn feel(&mut self) {
+    pub(crate) fn update_health(&mut self) {
         let ids = self.ids();
         for id in &ids {
             let instance = &self.instances[id];
             let is_up = instance.is_running() && !instance.is_paused();
             since(&mut self.health.instances, *id, is_up && instance.has_good_disk());
             for other in ids.iter().filter(|other| *other != id) {
-                let way = (*id, *other);
-                since(&mut self.health.ways, way, self.network.is_good(way));
+                let route = (*id, *other);
+                since(&mut self.health.routes, route, self.network.is_good(route));
             }
         }
         let members = self.oracle.members().all();
@@ -103,29 +103,29 @@ impl World {
 
     /// Sends the next request of an instance's prober, unless that is still waiting for an answer.
     pub(crate) fn probe(&mut self, id: InstanceId) {
-        self.plan(PAUSE_MS.0, PAUSE_MS.1, Event::Probe(id));
+        self.schedule(PAUSE_MS.0, PAUSE_MS.1, Event::Probe(id));
         let mut prober = self.health.probers.remove(&id).unwrap_or_default();
-        let had_asked = prober.since.is_some() && prober.visit.is_some();
+        let had_asked = prober.since.is_some() && prober.stream.is_some();
         prober.since.get_or_insert_with(now);
-        if prober.visit.is_none() {
+        if prober.stream.is_none() {
             let source = IpAddr::from([10, 9, 9, 9]);
-            prober.visit = self.visit(id, Protocol::Emnet, source);
+            prober.stream = self.open_connection(id, Protocol::Emnet, source);
         }
-        if let Some((_, visit)) = prober.visit.as_ref().filter(|_| !had_asked) {
+        if let Some((_, stream)) = prober.stream.as_ref().filter(|_| !had_asked) {
             self.events += 1;
             let name = self.events;
-            visit.say(format!(r#"{{"msg":"ADD_PEER","IP_Peer":"prober {name}"}}"#));
+            stream.send(format!(r#"{{"msg":"ADD_PEER","IP_Peer":"prober {name}"}}"#));
         }
         self.health.probers.insert(id, prober);
     }
 
     fn prober(&mut self, number: u64) -> Option<&mut Prober> {
-        let is_its = |prober: &&mut Prober| prober.visit.as_ref().is_some_and(|v| v.0 == number);
+        let is_its = |prober: &&mut Prober| prober.stream.as_ref().is_some_and(|v| v.0 == number);
         self.health.probers.values_mut().find(is_its)
     }
 
     /// Handles bytes on a prober's connection. Returns false if the connection is not a prober's.
-    pub(crate) fn heard_by_prober(&mut self, number: u64, bytes: &[u8]) -> bool {
+    pub(crate) fn receive_at_prober(&mut self, number: u64, bytes: &[u8]) -> bool {
         let Some(prober) = self.prober(number) else { return false };
         if bytes.ends_with(b"\n")
             && let Some(since) = prober.since.take()
@@ -137,41 +137,41 @@ impl World {
 
     /// Handles the loss of a prober's connection; the prober retries on a new connection. Returns
     /// false if the connection is not a prober's.
-    pub(crate) fn lost_by_prober(&mut self, number: u64) -> bool {
+    pub(crate) fn on_prober_connection_lost(&mut self, number: u64) -> bool {
         let Some(prober) = self.prober(number) else { return false };
-        prober.visit.take().into_iter().for_each(|(_, visit)| visit.close());
+        prober.stream.take().into_iter().for_each(|(_, stream)| stream.close());
         true
     }
 
     /// Checks L3: if a quorum has been healthy for long enough, the cluster must be serving.
-    pub(crate) fn look(&mut self) {
-        self.plan(LOOK_EVERY_MS, LOOK_EVERY_MS, Event::Look);
-        self.feel();
+    pub(crate) fn check_liveness(&mut self) {
+        self.schedule(CHECK_EVERY_MS, CHECK_EVERY_MS, Event::CheckLiveness);
+        self.update_health();
         let members = self.oracle.members();
         let is_majority = |of: &BTreeSet<u64>| members.is_sure_majority(of);
         let long_ago = |since: &Instant| now() - *since >= WAIT_MAX;
         let known = self.health.members_since.as_ref();
-        if !self.is_wild || !known.is_some_and(|(_, since)| long_ago(since)) {
+        if !self.injects_faults || !known.is_some_and(|(_, since)| long_ago(since)) {
             (self.health.led, self.health.answered) = (None, None);
             return;
         }
-        let Health { instances, ways, .. } = &self.health;
+        let Health { instances, routes, .. } = &self.health;
         let voters = members.voters();
-        let is_well = |id: &InstanceId| instances.get(id).is_some_and(&long_ago);
-        let well: Vec<_> = voters.iter().copied().filter(is_well).collect();
-        let reach = |way: Way| ways.get(&way).is_some_and(&long_ago);
-        if Health::majorities(&well, reach, is_majority).is_empty() {
+        let is_healthy = |id: &InstanceId| instances.get(id).is_some_and(&long_ago);
+        let healthy: Vec<_> = voters.iter().copied().filter(is_healthy).collect();
+        let reach = |route: Route| routes.get(&route).is_some_and(&long_ago);
+        if Health::majorities(&healthy, reach, is_majority).is_empty() {
             (self.health.led, self.health.answered) = (None, None);
             return;
         }
-        if well.len() < voters.len() {
-            self.oracle.count(|figures| figures.healthy_looks += 1);
+        if healthy.len() < voters.len() {
+            self.oracle.count(|stats| stats.degraded_checks += 1);
         }
         // Any connected quorum may be the quorum that serves, even if it leaves out a healthy
         // instance. So take the quorum whose probers have waited least.
         let up = |id: &InstanceId| self.instances[id].is_running();
         let up: Vec<_> = voters.iter().copied().filter(up).collect();
-        let open = |way: Way| !self.network.is_cut(way);
+        let open = |route: Route| !self.network.is_cut(route);
         let majorities = Health::majorities(&up, open, is_majority);
         let waits = |id: &InstanceId| {
             let since = self.health.probers.get(id).and_then(|prober| prober.since);
@@ -188,21 +188,23 @@ impl World {
         }
         // When the serving quorum breaks, the probers of the other instances may have been waiting
         // for a long time already. So count only the time since any quorum last served.
-        if wait <= SOON {
+        if wait <= PROMPT_ANSWER {
             self.health.answered = Some(now());
         }
-        let wait = wait.min(SOON + (now() - *self.health.answered.get_or_insert_with(now)));
+        let wait =
+            wait.min(PROMPT_ANSWER + (now() - *self.health.answered.get_or_insert_with(now)));
         let leaderless = now() - *self.health.led.get_or_insert_with(now);
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).expect("runs are short");
-        self.oracle.count(|figures| {
-            figures.longest_wait_ms = figures.longest_wait_ms.max(ms(wait));
-            figures.longest_leaderless_ms = figures.longest_leaderless_ms.max(ms(leaderless));
+        self.oracle.count(|stats| {
+            stats.longest_wait_ms = stats.longest_wait_ms.max(ms(wait));
+            stats.longest_leaderless_ms = stats.longest_leaderless_ms.max(ms(leaderless));
         });
         if leaderless > WAIT_MAX {
-            self.oracle.fail(format!("L3: a majority that is well has a leader: {well:?}"));
+            self.oracle.fail(format!("L3: a majority that is well has a leader: {healthy:?}"));
         } else if wait > WAIT_MAX {
             let waits: Vec<_> = up.iter().map(|id| (id.0, waits(id))).collect();
-            self.oracle.fail(format!("L3: a majority that is well answers: {well:?}: {waits:?}"));
+            self.oracle
+                .fail(format!("L3: a majority that is well answers: {healthy:?}: {waits:?}"));
         }
     }
 }

@@ -32,14 +32,14 @@ use tokio::{
 };
 
 use crate::{
+    client_stream::ClientEnd,
     disk::{Disk, ROOT},
     log_store::LogStore,
+    mailbox::{Mailbox, Notice},
     network::Network,
     now_ms,
     oracle::Oracle,
     planted::Planted,
-    post::{Letter, Post},
-    visit::Visit,
     witness::Witness,
 };
 
@@ -56,7 +56,7 @@ pub(crate) struct Shared {
     pub(crate) cluster: ClusterId,
     pub(crate) network: Network,
     pub(crate) oracle: Arc<Oracle>,
-    pub(crate) post: Post,
+    pub(crate) mailbox: Mailbox,
     pub(crate) members: BTreeMap<InstanceId, Member>,
     pub(crate) policy: Policy,
     pub(crate) planted: Planted,
@@ -74,8 +74,8 @@ pub(crate) struct Instance {
     /// The newest rules version that it supports. `None` means that of this build.
     pub(crate) newest: Option<Rules>,
     /// Set by a scenario: the instance may exit for good with an error that contains this text.
-    pub(crate) may_end: Option<&'static str>,
-    last_words: Arc<Mutex<Option<String>>>,
+    pub(crate) expected_exit: Option<&'static str>,
+    exit_message: Arc<Mutex<Option<String>>>,
     running: Option<Running>,
     /// Whether it was a member of the cluster at the last check.
     is_member: bool,
@@ -96,25 +96,36 @@ impl Instance {
     pub(crate) fn new(id: InstanceId, disk: Arc<Disk>, shared: Shared) -> Self {
         let is_member = shared.members.contains_key(&id);
         let list = shared.members.clone();
-        let (newest, may_end, last_words) = (shared.newest, None, Arc::default());
+        let (newest, expected_exit, exit_message) = (shared.newest, None, Arc::default());
         let (running, is_retired) = (None, false);
-        Self { id, disk, shared, list, newest, may_end, last_words, running, is_member, is_retired }
+        Self {
+            id,
+            disk,
+            shared,
+            list,
+            newest,
+            expected_exit,
+            exit_message,
+            running,
+            is_member,
+            is_retired,
+        }
     }
 
     /// Simulates installing another release: from its next start on, the instance supports rules
     /// versions up to `newest`.
     pub(crate) fn install(&mut self, newest: Option<Rules>) {
         self.newest = newest;
-        self.last_words.lock().unwrap().take();
+        self.exit_message.lock().unwrap().take();
     }
 
     /// Returns the error with which it has exited for good, if it has.
-    pub(crate) fn last_words(&self) -> Option<String> {
-        self.last_words.lock().unwrap().clone()
+    pub(crate) fn exit_message(&self) -> Option<String> {
+        self.exit_message.lock().unwrap().clone()
     }
 
     /// Returns its own explanation of why it does not serve.
-    pub(crate) fn says(&self) -> String {
+    pub(crate) fn status_text(&self) -> String {
         let Some(running) = &self.running else { return String::new() };
         let trouble = self.cluster().and_then(Cluster::unready_reason).unwrap_or_default();
         format!("{} {trouble}", *running.progress.borrow())
@@ -130,7 +141,7 @@ impl Instance {
     }
 
     /// Records whether it is a member of the cluster. Returns true if it has just been removed.
-    pub(crate) fn belongs(&mut self, is_member: bool) -> bool {
+    pub(crate) fn set_member(&mut self, is_member: bool) -> bool {
         let was_member = std::mem::replace(&mut self.is_member, is_member);
         self.is_retired |= was_member && !is_member;
         was_member && !is_member
@@ -138,7 +149,7 @@ impl Instance {
 
     /// Whether clients are served.
     pub(crate) fn is_serving(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.witness.is_open().is_some())
+        self.running.as_ref().is_some_and(|running| running.witness.open_incarnation().is_some())
     }
 
     /// Returns its handle on the cluster, once Raft has started.
@@ -159,8 +170,8 @@ impl Instance {
         } else {
             running.process.resume();
         }
-        running.witness.pauses(paused);
-        self.shared.oracle.runs(self.id, !paused);
+        running.witness.set_paused(paused);
+        self.shared.oracle.set_running(self.id, !paused);
     }
 
     /// Makes a running instance refuse new clients, and tell its clients to move elsewhere.
@@ -172,7 +183,7 @@ impl Instance {
 
     /// Corrupts its registry in memory, so that it diverges from the other replicas.
     pub(crate) fn damage(&self) {
-        self.running.as_ref().expect("it runs").witness.damages();
+        self.running.as_ref().expect("it runs").witness.corrupt_registry();
     }
 
     /// Runs a task in the instance's process. Does nothing unless Raft has started there.
@@ -196,15 +207,15 @@ impl Instance {
 
     /// Starts the process.
     pub(crate) fn start(&mut self) {
-        let (life, disk) = self.disk.open();
-        self.shared.oracle.starts(self.id, self.newest.unwrap_or(Rules::NEWEST));
+        let (boot, disk) = self.disk.open();
+        self.shared.oracle.on_start(self.id, self.newest.unwrap_or(Rules::NEWEST));
         let (effects, said) = mpsc::channel(EFFECTS_MAX);
         let Shared { oracle, planted, .. } = self.shared.clone();
         let (progress, shown) = watch::channel(String::new());
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let commands = match planted {
             Planted::CommandsLost | Planted::SecretsByPrefix | Planted::SeqsIgnored => {
-                misheard(planted, commands)
+                corrupt_commands(planted, commands)
             }
             _ => commands,
         };
@@ -216,11 +227,11 @@ impl Instance {
         let (phase, phases) = watch::channel(Phase::Serving);
         let reports = commands.clone();
         let doors = Doors::new(commands, Arc::clone(&outbox), options, metrics.clone(), phases);
-        let witness = Witness::new((self.id, life), planted, oracle, outbox, reports, said);
+        let witness = Witness::new((self.id, boot), planted, oracle, outbox, reports, said);
         let process = Process {
             id: self.id,
             shared: self.shared.clone(),
-            life,
+            boot,
             disk: Arc::clone(&self.disk),
             witness: Arc::clone(&witness),
             cluster: Arc::clone(&cluster),
@@ -229,8 +240,8 @@ impl Instance {
             list: self.list.clone(),
             newest: self.newest,
             progress,
-            may_end: self.may_end,
-            last_words: Arc::clone(&self.last_words),
+            expected_exit: self.expected_exit,
+            exit_message: Arc::clone(&self.exit_message),
         };
         let (id, newest, cluster_id) = (self.id, self.newest, self.shared.cluster);
         tokio::spawn(tasks.run(async move {
@@ -248,7 +259,7 @@ impl Instance {
                     None => stores,
                 };
                 let text = |error| format!("S6: a store opens again after a crash: {error}");
-                Box::pin(process.live(stores.map_err(text)?, reporter, queue)).await
+                Box::pin(process.serve_until_error(stores.map_err(text)?, reporter, queue)).await
             };
             let ended: Result<(), String> = tokio::select! {
                 biased;
@@ -257,7 +268,7 @@ impl Instance {
             };
             process.ended(ended);
         }));
-        self.shared.oracle.runs(self.id, true);
+        self.shared.oracle.set_running(self.id, true);
         self.running =
             Some(Running { witness, progress: shown, doors, cluster, phase, process: tasks });
     }
@@ -265,11 +276,11 @@ impl Instance {
     /// Kills the process at once. Its disk may lose unsynced data.
     pub(crate) fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
-        running.witness.ends();
-        self.shared.network.silence(self.id);
+        running.witness.on_crash();
+        self.shared.network.disconnect(self.id);
         self.disk.crash();
         running.process.kill();
-        self.shared.oracle.runs(self.id, false);
+        self.shared.oracle.set_running(self.id, false);
     }
 
     /// Accepts a client's connection, and returns the client's end. Returns `None` if the instance
@@ -280,17 +291,18 @@ impl Instance {
         from: IpAddr,
         number: u64,
         delays: [Duration; 2],
-    ) -> Option<Visit> {
+    ) -> Option<ClientEnd> {
         let running = self.running.as_ref()?;
-        running.witness.is_open()?;
+        running.witness.open_incarnation()?;
         if *running.phase.borrow() >= Phase::Drained {
             return None;
         }
-        let (visit, mut guest) = Visit::begin(number, delays, self.shared.post.clone());
-        guest.knows_ages = self.shared.planted != Planted::AgesUnknown;
-        let session = running.doors.enter(protocol, guest, SocketAddr::new(from, 9));
+        let (stream, mut server_end) =
+            ClientEnd::begin(number, delays, self.shared.mailbox.clone());
+        server_end.knows_ages = self.shared.planted != Planted::AgesUnknown;
+        let session = running.doors.enter(protocol, server_end, SocketAddr::new(from, 9));
         tokio::spawn(running.process.run(session));
-        Some(visit)
+        Some(stream)
     }
 }
 
@@ -307,7 +319,7 @@ fn patience(planted: Planted) -> Patience {
 
 /// Planted bugs: returns a sender that drops or alters the sessions' commands on their way to the
 /// proposer.
-fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
+fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
     let (sender, mut queue) = mpsc::channel::<Queued>(PROPOSER_QUEUE_MAX);
     tokio::spawn(async move {
         let mut count = 0;
@@ -331,7 +343,7 @@ fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Qu
 struct Process {
     id: InstanceId,
     shared: Shared,
-    life: u64,
+    boot: u64,
     disk: Arc<Disk>,
     witness: Arc<Witness>,
     cluster: Arc<OnceLock<Cluster>>,
@@ -340,8 +352,8 @@ struct Process {
     list: BTreeMap<InstanceId, Member>,
     newest: Option<Rules>,
     progress: watch::Sender<String>,
-    may_end: Option<&'static str>,
-    last_words: Arc<Mutex<Option<String>>>,
+    expected_exit: Option<&'static str>,
+    exit_message: Arc<Mutex<Option<String>>>,
 }
 
 impl Process {
@@ -350,13 +362,13 @@ impl Process {
     fn ended(&self, why: Result<(), String>) {
         let why = why.err().unwrap_or_else(|| "without a reason".to_owned());
         if self.witness.is_over() {
-        } else if self.may_end.is_some_and(|words| why.contains(words)) {
+        } else if self.expected_exit.is_some_and(|words| why.contains(words)) {
             self.shared.oracle.note(format!("{:?} ends for good: {why}", self.id));
-            *self.last_words.lock().unwrap() = Some(why);
-            self.shared.post.send(Letter::Ended(self.id));
+            *self.exit_message.lock().unwrap() = Some(why);
+            self.shared.mailbox.send(Notice::Ended(self.id));
         } else if self.disk.fails() {
             self.shared.oracle.note(format!("{:?} ends: {why}", self.id));
-            self.shared.post.send(Letter::Ended(self.id));
+            self.shared.mailbox.send(Notice::Ended(self.id));
         } else {
             let id = self.id;
             self.shared.oracle.fail(match why.split_once(": ") {
@@ -376,7 +388,7 @@ impl Process {
     }
 
     /// Runs the instance until a fatal error, which it returns.
-    async fn live(
+    async fn serve_until_error(
         &self,
         stores: Stores,
         faults: fault::FaultReporter,
@@ -394,8 +406,8 @@ impl Process {
         if planted == Planted::GateAlwaysOpen {
             gate.open();
         }
-        let log = LogStore::new(log, self.life, disk, witness).await?;
-        self.witness.sees(view.clone());
+        let log = LogStore::new(log, self.boot, disk, witness).await?;
+        self.witness.set_view(view.clone());
         let pulses = match planted {
             Planted::HangsUnseen => Pulses::default(),
             _ => pulses,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use emnetchain::ids::{InstanceId, Part, RepairId};
 
 use crate::{
-    people::{Ask, Person},
+    sim_client::{Request, SimClient},
     world::World,
 };
 
@@ -22,32 +22,33 @@ pub(crate) async fn play(world: &mut World) {
     }
     let (leader, followers) = world.roles();
     for number in 0..5 {
-        world.people.push(Person::new(number, true));
-        world.ask_at(number, Ask::Connect, leader);
-        world.pass(Duration::from_millis(300)).await;
+        world.clients.push(SimClient::new(number, true));
+        world.start_request_at(number, Request::Connect, leader);
+        world.run_for(Duration::from_millis(300)).await;
     }
     // The first client's tail never gets a partner. Stop its retries, which could go to any
     // instance.
-    world.people[0].asks.clear();
+    world.clients[0].requests.clear();
     world.instances[&followers[0]].set_paused(true);
 
-    let (protocol, request) = world.people[1].request(&repair(Part::Head, "x"));
-    let source = world.people[1].source();
-    let (_, stale) = world.visit(followers[0], protocol, source).expect("its kernel accepts");
-    stale.say(request);
-    world.pass(Duration::from_millis(200)).await;
+    let (protocol, request) = world.clients[1].legacy_request(&repair(Part::Head, "x"));
+    let source = world.clients[1].source();
+    let (_, stale) =
+        world.open_connection(followers[0], protocol, source).expect("its kernel accepts");
+    stale.send(request);
+    world.run_for(Duration::from_millis(200)).await;
     stale.die();
 
-    let retry = world.chance.pick(&["x", "new"]);
+    let retry = world.rng.pick(&["x", "new"]);
     for (id, beyond) in [(retry, 3), ("y", 4)] {
         if !repair_gap(world, id, beyond, leader).await {
             return world.oracle.fail("I7: everything comes right: no repair".to_owned());
         }
     }
     world.instances[&followers[0]].set_paused(false);
-    world.pass(Duration::from_secs(2)).await;
+    world.run_for(Duration::from_secs(2)).await;
 
-    let [head, tail] = [&world.people[1].head, &world.people[4].tail].map(|it| it.endpoint());
+    let [head, tail] = [&world.clients[1].head, &world.clients[4].tail].map(|it| it.endpoint());
     let partner = world.oracle.read(|registry| {
         let (client, part) = registry.find(head)?;
         Some(registry.partner(client, part)?.endpoint())
@@ -57,15 +58,15 @@ pub(crate) async fn play(world: &mut World) {
     }
 }
 
-fn repair(part: Part, id: &str) -> Ask {
-    Ask::Repair(part, RepairId(id.into()))
+fn repair(part: Part, id: &str) -> Request {
+    Request::Repair(part, RepairId(id.into()))
 }
 
 /// Kills the client before `beyond`, and waits until client 1 is linked to `beyond`.
 async fn repair_gap(world: &mut World, id: &str, beyond: usize, instance: InstanceId) -> bool {
-    world.people[beyond - 1].alive = false;
-    world.ask_at(1, repair(Part::Head, id), instance);
-    world.ask_at(beyond, repair(Part::Tail, &format!("own {beyond}")), instance);
-    let tail = world.people[beyond].tail.endpoint();
-    world.wait_for(STEP_TIMEOUT, |world| world.people[1].told_head == Some(tail)).await
+    world.clients[beyond - 1].alive = false;
+    world.start_request_at(1, repair(Part::Head, id), instance);
+    world.start_request_at(beyond, repair(Part::Tail, &format!("own {beyond}")), instance);
+    let tail = world.clients[beyond].tail.endpoint();
+    world.wait_for(STEP_TIMEOUT, |world| world.clients[1].told_head == Some(tail)).await
 }

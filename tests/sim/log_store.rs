@@ -31,8 +31,8 @@ type Write = (Vec<LogId>, OneshotReceiverOf<TypeConfig, io::Result<()>>, IOFlush
 
 /// The observers that the log and its readers report to.
 #[derive(Clone)]
-struct Watch {
-    life: u64,
+struct Observers {
+    boot: u64,
     disk: Arc<Disk>,
     witness: Arc<Witness>,
 }
@@ -40,7 +40,7 @@ struct Watch {
 /// The Raft log of one boot of an instance.
 pub(crate) struct LogStore {
     log: RealLog,
-    watch: Watch,
+    observers: Observers,
     writes: mpsc::UnboundedSender<Write>,
 }
 
@@ -51,7 +51,7 @@ impl LogStore {
     /// If the log lacks an entry or a vote that was reported as durable before.
     pub(crate) async fn new(
         mut log: RealLog,
-        life: u64,
+        boot: u64,
         disk: Arc<Disk>,
         witness: Arc<Witness>,
     ) -> Result<Self, String> {
@@ -63,30 +63,30 @@ impl LogStore {
             purged: log.purged(),
             entries: entries.iter().map(|entry| (entry.log_id.index, entry.log_id)).collect(),
         };
-        disk.durable().is_in(&found)?;
-        witness.opens(found.purged.is_none() && !found.entries.contains_key(&0));
-        disk.note(life, |durable| *durable = found);
-        let watch = Watch { life, disk, witness };
+        disk.durable().check_contained_in(&found)?;
+        witness.on_log_opened(found.purged.is_none() && !found.entries.contains_key(&0));
+        disk.update_durable(boot, |durable| *durable = found);
+        let observers = Observers { boot, disk, witness };
         let (writes, under_way) = mpsc::unbounded_channel();
-        runtime::spawn(watch.clone().hand_on(under_way));
-        Ok(Self { log, watch, writes })
+        runtime::spawn(observers.clone().forward_results(under_way));
+        Ok(Self { log, observers, writes })
     }
 }
 
-impl Watch {
+impl Observers {
     /// Passes the result of each write on to openraft, in order, and records what is now durable.
-    async fn hand_on(self, mut writes: mpsc::UnboundedReceiver<Write>) {
+    async fn forward_results(self, mut writes: mpsc::UnboundedReceiver<Write>) {
         while let Some((ids, result, callback)) = writes.recv().await {
             if self.witness.planted == Planted::DurableTooEarly {
                 callback.io_completed(Ok(()));
                 tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                self.disk.note(self.life, |durable| durable.append(&ids));
+                self.disk.update_durable(self.boot, |durable| durable.append(&ids));
                 continue;
             }
             let gone = || io::Error::other("the log is gone");
             let result = result.await.unwrap_or_else(|_| Err(gone()));
             if result.is_ok() {
-                self.disk.note(self.life, |durable| durable.append(&ids));
+                self.disk.update_durable(self.boot, |durable| durable.append(&ids));
             }
             callback.io_completed(result);
         }
@@ -101,17 +101,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn get_log_reader(&mut self) -> LogReader {
-        LogReader { reader: self.log.get_log_reader().await, watch: self.watch.clone() }
+        LogReader { reader: self.log.get_log_reader().await, observers: self.observers.clone() }
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let Watch { life, disk, witness } = &self.watch;
+        let Observers { boot, disk, witness } = &self.observers;
         if witness.planted != Planted::VoteNotStored {
             self.log.save_vote(vote).await?;
         }
         // Report the vote only now: if the power is cut before it is durable, it was never cast.
-        witness.votes(vote);
-        disk.note(*life, |durable| durable.vote = Some(*vote));
+        witness.on_vote(vote);
+        disk.update_durable(*boot, |durable| durable.vote = Some(*vote));
         Ok(())
     }
 
@@ -125,8 +125,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let before = self.log.last();
-        let entries = self.watch.witness.alter_appended(entries.into_iter().collect());
-        self.watch.witness.appends(before, &entries);
+        let entries = self.observers.witness.alter_appended(entries.into_iter().collect());
+        self.observers.witness.on_append(before, &entries);
         let ids = entries.iter().map(|entry| entry.log_id).collect();
         let (done, result) = TypeConfig::oneshot();
         self.log.append(entries, IOFlushed::signal(done)).await?;
@@ -137,12 +137,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         // The entries after `last` may disappear from now on, so stop requiring them first.
-        self.watch.disk.note(self.watch.life, |durable| durable.truncate(last));
+        self.observers.disk.update_durable(self.observers.boot, |durable| durable.truncate(last));
         self.log.truncate_after(last).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
-        self.watch.disk.note(self.watch.life, |durable| durable.purge(id));
+        self.observers.disk.update_durable(self.observers.boot, |durable| durable.purge(id));
         self.log.purge(id).await
     }
 }
@@ -159,7 +159,7 @@ fn change(entry: &mut Entry) {
 /// Wraps the real reader of the log.
 pub(crate) struct LogReader {
     reader: RealReader,
-    watch: Watch,
+    observers: Observers,
 }
 
 impl RaftLogReader<TypeConfig> for LogReader {
@@ -181,7 +181,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     ) -> Result<Vec<Entry>, io::Error> {
         let end = end.min(start + READ_MAX);
         let mut entries = self.reader.limited_get_log_entries(start, end).await?;
-        if self.watch.witness.planted == Planted::EntriesChanged {
+        if self.observers.witness.planted == Planted::EntriesChanged {
             entries.iter_mut().for_each(change);
         }
         Ok(entries)
@@ -197,10 +197,10 @@ impl RaftLogReader<TypeConfig> for LogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let entries = self.reader.try_get_log_entries(range).await.map(VecDeque::from);
-        let start = (Arc::clone(&self.watch.witness), entries, None);
+        let start = (Arc::clone(&self.observers.witness), entries, None);
         let steps = stream::unfold(start, |(witness, mut entries, applied)| async move {
             if let Some(applied) = applied {
-                witness.applied(&applied);
+                witness.on_applied(&applied);
             }
             let next = match &mut entries {
                 Ok(entries) => Ok(entries.pop_front()?),

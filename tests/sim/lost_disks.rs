@@ -18,8 +18,8 @@ use std::{
 use emnetchain::ids::InstanceId;
 
 use crate::{
+    bootstrap::Loss,
     chance::Chance,
-    founding::Loss,
     given_budget,
     run::{Outcome, run_case},
     world::{Event, World},
@@ -29,26 +29,26 @@ use crate::{
 const SERVES_MAX: Duration = Duration::from_secs(12);
 
 /// How long instances without a quorum run before the check that none of them serves.
-const WAITS: Duration = Duration::from_secs(3);
+const NO_QUORUM_WAIT: Duration = Duration::from_secs(3);
 
 /// The delay between the starts of two instances.
-const APART: Duration = Duration::from_millis(300);
+const START_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How many answers clients must get before the disks are lost.
-const TOLD_MIN: u64 = 6;
+const ANSWERS_MIN: u64 = 6;
 
 /// How many cases are sampled if no time budget is given.
-const CASES_DRAWN: usize = 24;
+const CASES_SAMPLED: usize = 24;
 
 /// The moment at which all instances crash and the disks are lost.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
     /// Before bootstrap: at least one member has never started.
-    Unfounded,
+    BeforeBootstrap,
     /// During bootstrap: this many milliseconds after all members were started.
-    Founding(u64),
+    DuringBootstrap(u64),
     /// After all members have bootstrapped the cluster and served clients.
-    Founded,
+    AfterBootstrap,
     /// This member crashed as soon as all had the bootstrap entry. The other two have served
     /// clients since.
     Behind(InstanceId),
@@ -69,9 +69,9 @@ const IDS: [InstanceId; 3] = [InstanceId(1), InstanceId(2), InstanceId(3)];
 impl Case {
     /// Returns all 3,840 cases.
     fn all() -> Vec<Self> {
-        let founding = [20, 60, 120, 250, 500].map(Moment::Founding);
-        let moments = [Moment::Unfounded, Moment::Founded].into_iter();
-        let moments = moments.chain(founding).chain(IDS.map(Moment::Behind));
+        let during = [20, 60, 120, 250, 500].map(Moment::DuringBootstrap);
+        let moments = [Moment::BeforeBootstrap, Moment::AfterBootstrap].into_iter();
+        let moments = moments.chain(during).chain(IDS.map(Moment::Behind));
         let subset = |bits: usize| -> BTreeSet<InstanceId> {
             (0..3).filter(|n| bits & (1 << n) != 0).map(|n| IDS[n]).collect()
         };
@@ -91,8 +91,8 @@ impl Case {
     }
 
     /// Picks a random case.
-    pub(crate) fn drawn(chance: &mut Chance) -> Self {
-        chance.pick(&Self::all())
+    pub(crate) fn drawn(rng: &mut Chance) -> Self {
+        rng.pick(&Self::all())
     }
 }
 
@@ -100,26 +100,27 @@ impl Case {
 pub(crate) async fn play(world: &mut World, case: &Case) {
     world.oracle.note(format!("{case:?}"));
     IDS.into_iter().for_each(|id| world.create_instance(id));
-    live(world, case).await;
+    run_until_loss(world, case).await;
     for id in IDS {
         world.crash(id);
     }
     for id in &case.lost {
-        world.instances[id].disk().lose();
-        world.oracle.loses(*id, Loss::Lost);
+        world.instances[id].disk().wipe();
+        world.oracle.on_disk_lost(*id, Loss::Lost);
     }
     let holders = world.oracle.holders();
     if !holders.is_empty() {
         for id in &case.lost {
-            world.instances.get_mut(id).expect("it is there").may_end = Some("cannot be reused");
+            world.instances.get_mut(id).expect("it is there").expected_exit =
+                Some("cannot be reused");
         }
     }
     for are_down in [false, true] {
         for id in case.order.into_iter().filter(|id| case.down.contains(id) == are_down) {
             world.start(id);
-            world.pass(APART).await;
+            world.run_for(START_INTERVAL).await;
         }
-        settle(world, case, &holders).await;
+        check_running_instances(world, case, &holders).await;
         if world.oracle.failure().is_some() {
             return;
         }
@@ -127,22 +128,22 @@ pub(crate) async fn play(world: &mut World, case: &Case) {
 }
 
 /// Runs the cluster up to the moment at which the disks are lost.
-async fn live(world: &mut World, case: &Case) {
+async fn run_until_loss(world: &mut World, case: &Case) {
     match case.moment {
-        Moment::Unfounded => {
+        Moment::BeforeBootstrap => {
             let last = case.order[2];
             let first = case.order.into_iter().filter(|id| *id != last);
             for id in first.filter(|id| !case.down.contains(id)) {
                 world.start(id);
             }
-            world.pass(Duration::from_secs(1)).await;
+            world.run_for(Duration::from_secs(1)).await;
             return;
         }
-        Moment::Founding(after) => {
+        Moment::DuringBootstrap(after) => {
             case.order.into_iter().for_each(|id| world.start(id));
-            return world.pass(Duration::from_millis(after)).await;
+            return world.run_for(Duration::from_millis(after)).await;
         }
-        Moment::Founded => case.order.into_iter().for_each(|id| world.start(id)),
+        Moment::AfterBootstrap => case.order.into_iter().for_each(|id| world.start(id)),
         Moment::Behind(behind) => {
             case.order.into_iter().for_each(|id| world.start(id));
             let all_hold = |world: &World| world.oracle.holders().len() == IDS.len();
@@ -150,15 +151,15 @@ async fn live(world: &mut World, case: &Case) {
             world.crash(behind);
         }
     }
-    IDS.into_iter().for_each(|id| world.plan(1, 500, Event::Probe(id)));
-    if !world.wait_for(SERVES_MAX, |world| world.told() >= TOLD_MIN).await {
+    IDS.into_iter().for_each(|id| world.schedule(1, 500, Event::Probe(id)));
+    if !world.wait_for(SERVES_MAX, |world| world.answers_sent() >= ANSWERS_MIN).await {
         world.oracle.fail("I7: everything comes right: no client is answered".to_owned());
     }
-    world.forget_plans();
+    world.clear_schedule();
 }
 
 /// Checks that the running instances serve if they can, and otherwise report whom they wait for.
-async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
+async fn check_running_instances(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
     let is_up = |id: &InstanceId| world.instances[id].is_running();
     // A crash may have lost the bootstrap entry. That shows only once the log has been reopened.
     let mut holders = holders.clone();
@@ -168,23 +169,25 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
     let (lost, good): (Vec<_>, Vec<_>) = up.iter().copied().partition(|id| is_lost(id));
     let knows = good.iter().any(|id| holders.contains(id));
     let serve = if holders.is_empty() { good.len() == 3 } else { knows && good.len() > 1 };
-    let have_ended =
-        |world: &World| !knows || lost.iter().all(|id| world.instances[id].last_words().is_some());
+    let have_ended = |world: &World| {
+        !knows || lost.iter().all(|id| world.instances[id].exit_message().is_some())
+    };
     let serves = |world: &World, id: &InstanceId| world.instances[id].is_serving();
     if serve {
         let back = |world: &World| good.iter().all(|id| serves(world, id));
         if !world.wait_for(SERVES_MAX, back).await {
-            let says: Vec<_> = good.iter().map(|id| world.instances[id].says()).collect();
+            let says: Vec<_> = good.iter().map(|id| world.instances[id].status_text()).collect();
             return world.oracle.fail(format!("lost-disk: what was not lost comes back: {says:?}"));
         }
     } else {
-        world.pass(WAITS).await;
-        let named = |world: &World| IDS.iter().all(|id| names(world, *id).is_ok());
+        world.run_for(NO_QUORUM_WAIT).await;
+        let named = |world: &World| IDS.iter().all(|id| names_missing_members(world, *id).is_ok());
         if up.iter().any(|id| serves(world, id)) {
             return world.oracle.fail(format!("lost-disk: without a majority none serves: {up:?}"));
         }
         if !world.wait_for(SERVES_MAX, named).await {
-            let all: Result<(), String> = IDS.iter().try_for_each(|id| names(world, *id));
+            let all: Result<(), String> =
+                IDS.iter().try_for_each(|id| names_missing_members(world, *id));
             let why = all.err().unwrap_or_default();
             return world.oracle.fail(format!("lost-disk: what is waited for is named: {why}"));
         }
@@ -195,12 +198,12 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
 }
 
 /// Checks that the status of a running instance names every member that is down.
-fn names(world: &World, id: InstanceId) -> Result<(), String> {
+fn names_missing_members(world: &World, id: InstanceId) -> Result<(), String> {
     let instance = &world.instances[&id];
     if !instance.is_running() {
         return Ok(());
     }
-    let says = instance.says();
+    let says = instance.status_text();
     let away = IDS.into_iter().filter(|other| !world.instances[other].is_running());
     for other in away {
         if !says.contains(&format!("{0} (instance-{0}:1)", other.0)) {
@@ -223,13 +226,13 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
     let (begun, budget) = (emnetchain::clock::now(), given_budget());
-    let mut chance = Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed));
+    let mut rng = Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed));
     let mut chosen = cases.clone();
     if let Ok(number) = std::env::var("EMNETCHAIN_SIM_CASE") {
         chosen = vec![cases[number.parse::<usize>().expect("the number of a case")].clone()];
     } else if budget.is_none() {
-        chance.shuffle(&mut chosen);
-        chosen.truncate(CASES_DRAWN);
+        rng.shuffle(&mut chosen);
+        chosen.truncate(CASES_SAMPLED);
     }
     let next = AtomicUsize::new(0);
     let work = || {

@@ -23,13 +23,14 @@
     reason = "a test fails by panicking, and says why"
 )]
 
+mod bootstrap;
 #[path = "../support/chance.rs"]
 #[allow(dead_code, unreachable_pub, reason = "other test programs use the rest")]
 mod chance;
+mod client_stream;
 mod clients;
 mod disk;
 mod faults;
-mod founding;
 mod health;
 mod instance;
 mod late;
@@ -37,9 +38,10 @@ mod leaders;
 #[path = "../support/links.rs"]
 #[allow(unreachable_pub, reason = "other test programs use it as well")]
 mod links;
-mod liveness;
 mod log_store;
 mod lost_disks;
+mod mailbox;
+mod manual;
 mod members;
 #[path = "../model/mirror.rs"]
 mod mirror;
@@ -47,22 +49,20 @@ mod mixed;
 mod network;
 mod oracle;
 mod outages;
-mod page;
-mod people;
 mod pipe;
 mod planted;
 mod plays;
-mod post;
+mod protocol_2;
+mod recovery;
 mod restore;
 mod rooms;
 mod run;
+mod sim_client;
 #[path = "../support/sim_disk/mod.rs"]
 mod sim_disk;
-mod talkers;
 #[path = "../model/told/mod.rs"]
 mod told;
 mod trace;
-mod visit;
 mod watcher;
 mod witness;
 mod world;
@@ -77,9 +77,9 @@ use std::{
 use tokio::time::Instant;
 
 use chance::Chance;
-use oracle::Figures;
+use oracle::Stats;
 use planted::Planted;
-use run::{Outcome, Play, run};
+use run::{Outcome, Scenario, run};
 
 /// How many seeds the test `seeds` runs by default, and the minimum for a run from a random seed.
 const SEEDS_QUICK: u64 = 3;
@@ -125,7 +125,8 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
     }
 }
 
-/// Fixed seeds, so that the amount of work asserted is the same on every machine and in every run.
+/// Runs the random scenario. By default the seeds are fixed, so that the asserted numbers of
+/// crashes and links are the same on every machine.
 #[test]
 #[ignore = "slow"]
 fn seeds() {
@@ -148,7 +149,7 @@ fn explore(first: Option<u64>, budget: Duration) {
 }
 
 /// Fails if the runs did too little for their success to mean anything.
-fn assert_coverage(all: &[Figures], seeds: u64) {
+fn assert_coverage(all: &[Stats], seeds: u64) {
     assert!(all.len() as u64 >= seeds, "only {} seeds", all.len());
     let crashes: u64 = all.iter().map(|it| it.crashes).sum();
     let links: u64 = all.iter().map(|it| it.links).sum();
@@ -157,7 +158,7 @@ fn assert_coverage(all: &[Figures], seeds: u64) {
 }
 
 /// Runs `count` seeds from `first` on, however long that takes, and more while the budget lasts.
-fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
+fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
     let begun = emnetchain::clock::now();
     let next = AtomicU64::new(0);
     let failed = AtomicBool::new(false);
@@ -169,22 +170,22 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
                 break;
             }
             let seed = first.wrapping_add(number);
-            let outcome = run(seed, Play::Wild, Planted::Nothing);
+            let outcome = run(seed, Scenario::Wild, Planted::Nothing);
             failed.fetch_or(outcome.failure.is_some(), Ordering::Relaxed);
             assert_passes(seed, &outcome);
-            all.push(outcome.figures);
+            all.push(outcome.stats);
         }
         all
     };
     let workers = thread::available_parallelism().map_or(1, usize::from);
-    let all: Vec<Figures> = thread::scope(|scope| {
+    let all: Vec<Stats> = thread::scope(|scope| {
         let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
         let finished = workers.into_iter().map(|worker| worker.join());
         finished
-            .flat_map(|figures| figures.unwrap_or_else(|why| std::panic::resume_unwind(why)))
+            .flat_map(|stats| stats.unwrap_or_else(|why| std::panic::resume_unwind(why)))
             .collect()
     });
-    let sum = |of: fn(&Figures) -> u64| all.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Stats) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
         "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
          {} disk faults, {} elections, {} snapshots, {} entries, {} links, {} messages",
@@ -207,16 +208,16 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
 /// leader's disk has lost, and its next entries would reuse their log ids.
 #[test]
 #[ignore = "long"]
-fn a_leader_that_comes_back_is_elected_again() {
-    assert_plays(Play::LeaderComesBack, 0..2);
+fn a_restarted_leader_does_not_continue_its_term() {
+    assert_scenario_passes(Scenario::LeaderComesBack, 0..2);
 }
 
 /// Runs a scenario with each of these seeds, and asserts that it passes.
-fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
+fn assert_scenario_passes(scenario: Scenario, seeds: std::ops::Range<u64>) {
     for seed in seeds {
-        let outcome = run(seed, play, Planted::Nothing);
+        let outcome = run(seed, scenario, Planted::Nothing);
         assert!(outcome.failure.is_none(), "seed {seed}: {}\n{:?}", outcome.trace, outcome.failure);
-        eprintln!("{play:?}, seed {seed}: {:?}", outcome.figures);
+        eprintln!("{scenario:?}, seed {seed}: {:?}", outcome.stats);
     }
 }
 
@@ -224,113 +225,113 @@ fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
 #[test]
 #[ignore = "long"]
 fn slow_disks_elect() {
-    assert_plays(Play::SlowDisks, 0..6);
+    assert_scenario_passes(Scenario::SlowDisks, 0..6);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_leader_on_another_continent_is_replaced_and_the_next_one_stays() {
-    assert_plays(Play::FarApart, 0..2);
+    assert_scenario_passes(Scenario::FarApart, 0..2);
 }
 
 #[test]
 #[ignore = "long"]
 fn an_older_copy_is_refused_before_it_votes() {
-    assert_plays(Play::OlderCopy, 0..4);
+    assert_scenario_passes(Scenario::OlderCopy, 0..4);
 }
 
 #[test]
-fn a_list_that_names_a_stranger_is_refused() {
-    assert_plays(Play::Stranger, 0..2);
+fn a_member_list_with_a_foreign_instance_is_refused() {
+    assert_scenario_passes(Scenario::Stranger, 0..2);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_replica_that_differs_leaves_service() {
-    assert_plays(Play::Damaged, 0..3);
+    assert_scenario_passes(Scenario::Damaged, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_leader_that_no_majority_reaches_is_replaced() {
-    assert_plays(Play::LeaderCutOff, 0..3);
+    assert_scenario_passes(Scenario::LeaderCutOff, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_leader_whose_disk_hangs_makes_way() {
-    assert_plays(Play::LeaderHangs, 0..2);
+fn a_leader_whose_disk_hangs_is_replaced_and_exits() {
+    assert_scenario_passes(Scenario::LeaderHangs, 0..2);
 }
 
 #[test]
-fn the_leadership_goes_to_a_voter_that_is_there() {
-    assert_plays(Play::HandsOver, 0..3);
+fn leadership_is_transferred_only_to_a_live_voter() {
+    assert_scenario_passes(Scenario::HandsOver, 0..3);
 }
 
 /// A rolled-back disk is detected only if a member that knows its later state is running. Here none
 /// is, so the histories diverge, and the former leader must notice that when it returns.
 #[test]
-fn one_whose_applied_entries_were_replaced_elsewhere_ends() {
-    assert_plays(Play::Forgotten, 0..4);
+fn an_instance_exits_if_its_applied_entries_were_replaced() {
+    assert_scenario_passes(Scenario::Forgotten, 0..4);
 }
 
 #[test]
 #[ignore = "long"]
-fn those_that_were_given_up_serve_again() {
-    assert_plays(Play::GivenUp, 0..2);
+fn followers_that_were_presumed_dead_serve_again() {
+    assert_scenario_passes(Scenario::GivenUp, 0..2);
 }
 
 #[test]
 fn a_member_that_moves_is_reached() {
-    assert_plays(Play::Moves, 0..3);
+    assert_scenario_passes(Scenario::Moves, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
-    assert_plays(Play::LateRequest, 0..6);
+    assert_scenario_passes(Scenario::LateRequest, 0..6);
 }
 
 #[test]
 fn an_outage_changes_no_order_host_or_membership() {
     let seed = Chance::given_seed().unwrap_or_default();
-    assert_plays(Play::Outages, seed..seed + 1);
+    assert_scenario_passes(Scenario::Outages, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
 fn many_outages_change_no_order_host_or_membership() {
-    assert_plays(Play::Outages, 1..12);
+    assert_scenario_passes(Scenario::Outages, 1..12);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_state_of_a_room_outlasts_leaders_and_hosts() {
     let seed = Chance::given_seed().unwrap_or_default();
-    assert_plays(Play::Rooms, seed..seed + 1);
+    assert_scenario_passes(Scenario::Rooms, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_states_of_many_rooms_outlast_leaders_and_hosts() {
-    assert_plays(Play::Rooms, 1..12);
+    assert_scenario_passes(Scenario::Rooms, 1..12);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
-    assert_plays(Play::Restore, 0..1);
+    assert_scenario_passes(Scenario::Restore, 0..1);
 }
 
 #[test]
 #[ignore = "long"]
 fn two_versions_run_side_by_side_and_the_rules_are_raised() {
-    assert_plays(Play::Mixed, 0..3);
+    assert_scenario_passes(Scenario::Mixed, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_seed_is_one_run() {
-    let [first, second] = [(); 2].map(|()| run(1, Play::Wild, Planted::Nothing));
+fn the_same_seed_gives_the_same_run() {
+    let [first, second] = [(); 2].map(|()| run(1, Scenario::Wild, Planted::Nothing));
     assert_eq!(first.digest, second.digest, "{}\n{}", first.trace, second.trace);
 }

@@ -19,7 +19,7 @@ const INSTANCES_MAX: usize = 7;
 const VOTERS_MAX: usize = 5;
 
 /// This many initial members always stay, because a new instance finds the cluster through them.
-const FOUNDERS_MIN: usize = 2;
+const INITIAL_MEMBERS_MIN: usize = 2;
 
 /// The membership in one log entry.
 #[derive(Clone, Debug, Default)]
@@ -47,14 +47,14 @@ pub(crate) struct Members {
 impl Members {
     /// Records a membership that a leader has written. In Raft it takes effect at once, before it
     /// is committed.
-    pub(crate) fn proposes(&mut self, id: LogId, members: &Membership<u64, Member>) {
+    pub(crate) fn on_propose(&mut self, id: LogId, members: &Membership<u64, Member>) {
         let voters = members.get_joint_config().clone();
         let config = Config { voters, all: members.nodes().map(|(id, _)| *id).collect() };
         self.configs.entry(id.index).or_default().insert(id, config);
     }
 
     /// Records that a membership entry is committed.
-    pub(crate) fn commits(&mut self, id: LogId) {
+    pub(crate) fn on_commit(&mut self, id: LogId) {
         let known = self.configs.get(&id.index).and_then(|configs| configs.get(&id));
         self.committed = known.expect("it was written before").clone();
         self.configs = self.configs.split_off(&(id.index + 1));
@@ -87,29 +87,31 @@ impl Members {
 impl World {
     /// Requests a random membership change: to add a learner, promote it, or remove a member.
     pub(crate) fn change_members(&mut self) {
-        if !self.is_wild {
+        if !self.injects_faults {
             return;
         }
-        self.plan(1_000, 6_000, Event::ChangeMembers);
+        self.schedule(1_000, 6_000, Event::ChangeMembers);
         let members = self.oracle.members();
         let (all, voters) = (members.all(), members.voters());
         let learners: Vec<_> = all.difference(&voters).copied().collect();
-        let founders = all.iter().filter(|id| self.founders.contains(id)).count();
-        let dispensable = |id: &&InstanceId| founders > FOUNDERS_MIN || !self.founders.contains(id);
+        let initial_members = all.iter().filter(|id| self.initial_members.contains(id)).count();
+        let dispensable = |id: &&InstanceId| {
+            initial_members > INITIAL_MEMBERS_MIN || !self.initial_members.contains(id)
+        };
         let removable: Vec<_> = all.iter().filter(dispensable).copied().collect();
-        match self.chance.below(3) {
+        match self.rng.below(3) {
             0 if self.instances.len() < INSTANCES_MAX && all.len() < VOTERS_MAX => {
                 let instance = self.add_instance();
                 let member = Member::at(format!("instance-{}:1", instance.0));
-                self.ask_for(Change::Add { instance, member });
+                self.request_change(Change::Add { instance, member });
             }
             1 if !learners.is_empty() => {
-                let learner = self.chance.pick(&learners);
-                self.ask_for(Change::Promote(learner));
+                let learner = self.rng.pick(&learners);
+                self.request_change(Change::Promote(learner));
             }
             2 if voters.len() > 3 && !removable.is_empty() => {
-                let leaves = self.chance.pick(&removable);
-                self.ask_for(Change::Remove(leaves));
+                let leaves = self.rng.pick(&removable);
+                self.request_change(Change::Remove(leaves));
             }
             _ => {}
         }
@@ -117,7 +119,7 @@ impl World {
 
     /// Requests a change at a random instance. The request may fail; its result only goes into the
     /// trace.
-    pub(crate) fn ask_for(&mut self, change: Change) {
+    pub(crate) fn request_change(&mut self, change: Change) {
         let at = self.any_instance();
         let oracle = self.oracle.clone();
         self.instances[&at].spawn(|cluster| async move {
@@ -129,11 +131,11 @@ impl World {
     /// Handles instances that were just removed from the cluster. Half of them are stopped. The
     /// rest keep running, as when an operator is late.
     pub(crate) fn retire(&mut self) {
-        self.plan(500, 3_000, Event::Retire);
+        self.schedule(500, 3_000, Event::Retire);
         let members = self.oracle.members().all();
         for (id, instance) in &mut self.instances {
-            if instance.belongs(members.contains(id)) && instance.is_running() {
-                let runs_on = self.chance.percent(50);
+            if instance.set_member(members.contains(id)) && instance.is_running() {
+                let runs_on = self.rng.percent(50);
                 let what = if runs_on { "runs on" } else { "is stopped" };
                 self.oracle.note(format!("{id:?} is removed, and {what}"));
                 if !runs_on {

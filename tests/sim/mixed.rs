@@ -30,18 +30,18 @@ impl World {
 /// Replaces the release of one instance after another, and then raises the rules version.
 pub(crate) async fn play(world: &mut World) {
     let some_time = |world: &mut World, least, most| {
-        let time = world.chance.between(least, most);
+        let time = world.rng.between(least, most);
         Duration::from_millis(time)
     };
     let before = some_time(world, 4_000, 8_000);
-    world.pass(before).await;
+    world.run_for(before).await;
     let mut ids = world.ids();
-    world.chance.shuffle(&mut ids);
+    world.rng.shuffle(&mut ids);
     for id in ids {
-        world.ask_for(Change::Upgrade);
+        world.request_change(Change::Upgrade);
         world.install(id, None);
         let pause = some_time(world, 300, 2_500);
-        world.pass(pause).await;
+        world.run_for(pause).await;
     }
     // Also upgrade the instances that were added meanwhile.
     world.shared.newest = None;
@@ -51,14 +51,14 @@ pub(crate) async fn play(world: &mut World) {
         }
     }
     for _ in 0..ASKS_MAX {
-        world.ask_for(Change::Upgrade);
-        world.pass(Duration::from_secs(1)).await;
+        world.request_change(Change::Upgrade);
+        world.run_for(Duration::from_secs(1)).await;
     }
     if world.rules() < Rules::NEWEST {
         // Faults have blocked every attempt.
         world.heal_all();
-        world.pass(Duration::from_secs(5)).await;
-        world.ask_for(Change::Upgrade);
+        world.run_for(Duration::from_secs(5)).await;
+        world.request_change(Change::Upgrade);
         let raised = |world: &World| world.rules() == Rules::NEWEST;
         if !world.wait_for(ENDS_MAX, raised).await {
             return world
@@ -74,13 +74,13 @@ async fn an_older_program_ends(world: &mut World) {
     let members = world.oracle.members().all();
     let members: Vec<_> = members.into_iter().filter(|id| !world.spared.contains(id)).collect();
     let Some(id) = members.first().copied() else { return };
-    world.instances.get_mut(&id).expect("it is there").may_end =
+    world.instances.get_mut(&id).expect("it is there").expected_exit =
         Some("install a newer EMNetChain here");
     world.install(id, Some(Rules::FIRST));
-    let over = |world: &World| world.instances[&id].last_words().is_some();
+    let over = |world: &World| world.instances[&id].exit_message().is_some();
     if !world.wait_for(ENDS_MAX, over).await {
         return world.oracle.fail(format!("U: an older program ends behind a raise: {id:?}"));
     }
     world.install(id, None);
-    world.pass(Duration::from_secs(3)).await;
+    world.run_for(Duration::from_secs(3)).await;
 }

@@ -34,7 +34,7 @@ const TRY_EVERY: Duration = Duration::from_millis(100);
 const GOOD_MS: u64 = 30;
 
 /// One direction between two instances: the sender, then the receiver.
-pub(crate) type Way = (InstanceId, InstanceId);
+pub(crate) type Route = (InstanceId, InstanceId);
 
 /// An accepted connection, and the instance that opened it.
 pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
@@ -44,31 +44,31 @@ pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 pub(crate) struct Network(Arc<Mutex<State>>);
 
 struct State {
-    chance: Chance,
-    delays: BTreeMap<Way, (u64, u64)>,
-    cut: BTreeSet<Way>,
+    rng: Chance,
+    delays: BTreeMap<Route, (u64, u64)>,
+    cut: BTreeSet<Route>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
     /// The new addresses of the instances that have moved.
     addresses: BTreeMap<InstanceId, String>,
     planted: Planted,
-    connections: Vec<(Way, Weak<Pipe>, Weak<Pipe>)>,
+    connections: Vec<(Route, Weak<Pipe>, Weak<Pipe>)>,
 }
 
 impl State {
     /// Draws a delay for a route, in whole milliseconds, which is the resolution of tokio's timers.
-    fn delay(&mut self, way: Way) -> Duration {
-        let (least, most) = self.delays.get(&way).copied().unwrap_or((1, 3));
-        Duration::from_millis(self.chance.between(least, most))
+    fn delay(&mut self, route: Route) -> Duration {
+        let (least, most) = self.delays.get(&route).copied().unwrap_or((1, 3));
+        Duration::from_millis(self.rng.between(least, most))
     }
 
     /// Returns the pipes that carry bytes along a route, whichever side opened their connection.
-    fn pipes(&mut self, way: Way) -> Vec<Arc<Pipe>> {
+    fn pipes(&mut self, route: Route) -> Vec<Arc<Pipe>> {
         self.connections
             .retain(|(_, there, back)| there.strong_count() > 0 || back.strong_count() > 0);
         let pipes = self.connections.iter().filter_map(|((from, to), there, back)| {
-            if (*from, *to) == way {
+            if (*from, *to) == route {
                 there.upgrade()
-            } else if (*to, *from) == way {
+            } else if (*to, *from) == route {
                 back.upgrade()
             } else {
                 None
@@ -80,11 +80,11 @@ impl State {
 
 impl Network {
     /// Creates a network that draws its delays from `rng`.
-    pub(crate) fn new(chance: Chance, planted: Planted) -> Self {
+    pub(crate) fn new(rng: Chance, planted: Planted) -> Self {
         let (delays, cut, listeners) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (addresses, connections) = (BTreeMap::new(), vec![]);
         Self(Arc::new(Mutex::new(State {
-            chance,
+            rng,
             delays,
             cut,
             listeners,
@@ -106,7 +106,7 @@ impl Network {
     /// Returns the transport by which the instance `from` connects to other instances.
     pub(crate) fn transport(&self, from: InstanceId) -> Arc<dyn Transport> {
         let first_addresses = Mutex::default();
-        Arc::new(Reach { network: self.clone(), from, first_addresses })
+        Arc::new(SimTransport { network: self.clone(), from, first_addresses })
     }
 
     /// Registers an instance's listener, which replaces its previous listener.
@@ -117,7 +117,7 @@ impl Network {
     }
 
     /// Resets all connections of a crashed instance, and removes its listener.
-    pub(crate) fn silence(&self, at: InstanceId) {
+    pub(crate) fn disconnect(&self, at: InstanceId) {
         let mut state = self.lock();
         state.listeners.remove(&at);
         state.connections.retain(|((from, to), there, back)| {
@@ -129,44 +129,44 @@ impl Network {
     }
 
     /// Breaks every connection between two instances.
-    pub(crate) fn reset(&self, (a, b): Way) {
+    pub(crate) fn reset(&self, (a, b): Route) {
         let mut state = self.lock();
         let pipes = [state.pipes((a, b)), state.pipes((b, a))].concat();
         pipes.iter().for_each(|pipe| pipe.reset());
     }
 
     /// Cuts a route, or heals it.
-    pub(crate) fn set_cut(&self, way: Way, cut: bool) {
+    pub(crate) fn set_cut(&self, route: Route, cut: bool) {
         let mut state = self.lock();
-        let changed = if cut { state.cut.insert(way) } else { state.cut.remove(&way) };
+        let changed = if cut { state.cut.insert(route) } else { state.cut.remove(&route) };
         if changed {
-            state.pipes(way).iter().for_each(|pipe| pipe.set_cut(cut));
+            state.pipes(route).iter().for_each(|pipe| pipe.set_cut(cut));
         }
     }
 
     /// Whether a route is cut.
-    pub(crate) fn is_cut(&self, way: Way) -> bool {
-        self.lock().cut.contains(&way)
+    pub(crate) fn is_cut(&self, route: Route) -> bool {
+        self.lock().cut.contains(&route)
     }
 
     /// Whether a route is healthy: neither cut nor slow.
-    pub(crate) fn is_good(&self, way: Way) -> bool {
+    pub(crate) fn is_good(&self, route: Route) -> bool {
         let state = self.lock();
-        let most = state.delays.get(&way).map_or(0, |(_, most)| *most);
-        !state.cut.contains(&way) && most <= GOOD_MS
+        let most = state.delays.get(&route).map_or(0, |(_, most)| *most);
+        !state.cut.contains(&route) && most <= GOOD_MS
     }
 
     /// Sets the range of a route's delay, in milliseconds.
-    pub(crate) fn set_delay(&self, way: Way, least: u64, most: u64) {
+    pub(crate) fn set_delay(&self, route: Route, least: u64, most: u64) {
         let mut state = self.lock();
-        state.delays.insert(way, (least, most));
-        for pipe in state.pipes(way) {
-            let delay = state.delay(way);
+        state.delays.insert(route, (least, most));
+        for pipe in state.pipes(route) {
+            let delay = state.delay(route);
             pipe.set_delay(delay);
         }
     }
 
-    async fn connect(self, (from, to): Way, address: String) -> io::Result<End> {
+    async fn connect(self, (from, to): Route, address: String) -> io::Result<End> {
         let deadline = now() + CONNECT_MAX;
         loop {
             let pause = {
@@ -200,14 +200,14 @@ impl Network {
 }
 
 /// One instance's access to the network.
-struct Reach {
+struct SimTransport {
     network: Network,
     from: InstanceId,
     /// The first address that was dialled for each member, for [`Planted::OldAddressKept`].
     first_addresses: Mutex<BTreeMap<InstanceId, String>>,
 }
 
-impl Transport for Reach {
+impl Transport for SimTransport {
     fn connect(
         &self,
         target: InstanceId,

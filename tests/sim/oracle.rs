@@ -20,11 +20,11 @@ use emnetchain::{
 use openraft::{EntryPayload, vote::RaftLeaderId as _};
 
 use crate::{
+    bootstrap::{BootstrapCheck, Loss},
     disk::Disk,
-    founding::{Founding, Loss},
-    leaders::{Leaders, Life},
+    leaders::{Boot, Leaders},
+    mailbox::{Mailbox, Notice},
     members::Members,
-    post::{Letter, Post},
     told::{Seen, Told},
     trace::{Trace, digest},
     watcher::Watcher,
@@ -34,7 +34,7 @@ use crate::{
 const CHECK_EVERY: u64 = 8;
 
 /// The committed entry at one index, and its results in the reference registry.
-struct Known {
+struct CommittedEntry {
     id: LogId,
     /// The digest of the entry.
     digest: u64,
@@ -45,7 +45,7 @@ struct Known {
 
 /// Counts what has happened in a run.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct Stats {
     pub(crate) entries: u64,
     pub(crate) links: u64,
     pub(crate) elections: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Figures {
     /// Disks that were slow, hung or failed.
     pub(crate) disk_faults: u64,
     /// Liveness checks that found a healthy quorum while some other voter was unhealthy.
-    pub(crate) healthy_looks: u64,
+    pub(crate) degraded_checks: u64,
     /// While there was a healthy quorum: the longest wait of a client, and the longest time without
     /// a leader.
     pub(crate) longest_wait_ms: u64,
@@ -72,13 +72,13 @@ pub(crate) struct Figures {
 /// Checks the events of all instances, and keeps the run's trace and first failure.
 pub(crate) struct Oracle {
     disks: Mutex<BTreeMap<InstanceId, Arc<Disk>>>,
-    post: Post,
+    mailbox: Mailbox,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    log: BTreeMap<u64, Known>,
+    log: BTreeMap<u64, CommittedEntry>,
     /// The reference registry, which applies whole entries.
     registry: Registry,
     /// The digest of `registry`.
@@ -92,7 +92,7 @@ struct State {
     leaders: Leaders,
     members: Members,
     votes: BTreeMap<InstanceId, (u64, u64, bool)>,
-    founding: Founding,
+    bootstrap: BootstrapCheck,
     /// The newest rules version that each instance supports.
     programs: BTreeMap<InstanceId, Rules>,
     /// The instance whose registry a scenario has corrupted. Its digests and answers are not
@@ -103,24 +103,24 @@ struct State {
     /// Effects that were carried out: the index of the entry and the number of the effect.
     carried_out: BTreeSet<(u64, usize)>,
     /// Whether the checks of what instances write, apply and answer are switched off.
-    looks_away: bool,
+    checks_disabled: bool,
     is_restored: bool,
     failure: Option<String>,
-    figures: Figures,
+    stats: Stats,
     trace: Trace,
 }
 
-fn require(holds: bool, promise: &str, what: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("{promise}: {}", what())) }
+fn require(holds: bool, property: &str, what: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{property}: {}", what())) }
 }
 
 impl Oracle {
-    pub(crate) fn new(post: Post) -> Arc<Self> {
-        Arc::new(Self { disks: Mutex::default(), post, state: Mutex::default() })
+    pub(crate) fn new(mailbox: Mailbox) -> Arc<Self> {
+        Arc::new(Self { disks: Mutex::default(), mailbox, state: Mutex::default() })
     }
 
     /// Registers the disk of a new instance.
-    pub(crate) fn knows(&self, instance: InstanceId, disk: &Arc<Disk>) {
+    pub(crate) fn register_disk(&self, instance: InstanceId, disk: &Arc<Disk>) {
         self.disks.lock().unwrap().insert(instance, Arc::clone(disk));
     }
 
@@ -138,7 +138,7 @@ impl Oracle {
         let mut state = self.lock();
         state.trace.note(what.clone());
         state.failure.get_or_insert(what);
-        self.post.send(Letter::Failure);
+        self.mailbox.send(Notice::Failure);
     }
 
     /// Returns the first failure, if any.
@@ -153,15 +153,15 @@ impl Oracle {
     }
 
     /// Updates the statistics, and returns them.
-    pub(crate) fn count(&self, change: impl FnOnce(&mut Figures)) -> Figures {
+    pub(crate) fn count(&self, change: impl FnOnce(&mut Stats)) -> Stats {
         let mut state = self.lock();
-        change(&mut state.figures);
-        state.figures
+        change(&mut state.stats);
+        state.stats
     }
 
     /// Records that an instance starts or stops running.
-    pub(crate) fn runs(&self, who: InstanceId, runs: bool) {
-        self.lock().leaders.runs(who, runs);
+    pub(crate) fn set_running(&self, who: InstanceId, runs: bool) {
+        self.lock().leaders.set_running(who, runs);
     }
 
     /// Returns the cluster's membership according to the log.
@@ -175,9 +175,9 @@ impl Oracle {
     }
 
     /// Records that an instance's disk was wiped, or replaced with an older copy.
-    pub(crate) fn loses(&self, who: InstanceId, loss: Loss) {
+    pub(crate) fn on_disk_lost(&self, who: InstanceId, loss: Loss) {
         let mut state = self.lock();
-        state.founding.loses(who, loss);
+        state.bootstrap.on_disk_lost(who, loss);
         state.votes.remove(&who);
     }
 
@@ -188,8 +188,8 @@ impl Oracle {
 
     /// Switches the checks off, for a scenario that makes two histories diverge on purpose and
     /// checks the outcome itself.
-    pub(crate) fn look_away(&self) {
-        self.lock().looks_away = true;
+    pub(crate) fn disable_checks(&self) {
+        self.lock().checks_disabled = true;
     }
 
     /// Whether the registry of an instance was damaged.
@@ -199,30 +199,30 @@ impl Oracle {
 
     /// Returns the instances whose disks hold the bootstrap entry, as far as the oracle knows.
     pub(crate) fn holders(&self) -> BTreeSet<InstanceId> {
-        self.lock().founding.holders()
+        self.lock().bootstrap.holders()
     }
 
     /// Whether the log of an instance was empty when it was last opened.
     pub(crate) fn was_empty(&self, who: InstanceId) -> bool {
-        self.lock().founding.was_empty(who)
+        self.lock().bootstrap.was_empty(who)
     }
 
     /// Records the start of an instance that supports rules versions up to `newest`.
-    pub(crate) fn starts(&self, who: InstanceId, newest: Rules) {
-        self.lock().watcher.starts(who);
+    pub(crate) fn on_start(&self, who: InstanceId, newest: Rules) {
+        self.lock().watcher.on_start(who);
         self.lock().programs.insert(who, newest);
     }
 
     /// Records that an instance has opened its log, and whether that was empty.
-    pub(crate) fn opens(&self, who: InstanceId, is_empty: bool) {
-        self.lock().founding.opens(who, is_empty);
+    pub(crate) fn on_log_opened(&self, who: InstanceId, is_empty: bool) {
+        self.lock().bootstrap.on_log_opened(who, is_empty);
     }
 
     /// Records that a backup is restored. The committed log ends here, so only the watcher's checks
     /// continue.
-    pub(crate) fn restores(&self) {
+    pub(crate) fn on_restore(&self) {
         let mut state = self.lock();
-        (state.looks_away, state.is_restored) = (true, true);
+        (state.checks_disabled, state.is_restored) = (true, true);
         state.watcher.expect_restore();
     }
 
@@ -234,44 +234,44 @@ impl Oracle {
         self.lock().watcher.omits = true;
     }
 
-    fn judge(&self, judgement: impl FnOnce(&mut State) -> Result<(), String>) {
-        let judged = {
+    fn run_check(&self, check: impl FnOnce(&mut State) -> Result<(), String>) {
+        let result = {
             let mut state = self.lock();
-            if state.looks_away { Ok(()) } else { judgement(&mut state) }
+            if state.checks_disabled { Ok(()) } else { check(&mut state) }
         };
-        judged.unwrap_or_else(|failure| self.fail(failure));
+        result.unwrap_or_else(|failure| self.fail(failure));
     }
 
     /// Checks a vote that an instance has stored.
-    pub(crate) fn votes(&self, who: InstanceId, vote: &Vote) {
+    pub(crate) fn on_vote(&self, who: InstanceId, vote: &Vote) {
         let is = (vote.leader_id.term(), *vote.leader_id.node_id(), vote.committed);
-        self.judge(|state| {
-            state.founding.votes(who)?;
+        self.run_check(|state| {
+            state.bootstrap.on_vote(who)?;
             let was = state.votes.insert(who, is).unwrap_or_default();
-            state.leaders.votes((is.0, is.1));
+            state.leaders.on_vote((is.0, is.1));
             require(is >= was, "S14: a vote never goes back", || format!("{who:?} {was:?} {is:?}"))
         });
     }
 
     /// Checks entries that an instance appends to its log, after the entry `before`.
-    pub(crate) fn appends(&self, life: Life, mut before: Option<LogId>, entries: &[Entry]) {
-        self.judge(|state| {
+    pub(crate) fn on_append(&self, boot: Boot, mut before: Option<LogId>, entries: &[Entry]) {
+        self.run_check(|state| {
             for entry in entries {
                 if entry.log_id.index == 0
-                    && state.founding.writes(life.0, digest(&entry.payload))?
+                    && state.bootstrap.on_write(boot.0, digest(&entry.payload))?
                 {
-                    state.begin_again();
+                    state.reset();
                 }
                 if let EntryPayload::Normal(proposal) = &entry.payload {
-                    state.may_raise(proposal)?;
+                    state.check_raise(proposal)?;
                 }
                 if let EntryPayload::Membership(members) = &entry.payload {
-                    state.members.proposes(entry.log_id, members);
+                    state.members.on_propose(entry.log_id, members);
                 }
-                if state.leaders.writes(life, before, entry)? {
-                    state.figures.elections += 1;
+                if state.leaders.on_write(boot, before, entry)? {
+                    state.stats.elections += 1;
                     let leader = entry.log_id.committed_leader_id();
-                    state.trace.note(format!("{life:?} leads as {leader}"));
+                    state.trace.note(format!("{boot:?} leads as {leader}"));
                 }
                 before = Some(entry.log_id);
             }
@@ -280,14 +280,14 @@ impl Oracle {
     }
 
     /// Checks an entry that an instance has applied, and the instance's registry after it.
-    pub(crate) fn applied(&self, who: InstanceId, entry: &Entry, view: &RegistryView) {
+    pub(crate) fn on_applied(&self, who: InstanceId, entry: &Entry, view: &RegistryView) {
         let (index, entry_digest) = (entry.log_id.index, digest(entry));
         if self.lock().is_restored {
-            let judged = self.lock().watcher.applied(who, index, view);
-            return judged.unwrap_or_else(|failure| self.fail(failure));
+            let result = self.lock().watcher.on_applied(who, index, view);
+            return result.unwrap_or_else(|failure| self.fail(failure));
         }
         let image = view.digest().digest;
-        self.judge(|state| {
+        self.run_check(|state| {
             if state.log.contains_key(&index) {
                 let known = &state.log[&index];
                 let same = known.id == entry.log_id && known.digest == entry_digest;
@@ -320,14 +320,14 @@ impl Oracle {
                     format!("{who:?} at {index}")
                 })?;
             }
-            state.watcher.applied(who, index, view)
+            state.watcher.on_applied(who, index, view)
         });
     }
 
     /// Checks an effect that an instance passes to a session: it must belong to the committed entry
     /// at `index`, and must not have been passed on before.
-    pub(crate) fn tells(&self, who: InstanceId, index: u64, effect: &Effect) {
-        self.judge(|state| {
+    pub(crate) fn on_effect(&self, who: InstanceId, index: u64, effect: &Effect) {
+        self.run_check(|state| {
             if state.excused == Some(who) {
                 return Ok(());
             }
@@ -342,22 +342,22 @@ impl Oracle {
                 format!("S1: what the log says is told, and once: {who:?} at {index}: {effect:?}")
             })?;
             state.carried_out.insert(at);
-            state.figures.told += 1;
+            state.stats.told += 1;
             Ok(())
         });
     }
 
     /// Checks that an instance has passed on all effects of an entry that concern the sessions of
     /// its current incarnation (L2).
-    pub(crate) fn has_told(&self, who: InstanceId, life: Incarnation, index: u64) {
-        self.judge(|state| {
+    pub(crate) fn on_effects_done(&self, who: InstanceId, incarnation: Incarnation, index: u64) {
+        self.run_check(|state| {
             let Some(known) = state.log.get(&index) else { return Ok(()) };
             if state.excused == Some(who) {
                 return Ok(());
             }
             let missing = known.effects.iter().enumerate().find(|(n, effect)| {
                 let session = effect.session();
-                let is_its = session.instance == who && session.incarnation == life;
+                let is_its = session.instance == who && session.incarnation == incarnation;
                 is_its && !state.carried_out.contains(&(index, *n))
             });
             require(missing.is_none(), "L2: every caller that waits is told", || {
@@ -369,23 +369,23 @@ impl Oracle {
 
 impl State {
     /// Resets the oracle when no disk remembers the old cluster, and a new cluster is bootstrapped.
-    fn begin_again(&mut self) {
+    fn reset(&mut self) {
         self.leaders.forget();
         *self = Self {
-            founding: std::mem::take(&mut self.founding),
+            bootstrap: std::mem::take(&mut self.bootstrap),
             leaders: std::mem::take(&mut self.leaders),
-            figures: self.figures,
+            stats: self.stats,
             trace: std::mem::take(&mut self.trace),
             failure: self.failure.take(),
             programs: std::mem::take(&mut self.programs),
-            watcher: self.watcher.anew(),
+            watcher: self.watcher.fresh(),
             ..Self::default()
         };
     }
 
     /// Checks that a proposal raises the rules version only if every member supports the new
     /// version.
-    fn may_raise(&self, proposal: &Proposal) -> Result<(), String> {
+    fn check_raise(&self, proposal: &Proposal) -> Result<(), String> {
         let raised = proposal.commands.iter().find_map(|command| match command {
             Command::Raise { rules } if *rules > self.registry.rules() => Some(*rules),
             _ => None,
@@ -400,10 +400,10 @@ impl State {
 
     /// Checks that a proposal has no command that needs a newer rules version than the cluster
     /// uses.
-    fn is_in_force(&self, proposal: &Proposal) -> Result<(), String> {
+    fn check_rules_in_force(&self, proposal: &Proposal) -> Result<(), String> {
         let early = proposal.commands.iter().find(|it| it.rules() > self.registry.rules());
-        let promise = "U: nothing of newer rules is written before they are in force";
-        require(early.is_none(), promise, || format!("{early:?}"))
+        let property = "U: nothing of newer rules is written before they are in force";
+        require(early.is_none(), property, || format!("{early:?}"))
     }
 
     /// Applies a newly committed entry to the reference registries.
@@ -421,12 +421,12 @@ impl State {
                 self.running.follow(&self.registry.take_changed(), self.registry.image());
             }
             EntryPayload::Normal(proposal) => {
-                self.is_in_force(proposal)?;
-                self.leaders.stamps(entry.log_id, proposal, &self.registry)?;
+                self.check_rules_in_force(proposal)?;
+                self.leaders.check_timestamp(entry.log_id, proposal, &self.registry)?;
                 let applied = self.registry.apply(proposal);
                 self.running.follow(&self.registry.take_changed(), self.registry.image());
                 self.count_links(&applied);
-                self.take_in(proposal, &applied)?;
+                self.check_commands(proposal, &applied)?;
                 effects = applied.effects;
             }
             EntryPayload::Membership(members) => {
@@ -434,26 +434,26 @@ impl State {
                     let named = members.nodes().map(|(id, node)| (InstanceId(*id), node.store));
                     registry.members_changed(index, named);
                 }
-                self.members.commits(entry.log_id);
-                self.figures.changes += 1;
+                self.members.on_commit(entry.log_id);
+                self.stats.changes += 1;
             }
         }
         let image = self.running.digest(&self.registry.image().meta);
         let digest = digest(entry);
-        self.log.insert(index, Known { id: entry.log_id, digest, image, effects });
-        self.leaders.commits(entry.log_id);
-        self.figures.entries += 1;
+        self.log.insert(index, CommittedEntry { id: entry.log_id, digest, image, effects });
+        self.leaders.on_commit(entry.log_id);
+        self.stats.entries += 1;
         Ok(())
     }
 
     fn count_links(&mut self, applied: &Applied) {
         let is_link = |note: &&Note| matches!(note.what, What::Linked { .. } | What::Paired { .. });
-        self.figures.links += applied.notes.iter().filter(is_link).count() as u64;
+        self.stats.links += applied.notes.iter().filter(is_link).count() as u64;
     }
 
     /// Applies a proposal one command at a time, and checks the invariants on the clients' answers
     /// after each command. The effects must equal those of the whole batch (S11).
-    fn take_in(&mut self, proposal: &Proposal, applied: &Applied) -> Result<(), String> {
+    fn check_commands(&mut self, proposal: &Proposal, applied: &Applied) -> Result<(), String> {
         let takes_effect = applied.verdict == Verdict::Applied && !proposal.commands.is_empty();
         let commands = if takes_effect { &proposal.commands[..] } else { &[Command::Tick] };
         let mut effects = Vec::new();

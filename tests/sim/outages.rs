@@ -13,7 +13,7 @@ use emnetchain::{
 };
 use serde_json::{Value, json};
 
-use crate::{faults::Fault, now_ms, people::Person, visit::Visit, world::World};
+use crate::{client_stream::ClientEnd, faults::Fault, now_ms, sim_client::SimClient, world::World};
 
 const STEP: Duration = Duration::from_millis(50);
 
@@ -43,11 +43,11 @@ struct LinkEnd {
 
 /// A simulated protocol 2 client with the real client's timers.
 pub(crate) struct Node {
-    person: Person,
+    client: SimClient,
     seq: u64,
-    connection: Option<(u64, Visit)>,
+    connection: Option<(u64, ClientEnd)>,
     /// The connection that got MOVE stays open, and unread, until the next WELCOME.
-    previous: Option<Visit>,
+    previous: Option<ClientEnd>,
     pub(crate) is_welcomed: bool,
     /// The instance and the number of its latest connection.
     pub(crate) at: Option<(InstanceId, u64)>,
@@ -61,10 +61,10 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(person: Person) -> Self {
+    pub(crate) fn new(client: SimClient) -> Self {
         let (connection, previous, links) = (None, None, [None; 2]);
         Self {
-            person,
+            client,
             seq: 0,
             connection,
             previous,
@@ -78,27 +78,29 @@ impl Node {
     }
 
     pub(crate) fn send(&self, message: &Value) {
-        self.connection.iter().for_each(|(_, visit)| visit.say(format!("{message}\n")));
+        self.connection.iter().for_each(|(_, stream)| stream.send(format!("{message}\n")));
     }
 
     fn connect(&mut self, world: &mut World) {
         let mut ids = world.ids();
-        world.chance.shuffle(&mut ids);
-        let source = self.person.source();
+        world.rng.shuffle(&mut ids);
+        let source = self.client.source();
         self.connection = ids.into_iter().find_map(|id| {
-            world.visit(id, Protocol::Chain, source).inspect(|it| self.at = Some((id, it.0)))
+            world
+                .open_connection(id, Protocol::Chain, source)
+                .inspect(|it| self.at = Some((id, it.0)))
         });
-        let Some((number, visit)) = &self.connection else { return self.back_off(world) };
+        let Some((number, stream)) = &self.connection else { return self.back_off(world) };
         world.inboxes.insert(*number, Inbox::default());
         self.seq += 1;
-        visit.say(self.person.sign_in(&format!("{:0>22}", self.person.number), self.seq));
+        stream.send(self.client.v2_connect(&format!("{:0>22}", self.client.number), self.seq));
         self.due = now_ms() + WELCOME_TIMEOUT;
     }
 
     fn back_off(&mut self, world: &mut World) {
-        self.connection.take().into_iter().for_each(|(_, visit)| visit.close());
-        let longest = world.chance.pick(&[500, 2_000, BACKOFF_MAX]);
-        (self.is_welcomed, self.due) = (false, now_ms() + world.chance.between(0, longest));
+        self.connection.take().into_iter().for_each(|(_, stream)| stream.close());
+        let longest = world.rng.pick(&[500, 2_000, BACKOFF_MAX]);
+        (self.is_welcomed, self.due) = (false, now_ms() + world.rng.between(0, longest));
     }
 
     fn next_message(&self, world: &mut World) -> Option<Value> {
@@ -112,7 +114,7 @@ impl Node {
         match message["msg"].as_str().unwrap() {
             "WELCOME" => {
                 self.is_welcomed = true;
-                self.previous.take().into_iter().for_each(Visit::close);
+                self.previous.take().into_iter().for_each(ClientEnd::close);
             }
             "CONNECT" => {
                 let number = message["link"].as_u64().unwrap();
@@ -125,7 +127,7 @@ impl Node {
             "NONE" => *end = None,
             "PROBE" => self.send(&json!({"msg": "PING"})),
             "MOVE" => {
-                self.previous = self.connection.take().map(|(_, visit)| visit);
+                self.previous = self.connection.take().map(|(_, stream)| stream);
                 self.back_off(world);
             }
             _ => {}
@@ -137,7 +139,7 @@ impl Node {
             return;
         }
         while let Some(message) = self.next_message(world) {
-            world.oracle.note(format!("{} hears {message}", self.person.number));
+            world.oracle.note(format!("{} hears {message}", self.client.number));
             self.handle(&message, world);
         }
         let is_due = self.due <= now_ms();
@@ -180,7 +182,7 @@ pub(crate) struct Room {
 
 impl Room {
     pub(crate) async fn step(&mut self, world: &mut World) {
-        world.pass(STEP).await;
+        world.run_for(STEP).await;
         self.nodes.iter_mut().for_each(|node| node.step(world));
         for index in 1..self.nodes.len() {
             let [left, right] = self.nodes.get_disjoint_mut([index - 1, index]).unwrap();
@@ -194,12 +196,12 @@ impl Room {
         }
         let found = world.oracle.read(standing);
         if let Some(expected) = self.expected.as_ref().filter(|it| **it != found) {
-            let promise = "I10: an outage changes no order, host or membership";
-            world.oracle.fail(format!("{promise}: {expected:?} became {found:?}"));
+            let property = "I10: an outage changes no order, host or membership";
+            world.oracle.fail(format!("{property}: {expected:?} became {found:?}"));
         }
     }
 
-    pub(crate) async fn pass(&mut self, world: &mut World, ms: u64) {
+    pub(crate) async fn run_for_ms(&mut self, world: &mut World, ms: u64) {
         let end = now_ms() + ms;
         while now_ms() < end && world.oracle.failure().is_none() {
             self.step(world).await;
@@ -225,19 +227,19 @@ impl Room {
     /// Breaks about 80 % of the links, as if they were relayed. The rest stand for direct links.
     pub(crate) fn break_links(&mut self, world: &mut World) {
         let heads = self.nodes.iter().filter_map(|node| node.links[1]);
-        self.broken.extend(heads.map(|end| end.number).filter(|_| world.chance.percent(80)));
+        self.broken.extend(heads.map(|end| end.number).filter(|_| world.rng.percent(80)));
         let ends = self.nodes.iter_mut().flat_map(|node| &mut node.links).flatten();
         for end in ends.filter(|end| self.broken.contains(&end.number)) {
-            let lost_at = now_ms() + RELAYED_TIMEOUT - world.chance.between(0, 500);
+            let lost_at = now_ms() + RELAYED_TIMEOUT - world.rng.between(0, 500);
             (end.is_up, end.lost_at) = (false, Some(lost_at));
         }
     }
 }
 
-/// Returns one, two or all of the instances, in the order in which they start again.
+/// Picks `count` random instances to kill, in the order in which they restart.
 fn victims(world: &mut World, count: usize) -> Vec<InstanceId> {
     let mut ids = world.ids();
-    world.chance.shuffle(&mut ids);
+    world.rng.shuffle(&mut ids);
     ids.truncate(count);
     ids
 }
@@ -248,31 +250,31 @@ pub(crate) async fn play(world: &mut World) {
         return;
     }
     // Stop the probers, which would only slow the run.
-    world.forget_plans();
+    world.clear_schedule();
     let mut room = Room::default();
     // Clients with these numbers announce the `probe` capability; multiples of 3 do not.
-    for number in [1, 2, 4, 5, 7].into_iter().take(world.chance.pick(&[1, 2, 4, 5, 5, 5])) {
-        room.nodes.push(Node::new(Person::talker(number)));
+    for number in [1, 2, 4, 5, 7].into_iter().take(world.rng.pick(&[1, 2, 4, 5, 5, 5])) {
+        room.nodes.push(Node::new(SimClient::new_v2(number)));
         room.wait_until_whole(world).await;
     }
     room.expected = Some(world.oracle.read(standing));
     let mut counts = [1, 2, 3];
-    world.chance.shuffle(&mut counts);
+    world.rng.shuffle(&mut counts);
     for count in counts {
         let victims = victims(world, count);
         world.oracle.note(format!("{victims:?} are killed; {:?} leads", world.leader()));
         victims.iter().for_each(|id| _ = world.crash(*id));
         room.break_links(world);
-        let outage = world.chance.between(2_000, 25_000);
-        room.pass(world, outage).await;
+        let outage = world.rng.between(2_000, 25_000);
+        room.run_for_ms(world, outage).await;
         for id in victims {
             world.heal(Fault::Down(id));
-            let pause = world.chance.pick(&[0, 0, 1_000, 5_000]);
-            room.pass(world, pause).await;
+            let pause = world.rng.pick(&[0, 0, 1_000, 5_000]);
+            room.run_for_ms(world, pause).await;
         }
         room.wait_until_whole(world).await;
         // The next outage often finds links that were only just repaired.
-        let pause = world.chance.pick(&[1_000, 1_000, 1_000, 16_000]);
-        room.pass(world, pause).await;
+        let pause = world.rng.pick(&[1_000, 1_000, 1_000, 16_000]);
+        room.run_for_ms(world, pause).await;
     }
 }

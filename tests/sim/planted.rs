@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::run::{Play, run};
+use crate::run::{Scenario, run};
 
 /// A bug that is injected on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) enum Planted {
     AnswerBeforeCommit,
     /// A retried batch loses its number, so it can be applied twice.
     AppliedTwice,
-    /// Each replica applies entries with a time of its own.
+    /// Each replica applies entries with its own clock, instead of their timestamps.
     ClockInApply,
     /// Log time advances while the leader is paused.
     ClockRunsInPauses,
@@ -60,7 +60,7 @@ pub(crate) enum Planted {
     NamesNotSynced,
     /// An old release claims to support the newest rules version.
     NewerRulesClaimed,
-    /// The cluster stays at rules version 5, which believes every report after an outage.
+    /// The cluster stays at rules version 5, which excuses no member after an outage (rule 29).
     NobodyExcused,
     /// SUSPECT has the number of an older link.
     NumbersMixed,
@@ -111,14 +111,14 @@ const SEEDS_MAX: u64 = 20;
 /// The scenario and seeds with which a planted bug is searched for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Search {
-    play: Play,
+    scenario: Scenario,
     /// The first seed.
     seed: u64,
 }
 
 impl fmt::Display for Search {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}, {}", self.play, self.seed)
+        write!(f, "{:?}, {}", self.scenario, self.seed)
     }
 }
 
@@ -126,50 +126,54 @@ impl fmt::Display for Search {
 type Verdict = Arc<OnceLock<Option<String>>>;
 
 /// Caches the results of runs without a planted bug, because many tests need the same run.
-static SOUND: Mutex<BTreeMap<(u64, Play), Verdict>> = Mutex::new(BTreeMap::new());
+static CLEAN_RUNS: Mutex<BTreeMap<(u64, Scenario), Verdict>> = Mutex::new(BTreeMap::new());
 
 /// Asserts that a seed passes without a planted bug, which shows that the bug caused the failure.
-fn assert_sound(seed: u64, play: Play) {
-    let known = Arc::clone(SOUND.lock().unwrap().entry((seed, play)).or_default());
-    let failure = known.get_or_init(|| run(seed, play, Planted::Nothing).failure);
-    assert_eq!(failure, &None, "seed {seed} of {play:?} fails without a mistake");
+fn assert_passes_without_bug(seed: u64, scenario: Scenario) {
+    let known = Arc::clone(CLEAN_RUNS.lock().unwrap().entry((seed, scenario)).or_default());
+    let failure = known.get_or_init(|| run(seed, scenario, Planted::Nothing).failure);
+    assert_eq!(failure, &None, "seed {seed} of {scenario:?} fails without a mistake");
 }
 
 /// Returns the CPU time that this thread has used.
-fn busy() -> Duration {
+fn thread_cpu_time() -> Duration {
     let told = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let first = told.split(' ').next().and_then(|ns| ns.parse().ok());
     Duration::from_nanos(first.unwrap_or_default())
 }
 
-fn assert_found(planted: Planted, Search { play, seed }: Search, promise: &str) {
-    let begun = busy();
+fn assert_found(planted: Planted, Search { scenario, seed }: Search, property: &str) {
+    let begun = thread_cpu_time();
     let found = (seed..seed + SEEDS_MAX).find_map(|seed| {
-        let outcome = run(seed, play, planted);
-        outcome.failure.map(|failure| (seed, failure, outcome.figures.virtual_ms))
+        let outcome = run(seed, scenario, planted);
+        outcome.failure.map(|failure| (seed, failure, outcome.stats.virtual_ms))
     });
     let (found, failure, virtual_ms) = found.unwrap_or_else(|| panic!("{planted:?} is not found"));
-    let is_it = promise.split(" or ").any(|promise| failure.starts_with(promise));
+    let is_it = property.split(" or ").any(|property| failure.starts_with(property));
     assert!(is_it, "{planted:?} is found as {failure}");
-    let (took, seeds) = (busy() - begun, found + 1 - seed);
+    let (took, seeds) = (thread_cpu_time() - begun, found + 1 - seed);
     eprintln!("{planted:?}: {seeds} from {seed}, {took:?}, at {virtual_ms} ms: {failure}");
-    assert_sound(found, play);
+    assert_passes_without_bug(found, scenario);
 }
 
 /// Declares a test for each row: the test's name, the bug, the scenario, the first seed, and the
 /// start of the expected failure message. Alternative messages are separated by " or ".
 macro_rules! found {
-    ($($test:ident $planted:ident $play:ident $seed:literal $promise:literal)*) => {
+    ($($test:ident $planted:ident $scenario:ident $seed:literal $property:literal)*) => {
         /// Every planted bug, with where it is searched for and the failure that it must cause.
         pub(crate) const TABLE: &[(Planted, Search, &str)] = &[
-            $((Planted::$planted, Search { play: Play::$play, seed: $seed }, $promise)),*
+            $((
+                Planted::$planted,
+                Search { scenario: Scenario::$scenario, seed: $seed },
+                $property,
+            )),*
         ];
 
         $(#[test]
         #[ignore = "long"]
         fn $test() {
-            let search = Search { play: Play::$play, seed: $seed };
-            assert_found(Planted::$planted, search, $promise);
+            let search = Search { scenario: Scenario::$scenario, seed: $seed };
+            assert_found(Planted::$planted, search, $property);
         })*
     };
 }

@@ -17,9 +17,9 @@ use emnetchain::{
 };
 
 use crate::{
+    bootstrap::Loss,
     disk::DIRS,
     faults::{Fault, both},
-    founding::Loss,
     now,
     sim_disk::Pace,
     world::{Event, World},
@@ -37,8 +37,8 @@ const fn ms(ms: u64) -> Duration {
 
 impl World {
     /// Runs the simulation for this much virtual time.
-    pub(crate) async fn pass(&mut self, time: Duration) {
-        self.go_on_until(now() + time).await;
+    pub(crate) async fn run_for(&mut self, time: Duration) {
+        self.run_until(now() + time).await;
     }
 
     /// Runs the simulation until a condition holds. Returns false if that takes longer than `most`,
@@ -49,7 +49,7 @@ impl World {
             if now() >= end || self.oracle.failure().is_some() {
                 return false;
             }
-            self.pass(ms(50)).await;
+            self.run_for(ms(50)).await;
         }
         true
     }
@@ -67,23 +67,23 @@ impl World {
     /// Returns the leader, and the other instances in random order.
     pub(crate) fn roles(&mut self) -> (InstanceId, Vec<InstanceId>) {
         let mut others = self.ids();
-        self.chance.shuffle(&mut others);
+        self.rng.shuffle(&mut others);
         let leader = self.leader().unwrap_or(others[0]);
         others.retain(|id| *id != leader);
         (leader, others)
     }
 
     /// Waits until an instance has exited with its expected error, and otherwise fails `property`.
-    async fn ends(&mut self, id: InstanceId, promise: &str) {
-        let over = |world: &Self| world.instances[&id].last_words().is_some();
+    async fn expect_exit(&mut self, id: InstanceId, property: &str) {
+        let over = |world: &Self| world.instances[&id].exit_message().is_some();
         if !self.wait_for(ENDS_MAX, over).await {
-            self.oracle.fail(format!("{promise}: {id:?} runs on"));
+            self.oracle.fail(format!("{property}: {id:?} runs on"));
         }
     }
 
     fn cut_pairs(&mut self, pairs: &[(InstanceId, InstanceId)]) {
-        for way in pairs.iter().copied().flat_map(both) {
-            self.network.set_cut(way, true);
+        for route in pairs.iter().copied().flat_map(both) {
+            self.network.set_cut(route, true);
         }
     }
 }
@@ -91,11 +91,11 @@ impl World {
 /// Crashes the leader 20 times, and restarts it before the followers notice.
 pub(crate) async fn leader_comes_back(world: &mut World) {
     for _ in 0..20 {
-        world.pass(ms(700)).await;
+        world.run_for(ms(700)).await;
         if let Some(leader) = world.leader() {
             world.crash(leader);
         }
-        world.pass(ms(20)).await;
+        world.run_for(ms(20)).await;
         world.restart_all();
     }
 }
@@ -103,7 +103,7 @@ pub(crate) async fn leader_comes_back(world: &mut World) {
 /// Every sync takes 150 or 500 ms, and the leader crashes five times. A leader must be elected in
 /// time after each start.
 pub(crate) async fn slow_disks(world: &mut World) {
-    let (sync, elected_max) = world.chance.pick(&[(150, 5), (500, 15)]);
+    let (sync, elected_max) = world.rng.pick(&[(150, 5), (500, 15)]);
     let elected_max = Duration::from_secs(elected_max);
     for id in world.ids() {
         world.instances[&id].disk().set_pace("raft", Some(Pace::Slow(sync, sync)));
@@ -115,7 +115,7 @@ pub(crate) async fn slow_disks(world: &mut World) {
                 "slow-disk: with syncs of {sync} ms a leader is elected within {elected_max:?}"
             ));
         }
-        world.pass(Duration::from_secs(1)).await;
+        world.run_for(Duration::from_secs(1)).await;
         let leader = world.leader().unwrap_or(InstanceId(1));
         world.crash(leader);
         world.restart_all();
@@ -126,8 +126,8 @@ pub(crate) async fn slow_disks(world: &mut World) {
 /// be elected within 2.5 s, and must then stay the leader.
 pub(crate) async fn far_apart(world: &mut World) {
     let ids = world.ids();
-    for way in ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to))) {
-        world.network.set_delay(way, 145, 150);
+    for route in ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to))) {
+        world.network.set_delay(route, 145, 150);
     }
     if !world.all_serve().await {
         return;
@@ -140,7 +140,7 @@ pub(crate) async fn far_apart(world: &mut World) {
         }
         let (leader, _) = world.roles();
         world.restart_all();
-        world.pass(Duration::from_secs(5)).await;
+        world.run_for(Duration::from_secs(5)).await;
         if world.leader() != Some(leader) {
             return world.oracle.fail("L4: a leader far away stays one".to_owned());
         }
@@ -156,26 +156,26 @@ pub(crate) async fn older_copy(world: &mut World) {
     }
     let (knows, others) = world.roles();
     let [old, asks] = others[..] else { unreachable!("there are three") };
-    world.pass(ms(700)).await;
+    world.run_for(ms(700)).await;
     world.instances[&old].disk().keep_copy();
-    world.pass(ms(1_500)).await;
+    world.run_for(ms(1_500)).await;
     world.crash(old);
     world.instances[&old].disk().put_copy_back();
-    world.oracle.loses(old, Loss::Older);
-    world.instances.get_mut(&old).expect("it is there").may_end = Some("is an older copy");
+    world.oracle.on_disk_lost(old, Loss::Older);
+    world.instances.get_mut(&old).expect("it is there").expected_exit = Some("is an older copy");
     world.crash(asks);
-    world.pass(ms(50)).await;
+    world.run_for(ms(50)).await;
     world.start(asks);
-    world.pass(ms(1_500)).await;
+    world.run_for(ms(1_500)).await;
     world.cut_pairs(&[(knows, asks)]);
-    for way in both((knows, old)) {
-        world.network.set_delay(way, 150, 150);
+    for route in both((knows, old)) {
+        world.network.set_delay(route, 150, 150);
     }
-    world.pass(ms(500)).await;
+    world.run_for(ms(500)).await;
     world.start(old);
-    world.pass(ms(3_000)).await;
-    world.heal_ways();
-    world.ends(old, "rollback: an older copy is refused").await;
+    world.run_for(ms(3_000)).await;
+    world.heal_routes();
+    world.expect_exit(old, "rollback: an older copy is refused").await;
 }
 
 /// An instance restarts with a member list that names a foreign instance. It must exit.
@@ -187,9 +187,9 @@ pub(crate) async fn stranger(world: &mut World) {
     let instance = world.instances.get_mut(&others[0]).expect("it is there");
     instance.crash();
     instance.list.insert(InstanceId(9), Member::at("instance-9:1".to_owned()));
-    instance.may_end = Some("which was never a member of this cluster");
+    instance.expected_exit = Some("which was never a member of this cluster");
     world.start(others[0]);
-    world.ends(others[0], "member-list: a list that names a stranger is refused").await;
+    world.expect_exit(others[0], "member-list: a list that names a stranger is refused").await;
 }
 
 /// One instance's registry is corrupted in memory. That instance must stop serving, while the other
@@ -199,10 +199,10 @@ pub(crate) async fn damaged(world: &mut World) {
         return;
     }
     let (leader, others) = world.roles();
-    let hurt = world.chance.pick(&[leader, others[0]]);
+    let hurt = world.rng.pick(&[leader, others[0]]);
     world.oracle.excuse(hurt);
     world.instances[&hurt].damage();
-    world.pass(Duration::from_secs(6)).await;
+    world.run_for(Duration::from_secs(6)).await;
     let serving: Vec<_> =
         world.ids().into_iter().filter(|id| world.instances[id].is_serving()).collect();
     if serving.contains(&hurt) {
@@ -219,15 +219,15 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
         return;
     }
     let (leader, others) = world.roles();
-    world.look_on();
+    world.start_liveness_checks();
     let (friend, rest) = others.split_first().expect("there are four");
     let (gone, rest) = rest.split_first().expect("there are three");
     world.oracle.note(format!("{leader:?} reaches {friend:?} only, {gone:?} is down"));
     world.crash(*gone);
     let pairs: Vec<_> = rest.iter().map(|other| (leader, *other)).collect();
     world.cut_pairs(&pairs);
-    world.feel();
-    world.pass(Duration::from_secs(20)).await;
+    world.update_health();
+    world.run_for(Duration::from_secs(20)).await;
     world.heal(Fault::Down(*gone));
 }
 
@@ -239,7 +239,7 @@ pub(crate) async fn moves(world: &mut World) {
     let (leader, others) = world.roles();
     let moved = others[0];
     world.crash(moved);
-    world.pass(LOST_AFTER + ms(500)).await;
+    world.run_for(LOST_AFTER + ms(500)).await;
     let member = Member::at(format!("instance-{}:2", moved.0));
     world.network.move_to(moved, &member.raft_addr);
     let change = Change::Add { instance: moved, member };
@@ -248,7 +248,7 @@ pub(crate) async fn moves(world: &mut World) {
         let changed = cluster.change(change.clone()).await;
         oracle.note(format!("{change:?}: {changed:?}"));
     });
-    world.pass(ms(1_000)).await;
+    world.run_for(ms(1_000)).await;
     world.start(moved);
     let serves = |world: &World| world.instances[&moved].is_serving();
     if !world.wait_for(SERVES_MAX, serves).await {
@@ -259,8 +259,8 @@ pub(crate) async fn moves(world: &mut World) {
 impl World {
     /// Whether the cluster must recover fully after the scenario. It need not if an instance has
     /// exited for good, or was corrupted on purpose.
-    pub(crate) fn comes_right(&self) -> bool {
-        self.instances.values().all(|it| it.last_words().is_none()) && !self.oracle.excuses_any()
+    pub(crate) fn must_recover(&self) -> bool {
+        self.instances.values().all(|it| it.exit_message().is_none()) && !self.oracle.excuses_any()
     }
 }
 
@@ -272,9 +272,9 @@ pub(crate) async fn all_sleep(world: &mut World) {
     for _ in 0..2 {
         let ids = world.ids();
         ids.iter().for_each(|id| world.instances[id].set_paused(true));
-        world.pass(Duration::from_secs(5)).await;
+        world.run_for(Duration::from_secs(5)).await;
         world.heal(Fault::Paused(ids));
-        world.pass(Duration::from_secs(2)).await;
+        world.run_for(Duration::from_secs(2)).await;
     }
 }
 
@@ -287,21 +287,21 @@ pub(crate) async fn answers_lost(world: &mut World) {
     for _ in 0..6 {
         let (leader, others) = world.roles();
         world.network.set_cut((leader, others[0]), true);
-        world.pass(ms(400)).await;
+        world.run_for(ms(400)).await;
         world.network.reset((leader, others[0]));
-        world.heal_ways();
-        world.pass(ms(600)).await;
+        world.heal_routes();
+        world.run_for(ms(600)).await;
     }
 }
 
 impl World {
     /// Starts the checks of L3, without starting random faults.
-    fn look_on(&mut self) {
-        self.forget_plans();
-        self.is_wild = true;
-        self.ids().into_iter().for_each(|id| self.plan(1, 100, Event::Probe(id)));
-        self.plan(1, 1, Event::Look);
-        self.feel();
+    fn start_liveness_checks(&mut self) {
+        self.clear_schedule();
+        self.injects_faults = true;
+        self.ids().into_iter().for_each(|id| self.schedule(1, 100, Event::Probe(id)));
+        self.schedule(1, 1, Event::CheckLiveness);
+        self.update_health();
     }
 }
 
@@ -312,40 +312,40 @@ pub(crate) async fn given_up(world: &mut World) {
         return;
     }
     let (leader, others) = world.roles();
-    world.look_on();
+    world.start_liveness_checks();
     for id in &others {
         let pairs: Vec<_> =
             world.ids().into_iter().filter(|it| it != id).map(|it| (it, *id)).collect();
         world.cut_pairs(&pairs);
-        world.feel();
-        world.pass(LOST_AFTER + Duration::from_secs(2)).await;
-        world.heal_ways();
-        world.feel();
-        world.pass(Duration::from_secs(2)).await;
+        world.update_health();
+        world.run_for(LOST_AFTER + Duration::from_secs(2)).await;
+        world.heal_routes();
+        world.update_health();
+        world.run_for(Duration::from_secs(2)).await;
     }
     world.oracle.note(format!("{leader:?} led while {others:?} were given up"));
-    world.pass(Duration::from_secs(14)).await;
+    world.run_for(Duration::from_secs(14)).await;
 }
 
 /// The leader's disk hangs. The other instances must serve, and the leader must exit.
 pub(crate) async fn leader_hangs(world: &mut World) {
     for id in world.ids() {
         world.crash(id);
-        world.instances.get_mut(&id).expect("it is there").may_end = Some("the disk hangs");
+        world.instances.get_mut(&id).expect("it is there").expected_exit = Some("the disk hangs");
         world.start(id);
     }
     if !world.all_serve().await {
         return;
     }
     let (leader, _) = world.roles();
-    world.look_on();
-    world.pass(ms(500)).await;
+    world.start_liveness_checks();
+    world.run_for(ms(500)).await;
     for dir in DIRS {
         world.instances[&leader].disk().set_pace(dir, Some(Pace::Hangs));
     }
-    world.feel();
-    world.pass(DISK_WAIT_MAX).await;
-    world.ends(leader, "hung-disk: an instance whose disk hangs ends").await;
+    world.update_health();
+    world.run_for(DISK_WAIT_MAX).await;
+    world.expect_exit(leader, "hung-disk: an instance whose disk hangs ends").await;
 }
 
 /// Transfers the leadership while a voter is down. A transfer to that voter must be refused, and a
@@ -370,8 +370,8 @@ pub(crate) async fn hands_over(world: &mut World) {
         matches!(to_gone, Err(ChangeError::Refused(why)) if keeps(why)) && to_any.is_ok()
     });
     if !is_right {
-        let promise = "transfer: the leadership goes to a voter that is there";
-        world.oracle.fail(format!("{promise}: {gone:?} is down: {:?}", answers.get()));
+        let property = "transfer: the leadership goes to a voter that is there";
+        world.oracle.fail(format!("{property}: {gone:?} is down: {:?}", answers.get()));
     }
 }
 
@@ -387,12 +387,12 @@ pub(crate) async fn forgotten(world: &mut World) {
     let [old, away] = others[..] else { unreachable!("there are three") };
     world.crash(away);
     world.instances[&old].disk().keep_copy();
-    world.pass(ms(1_500)).await;
+    world.run_for(ms(1_500)).await;
     for id in [knows, old] {
         world.instances.get_mut(&id).expect("it is there").crash();
     }
     world.instances[&old].disk().put_copy_back();
-    world.oracle.look_away();
+    world.oracle.disable_checks();
     world.start(old);
     world.start(away);
     let serve = |world: &World| [old, away].iter().all(|id| world.instances[id].is_serving());
@@ -400,12 +400,12 @@ pub(crate) async fn forgotten(world: &mut World) {
         return world.oracle.fail("I7: everything comes right: two do not serve".to_owned());
     }
     // Accept any exit message here, because openraft has assertions of its own in debug builds.
-    world.instances.get_mut(&knows).expect("it is there").may_end = Some("");
+    world.instances.get_mut(&knows).expect("it is there").expected_exit = Some("");
     world.start(knows);
-    let promise = "overwrite: what was applied is never another entry";
-    world.ends(knows, promise).await;
-    let words = world.instances[&knows].last_words().unwrap_or_default();
+    let property = "overwrite: what was applied is never another entry";
+    world.expect_exit(knows, property).await;
+    let words = world.instances[&knows].exit_message().unwrap_or_default();
     if !words.contains("two histories were mixed") {
-        world.oracle.fail(format!("{promise}: {knows:?} says {words:?}"));
+        world.oracle.fail(format!("{property}: {knows:?} says {words:?}"));
     }
 }

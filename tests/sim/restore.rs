@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use crate::{
     disk::ROOT,
     outages::{Node, Room},
-    people::Person,
+    sim_client::SimClient,
     world::World,
 };
 
@@ -17,15 +17,15 @@ use crate::{
 const SNAPSHOT_MS: u64 = 10_000;
 
 /// The instance that is restored from the backup.
-const HEIR: InstanceId = InstanceId(4);
+const RESTORED: InstanceId = InstanceId(4);
 
 fn member(id: InstanceId) -> Member {
     Member::at(format!("instance-{}:1", id.0))
 }
 
 async fn join(number: usize, room: &mut Room, world: &mut World) {
-    room.nodes.push(Node::new(Person::talker(number)));
-    room.pass(world, SNAPSHOT_MS).await;
+    room.nodes.push(Node::new(SimClient::new_v2(number)));
+    room.run_for_ms(world, SNAPSHOT_MS).await;
 }
 
 fn copy_onto(disk: &dyn storage::Disk, from: &Path, to: &Path) {
@@ -48,13 +48,13 @@ fn restore(backup: &[u8], world: &mut World) {
     let dir = TempDir::new().unwrap();
     let [file, data] = ["backup", "data"].map(|name| dir.path().join(name));
     fs::write(&file, backup).unwrap();
-    let restored = storage::restore(&file, &data, HEIR, member(HEIR)).unwrap();
+    let restored = storage::restore(&file, &data, RESTORED, member(RESTORED)).unwrap();
     world.shared.cluster = restored.identity.cluster;
-    world.shared.members = BTreeMap::from([(HEIR, member(HEIR))]);
-    world.oracle.restores();
-    world.create_instance(HEIR);
-    copy_onto(&*world.instances[&HEIR].disk().open().1, &data, Path::new(ROOT));
-    world.start(HEIR);
+    world.shared.members = BTreeMap::from([(RESTORED, member(RESTORED))]);
+    world.oracle.on_restore();
+    world.create_instance(RESTORED);
+    copy_onto(&*world.instances[&RESTORED].disk().open().1, &data, Path::new(ROOT));
+    world.start(RESTORED);
 }
 
 pub(crate) async fn play(world: &mut World) {
@@ -72,10 +72,10 @@ pub(crate) async fn play(world: &mut World) {
     world.ids().into_iter().for_each(|id| _ = world.crash(id));
     restore(&backup, world);
 
-    world.wait_for(Duration::from_secs(10), |world| world.instances[&HEIR].is_serving()).await;
+    world.wait_for(Duration::from_secs(10), |world| world.instances[&RESTORED].is_serving()).await;
     for number in [4, 5] {
         let instance = world.add_instance();
-        world.instances[&HEIR].spawn(|cluster| async move {
+        world.instances[&RESTORED].spawn(|cluster| async move {
             cluster.change(Change::Add { instance, member: member(instance) }).await.unwrap();
         });
         join(number, &mut room, world).await;

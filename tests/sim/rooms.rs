@@ -15,8 +15,8 @@ use crate::{
     faults::Fault,
     now_ms,
     outages::{Node, Room},
-    people::Person,
     planted::Planted,
+    sim_client::SimClient,
     world::World,
 };
 
@@ -87,7 +87,7 @@ impl Writer {
         self.read(number, instance, world);
         self.pending.take_if(|_| self.next_at + ANSWER_PATIENCE_MS <= now_ms());
         if let (None, Some(epoch), true) = (&self.pending, self.epoch, self.next_at <= now_ms()) {
-            let (version, mut lines) = self.read[usize::from(world.chance.percent(20))].clone();
+            let (version, mut lines) = self.read[usize::from(world.rng.percent(20))].clone();
             history.requests += 1;
             lines.push((epoch, history.requests));
             let (id, data) = (history.requests, BASE64_STANDARD.encode(json!(lines).to_string()));
@@ -95,7 +95,7 @@ impl Writer {
                 "msg": "SET_STATE", "id": id, "epoch": epoch, "version": version, "data": data,
             });
             self.pending = Some((request, u64::MAX)).filter(|_| lines.len() <= LINES_MAX);
-            self.next_at = now_ms() + world.chance.between(100, 900);
+            self.next_at = now_ms() + world.rng.between(100, 900);
         }
         if let Some((request, sent_on)) = self.pending.as_mut().filter(|it| it.1 != connection) {
             node.send(request);
@@ -126,16 +126,16 @@ pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;
     }
-    world.forget_plans();
+    world.clear_schedule();
     let (mut room, mut history) = (Room::default(), History::default());
     // Clients with these numbers announce the `probe` capability; multiples of 3 do not.
     let mut writers = [1, 2, 4].map(|number| (number, Writer::default()));
     for (number, _) in &writers {
-        room.nodes.push(Node::new(Person::talker(*number)));
+        room.nodes.push(Node::new(SimClient::new_v2(*number)));
         room.wait_until_whole(world).await;
     }
     for round in 0..6 {
-        let (leader, length) = (world.leader(), world.chance.between(4_000, 8_000));
+        let (leader, length) = (world.leader(), world.rng.between(4_000, 8_000));
         let mut fault = None;
         if round % 3 == 1 {
             let host = (0..writers.len()).max_by_key(|at| writers[*at].1.epoch).unwrap();

@@ -16,28 +16,27 @@ use crate::{
     instance::Shared,
     late,
     lost_disks::{self, Case},
+    mailbox::Mailbox,
     mixed,
     network::Network,
     now, now_ms,
-    oracle::{Figures, Oracle},
+    oracle::{Oracle, Stats},
     outages,
     planted::Planted,
-    plays,
-    post::Post,
-    restore, rooms,
+    plays, restore, rooms,
     world::World,
 };
 
 /// How long the recovery may take (I7). It includes detecting a dead instance, the resume grace of
 /// its clients, and the wait for silent clients in a gap.
-const PEACE_MAX: Duration = Duration::from_secs(90);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The interval between two checks of whether the cluster has recovered.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 /// What happens to the cluster in a run. `plays.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Play {
+pub(crate) enum Scenario {
     /// Random faults of every kind, for 15 to 40 s.
     Wild,
     /// The leader repeatedly crashes, and restarts before the followers notice.
@@ -84,7 +83,7 @@ pub(crate) enum Play {
     Restore,
 }
 
-impl Play {
+impl Scenario {
     /// Returns the number of initial instances that the scenario needs, or `None` if any will do.
     fn instances(self) -> Option<u64> {
         match self {
@@ -97,11 +96,11 @@ impl Play {
     }
 
     /// Creates the world in which the scenario starts.
-    fn begin(self, chance: Chance, shared: Shared) -> World {
+    fn begin(self, rng: Chance, shared: Shared) -> World {
         match self {
-            Self::Wild | Self::LeaderComesBack | Self::Mixed => World::new(chance, shared),
-            Self::LostDisks => World::quiet(chance, shared),
-            _ => World::calm(chance, shared),
+            Self::Wild | Self::LeaderComesBack | Self::Mixed => World::new(rng, shared),
+            Self::LostDisks => World::empty(rng, shared),
+            _ => World::without_faults(rng, shared),
         }
     }
 }
@@ -114,12 +113,12 @@ pub(crate) struct Outcome {
     pub(crate) trace: String,
     /// The digest of the whole trace.
     pub(crate) digest: u64,
-    pub(crate) figures: Figures,
+    pub(crate) stats: Stats,
 }
 
 /// Runs a scenario with a seed, and with a planted bug unless that is [`Planted::Nothing`].
-pub(crate) fn run(seed: u64, play: Play, planted: Planted) -> Outcome {
-    on_a_runtime(seed, simulate(Chance::from_seed(seed), play, planted))
+pub(crate) fn run(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
+    on_a_runtime(seed, simulate(Chance::from_seed(seed), scenario, planted))
 }
 
 fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
@@ -129,47 +128,47 @@ fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
     runtime.block_on(playing)
 }
 
-async fn simulate(chance: Chance, play: Play, planted: Planted) -> Outcome {
+async fn simulate(rng: Chance, scenario: Scenario, planted: Planted) -> Outcome {
     begin_time();
-    let mut world = build(chance, play, planted);
-    match play {
-        Play::Wild => {
-            let wild = Duration::from_secs(world.chance.between(15, 40));
-            world.pass(wild).await;
+    let mut world = build(rng, scenario, planted);
+    match scenario {
+        Scenario::Wild => {
+            let wild = Duration::from_secs(world.rng.between(15, 40));
+            world.run_for(wild).await;
         }
-        Play::LeaderComesBack => plays::leader_comes_back(&mut world).await,
-        Play::SlowDisks => plays::slow_disks(&mut world).await,
-        Play::FarApart => plays::far_apart(&mut world).await,
-        Play::OlderCopy => plays::older_copy(&mut world).await,
-        Play::Stranger => plays::stranger(&mut world).await,
-        Play::Damaged => plays::damaged(&mut world).await,
-        Play::LeaderCutOff => plays::leader_cut_off(&mut world).await,
-        Play::Moves => plays::moves(&mut world).await,
-        Play::AllSleep => plays::all_sleep(&mut world).await,
-        Play::AnswersLost => plays::answers_lost(&mut world).await,
-        Play::GivenUp => plays::given_up(&mut world).await,
-        Play::LeaderHangs => plays::leader_hangs(&mut world).await,
-        Play::HandsOver => plays::hands_over(&mut world).await,
-        Play::Forgotten => plays::forgotten(&mut world).await,
-        Play::LateRequest => late::play(&mut world).await,
-        Play::LostDisks => {
-            let case = Case::drawn(&mut world.chance);
+        Scenario::LeaderComesBack => plays::leader_comes_back(&mut world).await,
+        Scenario::SlowDisks => plays::slow_disks(&mut world).await,
+        Scenario::FarApart => plays::far_apart(&mut world).await,
+        Scenario::OlderCopy => plays::older_copy(&mut world).await,
+        Scenario::Stranger => plays::stranger(&mut world).await,
+        Scenario::Damaged => plays::damaged(&mut world).await,
+        Scenario::LeaderCutOff => plays::leader_cut_off(&mut world).await,
+        Scenario::Moves => plays::moves(&mut world).await,
+        Scenario::AllSleep => plays::all_sleep(&mut world).await,
+        Scenario::AnswersLost => plays::answers_lost(&mut world).await,
+        Scenario::GivenUp => plays::given_up(&mut world).await,
+        Scenario::LeaderHangs => plays::leader_hangs(&mut world).await,
+        Scenario::HandsOver => plays::hands_over(&mut world).await,
+        Scenario::Forgotten => plays::forgotten(&mut world).await,
+        Scenario::LateRequest => late::play(&mut world).await,
+        Scenario::LostDisks => {
+            let case = Case::drawn(&mut world.rng);
             lost_disks::play(&mut world, &case).await;
         }
-        Play::Mixed => mixed::play(&mut world).await,
-        Play::Outages => outages::play(&mut world).await,
-        Play::Rooms => rooms::play(&mut world).await,
-        Play::Restore => restore::play(&mut world).await,
+        Scenario::Mixed => mixed::play(&mut world).await,
+        Scenario::Outages => outages::play(&mut world).await,
+        Scenario::Rooms => rooms::play(&mut world).await,
+        Scenario::Restore => restore::play(&mut world).await,
     }
-    finish(world, !matches!(play, Play::LostDisks | Play::Restore)).await
+    finish(world, !matches!(scenario, Scenario::LostDisks | Scenario::Restore)).await
 }
 
 /// Runs one case of lost disks.
 pub(crate) fn run_case(number: u64, case: &Case) -> Outcome {
     let playing = async {
         begin_time();
-        let chance = Chance::from_seed(number);
-        let mut world = build(chance, Play::LostDisks, Planted::Nothing);
+        let rng = Chance::from_seed(number);
+        let mut world = build(rng, Scenario::LostDisks, Planted::Nothing);
         lost_disks::play(&mut world, case).await;
         finish(world, false).await
     };
@@ -178,53 +177,53 @@ pub(crate) fn run_case(number: u64, case: &Case) -> Outcome {
 
 /// Ends a run. With `checks_recovery`, it first heals all faults and checks that the cluster
 /// recovers.
-async fn finish(mut world: World, in_peace: bool) -> Outcome {
+async fn finish(mut world: World, checks_recovery: bool) -> Outcome {
     let oracle = world.oracle.clone();
-    if oracle.failure().is_none() && in_peace && world.comes_right() {
-        make_peace(&mut world).await;
+    if oracle.failure().is_none() && checks_recovery && world.must_recover() {
+        heal_and_await_recovery(&mut world).await;
     }
     let (trace, digest) = oracle.trace();
-    let figures = oracle.count(|figures| figures.virtual_ms = now_ms());
-    Outcome { failure: oracle.failure(), trace, digest, figures }
+    let stats = oracle.count(|stats| stats.virtual_ms = now_ms());
+    Outcome { failure: oracle.failure(), trace, digest, stats }
 }
 
 /// Creates the world and the cluster for a scenario.
-fn build(mut chance: Chance, play: Play, planted: Planted) -> World {
-    let any = chance.pick(&[3, 3, 3, 4, 5]);
-    let count = play.instances().unwrap_or(any);
+fn build(mut rng: Chance, scenario: Scenario, planted: Planted) -> World {
+    let any = rng.pick(&[3, 3, 3, 4, 5]);
+    let count = scenario.instances().unwrap_or(any);
     let member = |id| (InstanceId(id), Member::at(format!("instance-{id}:1")));
-    let post = Post::default();
+    let mailbox = Mailbox::default();
     let shared = Shared {
         cluster: ClusterId(0x51),
-        network: Network::new(chance.fork(), planted),
-        oracle: Oracle::new(post.clone()),
-        post,
+        network: Network::new(rng.fork(), planted),
+        oracle: Oracle::new(mailbox.clone()),
+        mailbox,
         members: (1..=count).map(member).collect(),
         policy: Policy { retention_ms: 30_000, ..Policy::default() },
         planted,
         newest: match planted {
             Planted::NobodyExcused => Some(Rules::V5),
             Planted::StaleRequestsCount => Some(Rules::FIRST),
-            _ => (play == Play::Mixed).then_some(Rules::FIRST),
+            _ => (scenario == Scenario::Mixed).then_some(Rules::FIRST),
         },
     };
     if planted == Planted::EventsOmitted {
         shared.oracle.omit_events();
     }
-    play.begin(chance, shared)
+    scenario.begin(rng, shared)
 }
 
 /// Heals all faults, and fails the run unless the cluster recovers in time (I7).
-async fn make_peace(world: &mut World) {
+async fn heal_and_await_recovery(world: &mut World) {
     world.oracle.note("peace".to_owned());
     world.heal_all();
-    let deadline = now() + PEACE_MAX;
+    let deadline = now() + RECOVERY_TIMEOUT;
     loop {
-        world.go_on_until(now() + LOOK_EVERY).await;
+        world.run_until(now() + CHECK_EVERY).await;
         if world.oracle.failure().is_some() {
             return;
         }
-        let Err(complaint) = world.complaint() else { return };
+        let Err(complaint) = world.check_recovered() else { return };
         if now() >= deadline {
             return world.oracle.fail(format!("I7: everything comes right: {complaint}"));
         }

@@ -29,7 +29,7 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// Returns a fresh watcher for a newly bootstrapped cluster, with the same planted bug.
-    pub(crate) fn anew(&self) -> Self {
+    pub(crate) fn fresh(&self) -> Self {
         Self { omits: self.omits, ..Self::default() }
     }
 
@@ -38,12 +38,12 @@ impl Watcher {
         self.agreed_with.clear();
     }
 
-    pub(crate) fn starts(&mut self, who: InstanceId) {
+    pub(crate) fn on_start(&mut self, who: InstanceId) {
         self.applied.remove(&who);
     }
 
     /// Called when an instance has applied an entry. Sometimes the watcher then reads from it.
-    pub(crate) fn applied(
+    pub(crate) fn on_applied(
         &mut self,
         who: InstanceId,
         index: u64,

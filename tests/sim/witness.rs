@@ -31,7 +31,7 @@ use crate::{now_ms, oracle::Oracle, planted::Planted};
 /// Observes one boot of an instance.
 pub(crate) struct Witness {
     instance: InstanceId,
-    life: u64,
+    boot: u64,
     pub(crate) planted: Planted,
     oracle: Arc<Oracle>,
     outbox: Arc<Outbox>,
@@ -53,7 +53,7 @@ struct State {
     /// The term of the last entry applied.
     term: u64,
     /// Counts down the entries whose effects [`Planted::WaiterNotTold`] drops.
-    deaf: u32,
+    entries_to_drop: u32,
     /// The batches that this process has appended as the leader, for [`Planted::AppliedTwice`].
     batches: BTreeSet<BatchId>,
     /// The total length of earlier pauses, and the start of the current pause.
@@ -72,7 +72,7 @@ impl State {
 }
 
 /// Mirrors a link number, so that increasing numbers decrease.
-fn fall(link: &mut Serial) {
+fn mirror_number(link: &mut Serial) {
     link.0 = u64::from(u32::MAX) - link.0;
 }
 
@@ -112,7 +112,7 @@ impl ClientSessions for &Witness {
 
 impl Witness {
     pub(crate) fn new(
-        (instance, life): (InstanceId, u64),
+        (instance, boot): (InstanceId, u64),
         planted: Planted,
         oracle: Arc<Oracle>,
         outbox: Arc<Outbox>,
@@ -123,7 +123,7 @@ impl Witness {
         let (view, [begun, damage]) = (OnceLock::new(), [false; 2].map(AtomicBool::new));
         Arc::new(Self {
             instance,
-            life,
+            boot,
             planted,
             oracle,
             outbox,
@@ -137,23 +137,23 @@ impl Witness {
     }
 
     /// Gives the witness access to the instance's registry.
-    pub(crate) fn sees(&self, view: RegistryView) {
+    pub(crate) fn set_view(&self, view: RegistryView) {
         assert!(self.view.set(view).is_ok(), "a life has one registry");
     }
 
     /// Makes this instance's registry diverge, by dropping the next `AddPeer` commands that it
     /// applies.
-    pub(crate) fn damages(&self) {
+    pub(crate) fn corrupt_registry(&self) {
         self.damage.store(true, Ordering::Relaxed);
     }
 
     /// Returns the incarnation whose sessions are open, or `None` if the instance does not serve.
-    pub(crate) fn is_open(&self) -> Option<Incarnation> {
+    pub(crate) fn open_incarnation(&self) -> Option<Incarnation> {
         self.state.lock().unwrap().open
     }
 
     /// Records that the instance has crashed.
-    pub(crate) fn ends(&self) {
+    pub(crate) fn on_crash(&self) {
         let mut state = self.state.lock().unwrap();
         (state.open, state.is_over) = (None, true);
     }
@@ -164,34 +164,34 @@ impl Witness {
     }
 
     /// Keeps only the effects for sessions of this instance's current incarnation.
-    fn mine(&self, effects: Vec<Effect>) -> Vec<Effect> {
-        let life = self.is_open();
+    fn local_effects(&self, effects: Vec<Effect>) -> Vec<Effect> {
+        let incarnation = self.open_incarnation();
         let is_mine = |effect: &Effect| {
             let session = effect.session();
-            session.instance == self.instance && Some(session.incarnation) == life
+            session.instance == self.instance && Some(session.incarnation) == incarnation
         };
         effects.into_iter().filter(is_mine).collect()
     }
 
     /// Reports that the instance has opened its log, and whether that was empty.
-    pub(crate) fn opens(&self, is_empty: bool) {
-        self.oracle.opens(self.instance, is_empty);
+    pub(crate) fn on_log_opened(&self, is_empty: bool) {
+        self.oracle.on_log_opened(self.instance, is_empty);
     }
 
     /// Reports a vote that the instance has stored and is about to send.
-    pub(crate) fn votes(&self, vote: &Vote) {
+    pub(crate) fn on_vote(&self, vote: &Vote) {
         if self.is_over() {
             return;
         }
-        self.oracle.votes(self.instance, vote);
+        self.oracle.on_vote(self.instance, vote);
     }
 
     /// Reports entries that are appended to the log after the entry `before`.
-    pub(crate) fn appends(&self, before: Option<LogId>, entries: &[Entry]) {
+    pub(crate) fn on_append(&self, before: Option<LogId>, entries: &[Entry]) {
         if self.is_over() {
             return;
         }
-        self.oracle.appends((self.instance, self.life), before, entries);
+        self.oracle.on_append((self.instance, self.boot), before, entries);
         if self.planted == Planted::AnswerBeforeCommit {
             entries.iter().for_each(|entry| self.answer_early(entry));
         }
@@ -199,31 +199,31 @@ impl Witness {
 
     /// Reports an applied entry, and passes its effects to the sessions. No later entry has been
     /// applied yet.
-    pub(crate) fn applied(&self, entry: &Entry) {
+    pub(crate) fn on_applied(&self, entry: &Entry) {
         if self.is_over() {
             return;
         }
         let index = entry.log_id.index;
-        let (mut said, mut notices) = (Vec::new(), Vec::new());
+        let (mut effects, mut notices) = (Vec::new(), Vec::new());
         while let Ok(outcome) = self.effects.lock().unwrap().try_recv() {
-            said.extend(outcome.applied.effects);
+            effects.extend(outcome.applied.effects);
             notices.extend(outcome.ice_effects);
         }
         let view = self.view.get().expect("it sees the registry before it applies");
-        self.oracle.applied(self.instance, entry, view);
+        self.oracle.on_applied(self.instance, entry, view);
         self.outbox.set_rules(view.read(Registry::rules));
-        if !self.is_deaf(entry) && self.planted != Planted::AnswerBeforeCommit {
-            self.tell(index, self.mine(said));
+        if !self.drops_effects(entry) && self.planted != Planted::AnswerBeforeCommit {
+            self.tell(index, self.local_effects(effects));
             self.outbox.dispatch_ice(&notices);
         }
-        if let Some(life) = self.is_open() {
-            self.oracle.has_told(self.instance, life, index);
+        if let Some(incarnation) = self.open_incarnation() {
+            self.oracle.on_effects_done(self.instance, incarnation, index);
         }
     }
 
     fn tell(&self, index: u64, effects: Vec<Effect>) {
         for mut effect in effects {
-            self.oracle.tells(self.instance, index, &effect);
+            self.oracle.on_effect(self.instance, index, &effect);
             self.alter_told(&mut effect);
             self.outbox.dispatch(&[effect]);
         }
@@ -233,9 +233,9 @@ impl Witness {
     fn alter_told(&self, effect: &mut Effect) {
         let Effect::Tell { session, message: Message::News(news), .. } = effect else { return };
         match (self.planted, news) {
-            (Planted::LinksGoBack, News::Partner(partner)) => fall(&mut partner.link),
+            (Planted::LinksGoBack, News::Partner(partner)) => mirror_number(&mut partner.link),
             (Planted::LinksGoBack, News::Alone { link, .. } | News::Suspect { link, .. }) => {
-                fall(link);
+                mirror_number(link);
             }
             (Planted::NumbersMixed, News::Suspect { link, .. }) => link.0 -= 1,
             (Planted::SidesSwapped, News::Partner(partner)) => swap(&mut partner.part),
@@ -250,15 +250,15 @@ impl Witness {
 
     /// Planted bug: returns whether to drop this entry's effects, as it does for the first entries
     /// of each term.
-    fn is_deaf(&self, entry: &Entry) -> bool {
+    fn drops_effects(&self, entry: &Entry) -> bool {
         let mut state = self.state.lock().unwrap();
         let term = entry.log_id.committed_leader_id().term;
         let is_new = std::mem::replace(&mut state.term, term) != term;
         if is_new && self.planted == Planted::WaiterNotTold {
-            state.deaf = 20;
+            state.entries_to_drop = 20;
         }
-        state.deaf = state.deaf.saturating_sub(1);
-        state.deaf > 0
+        state.entries_to_drop = state.entries_to_drop.saturating_sub(1);
+        state.entries_to_drop > 0
     }
 
     /// Planted bug: answers clients when an entry is appended, instead of when it is applied.
@@ -267,7 +267,7 @@ impl Witness {
         let Some(view) = self.view.get() else { return };
         let mut registry = view.read(Clone::clone);
         let effects = registry.apply(proposal).effects;
-        self.tell(entry.log_id.index, self.mine(effects));
+        self.tell(entry.log_id.index, self.local_effects(effects));
     }
 
     /// Planted bugs: alters the leader's own entries before they are appended to the log.
@@ -315,7 +315,7 @@ impl Witness {
     }
 
     /// Records that the process is paused or resumed.
-    pub(crate) fn pauses(&self, paused: bool) {
+    pub(crate) fn set_paused(&self, paused: bool) {
         let mut state = self.state.lock().unwrap();
         state.paused_ms = state.paused_ms();
         state.paused_at = paused.then(now_ms);
@@ -330,7 +330,7 @@ impl Witness {
             let is_normal = matches!(entry.payload, EntryPayload::Normal(_));
             let follows = state.next == entry.log_id.index || entry.log_id.index == 0;
             if !follows && state.next > 0 {
-                self.oracle.count(|figures| figures.snapshots += 1);
+                self.oracle.count(|stats| stats.snapshots += 1);
             }
             if is_normal || follows {
                 state.next = next;

@@ -17,12 +17,12 @@ use crate::{
     health::Health,
     instance::{Instance, Shared},
     links::Links,
+    mailbox::{Mailbox, Notice},
     now,
     oracle::Oracle,
     outages::Inbox,
-    people::{Ask, Connection, Person},
     planted::Planted,
-    post::{Letter, Post},
+    sim_client::{Connection, Request, SimClient},
 };
 
 /// An event that can be scheduled.
@@ -33,7 +33,7 @@ pub(crate) enum Event {
     /// The operator changes the members.
     ChangeMembers,
     /// A client dies.
-    Die,
+    KillClient,
     /// A random fault hits an instance, a disk or the network.
     Fault,
     /// A client closes its sending side.
@@ -41,21 +41,21 @@ pub(crate) enum Event {
     /// A fault ends.
     Heal(Fault),
     /// A client connects, and sends or retries a request.
-    Knock(usize, Ask),
+    SendRequest(usize, Request),
     /// A new client arrives.
     Join,
     /// L3 is checked: a healthy quorum must serve.
-    Look,
+    CheckLiveness,
     /// A client finds its connection gone.
-    Lose(u64),
+    ConnectionLost(u64),
     /// A client notices that the partner of one of its sockets does not answer.
-    Miss(usize, Part, Endpoint),
+    PartnerLost(usize, Part, Endpoint),
     /// This instance's prober sends its next request.
     Probe(InstanceId),
     /// Instances that were removed from the cluster may be stopped.
     Retire,
     /// A client checks its links, and whether it has waited too long for a repair.
-    Review(usize),
+    CheckLinks(usize),
     /// A new quorum is chosen to be spared from faults.
     Spare,
     /// A drained instance stops.
@@ -64,79 +64,80 @@ pub(crate) enum Event {
 
 /// The whole simulation: the instances, and everything around them.
 pub(crate) struct World {
-    pub(crate) chance: Chance,
+    pub(crate) rng: Chance,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) instances: BTreeMap<InstanceId, Instance>,
     pub(crate) network: crate::network::Network,
     pub(crate) health: Health,
     /// The instances that bootstrap the cluster.
-    pub(crate) founders: BTreeSet<InstanceId>,
+    pub(crate) initial_members: BTreeSet<InstanceId>,
     /// The instances that are currently spared from faults.
     pub(crate) spared: BTreeSet<InstanceId>,
     /// The settings for new instances.
     pub(crate) shared: Shared,
-    pub(crate) people: Vec<Person>,
+    pub(crate) clients: Vec<SimClient>,
     /// Checks the messages that the protocol 2 clients send and receive.
     pub(crate) links: Links,
     /// Whether the two sides of a gap may use the same repair id. That pairs them regardless of any
     /// clients between them by then, so such a run does not require one path in the end.
     pub(crate) has_common_ids: bool,
     /// Whether random faults, deaths of clients and new clients still occur.
-    pub(crate) is_wild: bool,
-    post: Post,
+    pub(crate) injects_faults: bool,
+    mailbox: Mailbox,
     pub(crate) connections: BTreeMap<u64, Connection>,
     /// The connections that a scenario reads itself.
     pub(crate) inboxes: BTreeMap<u64, Inbox>,
-    agenda: BTreeMap<(Instant, u64), Event>,
+    scheduled: BTreeMap<(Instant, u64), Event>,
     /// A counter that gives unique numbers to events, connections and requests.
     pub(crate) events: u64,
 }
 
 impl World {
     /// Creates a world whose initial members have just started, with random faults and clients.
-    pub(crate) fn new(chance: Chance, shared: Shared) -> Self {
-        let mut world = Self::quiet(chance, shared);
-        world.is_wild = true;
-        for id in world.founders.clone() {
+    pub(crate) fn new(rng: Chance, shared: Shared) -> Self {
+        let mut world = Self::empty(rng, shared);
+        world.injects_faults = true;
+        for id in world.initial_members.clone() {
             world.start_instance(id);
         }
-        let events = [Event::Fault, Event::Die, Event::Join, Event::Break, Event::ChangeMembers];
-        for event in events.into_iter().chain([Event::Retire, Event::Look, Event::Spare]) {
-            world.plan(2_000, 5_000, event);
+        let events =
+            [Event::Fault, Event::KillClient, Event::Join, Event::Break, Event::ChangeMembers];
+        for event in events.into_iter().chain([Event::Retire, Event::CheckLiveness, Event::Spare]) {
+            world.schedule(2_000, 5_000, event);
         }
         world
     }
 
     /// Creates a world whose initial members have just started, with only their probers as clients.
-    pub(crate) fn calm(chance: Chance, shared: Shared) -> Self {
-        let mut world = Self::quiet(chance, shared);
-        for id in world.founders.clone() {
+    pub(crate) fn without_faults(rng: Chance, shared: Shared) -> Self {
+        let mut world = Self::empty(rng, shared);
+        for id in world.initial_members.clone() {
             world.start_instance(id);
         }
         world
     }
 
     /// Creates a world without instances or scheduled events.
-    pub(crate) fn quiet(mut chance: Chance, shared: Shared) -> Self {
-        let has_common_ids = chance.percent(40);
-        let founders: BTreeSet<_> = shared.members.keys().copied().collect();
+    pub(crate) fn empty(mut rng: Chance, shared: Shared) -> Self {
+        let has_common_ids = rng.percent(40);
+        let initial_members: BTreeSet<_> = shared.members.keys().copied().collect();
         Self {
-            chance,
+            rng,
             oracle: Arc::clone(&shared.oracle),
             instances: BTreeMap::new(),
             network: shared.network.clone(),
             health: Health::default(),
-            founders,
+            initial_members,
             spared: BTreeSet::new(),
-            people: Vec::new(),
+            clients: Vec::new(),
             links: Links::default(),
             has_common_ids,
-            is_wild: false,
-            post: shared.post.clone(),
+            injects_faults: false,
+            mailbox: shared.mailbox.clone(),
             shared,
             connections: BTreeMap::new(),
             inboxes: BTreeMap::new(),
-            agenda: BTreeMap::new(),
+            scheduled: BTreeMap::new(),
             events: 0,
         }
     }
@@ -145,13 +146,13 @@ impl World {
     fn start_instance(&mut self, id: InstanceId) {
         self.create_instance(id);
         self.start(id);
-        self.plan(500, 1_000, Event::Probe(id));
+        self.schedule(500, 1_000, Event::Probe(id));
     }
 
     /// Creates an instance with an empty disk, without starting it.
     pub(crate) fn create_instance(&mut self, id: InstanceId) {
-        let disk = Disk::new(self.chance.fork(), self.shared.planted);
-        self.oracle.knows(id, &disk);
+        let disk = Disk::new(self.rng.fork(), self.shared.planted);
+        self.oracle.register_disk(id, &disk);
         self.instances.insert(id, Instance::new(id, disk, self.shared.clone()));
     }
 
@@ -167,13 +168,13 @@ impl World {
     }
 
     /// Returns how many effects, such as answers, the instances have passed to client sessions.
-    pub(crate) fn told(&self) -> u64 {
+    pub(crate) fn answers_sent(&self) -> u64 {
         self.oracle.count(|_| {}).told
     }
 
     /// Cancels all scheduled events.
-    pub(crate) fn forget_plans(&mut self) {
-        self.agenda.clear();
+    pub(crate) fn clear_schedule(&mut self) {
+        self.scheduled.clear();
     }
 
     /// Creates and starts an instance with an id that was never used.
@@ -185,46 +186,46 @@ impl World {
     }
 
     /// Schedules an event after a random delay of `least` to `most` milliseconds.
-    pub(crate) fn plan(&mut self, least: u64, most: u64, event: Event) {
-        let at = now() + Duration::from_millis(self.chance.between(least, most));
-        self.plan_at(at, event);
+    pub(crate) fn schedule(&mut self, least: u64, most: u64, event: Event) {
+        let at = now() + Duration::from_millis(self.rng.between(least, most));
+        self.schedule_at(at, event);
     }
 
-    fn plan_at(&mut self, at: Instant, event: Event) {
+    fn schedule_at(&mut self, at: Instant, event: Event) {
         self.events += 1;
-        self.agenda.insert((at, self.events), event);
+        self.scheduled.insert((at, self.events), event);
     }
 
     /// Handles notices and scheduled events until the time `end`, or until a check fails.
-    pub(crate) async fn go_on_until(&mut self, end: Instant) {
+    pub(crate) async fn run_until(&mut self, end: Instant) {
         loop {
-            while let Some(letter) = self.post.take() {
-                match letter {
-                    Letter::Ended(instance) => {
+            while let Some(notice) = self.mailbox.take() {
+                match notice {
+                    Notice::Ended(instance) => {
                         self.crash(instance);
-                        self.feel();
-                        if self.instances[&instance].last_words().is_none() {
-                            self.plan(50, 3_000, Event::Heal(Fault::Down(instance)));
+                        self.update_health();
+                        if self.instances[&instance].exit_message().is_none() {
+                            self.schedule(50, 3_000, Event::Heal(Fault::Down(instance)));
                         }
                     }
-                    Letter::Failure => return,
-                    Letter::Heard(number, bytes) => match self.inboxes.get_mut(&number) {
+                    Notice::Failure => return,
+                    Notice::Received(number, bytes) => match self.inboxes.get_mut(&number) {
                         Some(inbox) => inbox.bytes.extend(bytes),
-                        None => self.hear(number, &bytes),
+                        None => self.receive(number, &bytes),
                     },
-                    Letter::Over(number) => match self.inboxes.get_mut(&number) {
+                    Notice::Closed(number) => match self.inboxes.get_mut(&number) {
                         Some(inbox) => inbox.is_closed = true,
-                        None => self.lose(number),
+                        None => self.on_connection_lost(number),
                     },
                 }
             }
-            let next = self.agenda.first_key_value().map(|((at, _), _)| *at);
+            let next = self.scheduled.first_key_value().map(|((at, _), _)| *at);
             let next = next.map_or(end, |at| at.min(end));
             if next <= now() {
-                match self.agenda.pop_first() {
-                    Some(((at, _), event)) if at <= end => self.happen(event),
+                match self.scheduled.pop_first() {
+                    Some(((at, _), event)) if at <= end => self.handle(event),
                     other => {
-                        self.agenda.extend(other);
+                        self.scheduled.extend(other);
                         return;
                     }
                 }
@@ -232,21 +233,25 @@ impl World {
             }
             tokio::select! {
                 biased;
-                () = self.post.wait() => {}
+                () = self.mailbox.wait() => {}
                 () = sleep_until(next) => if next == end { return },
             }
         }
     }
 
-    fn happen(&mut self, event: Event) {
-        let is_dull = matches!(
+    fn handle(&mut self, event: Event) {
+        let is_routine = matches!(
             event,
-            Event::Knock(..) | Event::Look | Event::Probe(_) | Event::Retire | Event::Review(_)
+            Event::SendRequest(..)
+                | Event::CheckLiveness
+                | Event::Probe(_)
+                | Event::Retire
+                | Event::CheckLinks(_)
         );
-        if !is_dull {
+        if !is_routine {
             self.oracle.note(format!("{event:?}"));
         }
-        let may_hurt = matches!(
+        let affects_health = matches!(
             event,
             Event::ChangeMembers
                 | Event::Fault
@@ -256,25 +261,25 @@ impl World {
                 | Event::Stop(_)
         );
         match event {
-            Event::Break => self.break_one(),
+            Event::Break => self.break_connection(),
             Event::ChangeMembers => self.change_members(),
-            Event::Die => self.die(),
+            Event::KillClient => self.kill_client(),
             Event::Fault => self.fault(),
             Event::HalfClose(number) => self.half_close(number),
             Event::Heal(fault) => self.heal(fault),
-            Event::Join => self.join(),
-            Event::Knock(person, ask) => self.knock(person, ask),
-            Event::Look => self.look(),
-            Event::Lose(number) => self.lose(number),
-            Event::Miss(person, part, lost) => self.miss(person, part, lost),
+            Event::Join => self.add_client(),
+            Event::SendRequest(client, request) => self.try_request(client, request),
+            Event::CheckLiveness => self.check_liveness(),
+            Event::ConnectionLost(number) => self.on_connection_lost(number),
+            Event::PartnerLost(client, part, lost) => self.on_partner_lost(client, part, lost),
             Event::Probe(id) => self.probe(id),
             Event::Retire => self.retire(),
-            Event::Review(person) => self.review(person),
+            Event::CheckLinks(client) => self.check_links(client),
             Event::Spare => self.choose_spared(),
             Event::Stop(id) => self.crash_for_a_while(id),
         }
-        if may_hurt {
-            self.feel();
+        if affects_health {
+            self.update_health();
         }
     }
 }

@@ -11,29 +11,29 @@ use tokio::sync::Notify;
 
 /// An event for the world's event loop.
 #[derive(Clone, Debug)]
-pub(crate) enum Letter {
+pub(crate) enum Notice {
     /// An instance has exited by itself.
     Ended(InstanceId),
     /// A check has failed, which ends the run.
     Failure,
     /// Bytes have arrived at the client of this connection.
-    Heard(u64, Vec<u8>),
+    Received(u64, Vec<u8>),
     /// A client finds this connection closed or broken.
-    Over(u64),
+    Closed(u64),
 }
 
 /// A queue of notices. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Post(Arc<(Mutex<VecDeque<Letter>>, Notify)>);
+pub(crate) struct Mailbox(Arc<(Mutex<VecDeque<Notice>>, Notify)>);
 
-impl Post {
-    pub(crate) fn send(&self, letter: Letter) {
-        self.0.0.lock().unwrap().push_back(letter);
+impl Mailbox {
+    pub(crate) fn send(&self, notice: Notice) {
+        self.0.0.lock().unwrap().push_back(notice);
         self.0.1.notify_one();
     }
 
     /// Takes the next notice, if there is any.
-    pub(crate) fn take(&self) -> Option<Letter> {
+    pub(crate) fn take(&self) -> Option<Notice> {
         self.0.0.lock().unwrap().pop_front()
     }
 

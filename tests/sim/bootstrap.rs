@@ -17,7 +17,7 @@ pub(crate) enum Loss {
 /// Tracks which disks hold the bootstrap entry (log index 0), and which instances have lost their
 /// disks.
 #[derive(Debug, Default)]
-pub(crate) struct Founding {
+pub(crate) struct BootstrapCheck {
     /// The digest of the bootstrap entry on each disk that holds it.
     holders: BTreeMap<InstanceId, u64>,
     /// The instances whose logs were empty when they were last opened.
@@ -26,7 +26,7 @@ pub(crate) struct Founding {
     banned: BTreeMap<InstanceId, Loss>,
 }
 
-impl Founding {
+impl BootstrapCheck {
     /// Returns the instances whose disks hold the bootstrap entry.
     pub(crate) fn holders(&self) -> BTreeSet<InstanceId> {
         self.holders.keys().copied().collect()
@@ -39,7 +39,7 @@ impl Founding {
 
     /// Checks a bootstrap entry that an instance writes. Returns true if no disk held such an entry
     /// before, so that a new cluster begins.
-    pub(crate) fn writes(&mut self, who: InstanceId, entry: u64) -> Result<bool, String> {
+    pub(crate) fn on_write(&mut self, who: InstanceId, entry: u64) -> Result<bool, String> {
         if let Some((other, _)) = self.holders.iter().find(|(_, known)| **known != entry) {
             return Err(format!("bootstrap: a cluster is founded once: {who:?} and {other:?}"));
         }
@@ -52,7 +52,7 @@ impl Founding {
     }
 
     /// Records that an instance has opened its log. A crash may have lost its bootstrap entry.
-    pub(crate) fn opens(&mut self, who: InstanceId, is_empty: bool) {
+    pub(crate) fn on_log_opened(&mut self, who: InstanceId, is_empty: bool) {
         self.empty.remove(&who);
         if is_empty {
             self.empty.insert(who);
@@ -65,7 +65,7 @@ impl Founding {
 
     /// Records the loss of a disk. The instance must not vote again while any disk still holds the
     /// bootstrap entry, which names the lost store.
-    pub(crate) fn loses(&mut self, who: InstanceId, loss: Loss) {
+    pub(crate) fn on_disk_lost(&mut self, who: InstanceId, loss: Loss) {
         if loss == Loss::Lost {
             self.holders.remove(&who);
         }
@@ -75,7 +75,7 @@ impl Founding {
     }
 
     /// Checks that an instance is allowed to vote.
-    pub(crate) fn votes(&self, who: InstanceId) -> Result<(), String> {
+    pub(crate) fn on_vote(&self, who: InstanceId) -> Result<(), String> {
         match self.banned.get(&who) {
             Some(Loss::Lost) => Err(format!(
                 "lost-disk: a store that was lost votes no more: it was that of {who:?}"

@@ -12,33 +12,33 @@ use emnetchain::{
 };
 use serde_json::json;
 
-use crate::visit::Visit;
+use crate::client_stream::ClientEnd;
 
 /// A simulated client with its two sockets.
 #[derive(Clone, Debug)]
-pub(crate) struct Person {
+pub(crate) struct SimClient {
     pub(crate) number: usize,
     pub(crate) alive: bool,
     /// Whether it joins the chain. If not, it only sends a RECONNECT for a socket of no chain.
-    pub(crate) is_client: bool,
+    pub(crate) joins_chain: bool,
     pub(crate) head: Socket,
     pub(crate) tail: Socket,
     /// The partners that the service last gave its head and its tail.
     pub(crate) told_head: Option<Endpoint>,
     pub(crate) told_tail: Option<Endpoint>,
     /// Its open requests, whether they are on a connection or about to be retried.
-    pub(crate) asks: Vec<Ask>,
+    pub(crate) requests: Vec<Request>,
     /// The sockets whose partner was dead, or had another partner, at the last link check.
-    pub(crate) doubts: Vec<Part>,
+    pub(crate) suspected: Vec<Part>,
     /// How many link checks in a row have found a repair unanswered.
-    pub(crate) waits: u32,
+    pub(crate) unanswered_checks: u32,
     /// `None` for a legacy client.
-    pub(crate) talker: Option<Talker>,
+    pub(crate) v2: Option<Protocol2State>,
 }
 
 /// The additional state of a protocol 2 client.
 #[derive(Clone, Debug)]
-pub(crate) struct Talker {
+pub(crate) struct Protocol2State {
     pub(crate) secret: String,
     /// The `seq` of its last CONNECT.
     pub(crate) seq: u64,
@@ -47,28 +47,28 @@ pub(crate) struct Talker {
     /// How many times it has changed its sockets.
     moves: u16,
     /// The link number in the latest update for each socket.
-    pub(crate) words: BTreeMap<Part, u64>,
+    pub(crate) link_numbers: BTreeMap<Part, u64>,
 }
 
 /// The purpose of a client's connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum Request {
     /// A legacy CONNECT.
     Connect,
     /// A protocol 2 CONNECT by an impostor, who knows the client's sockets but not its secret.
-    Guess,
+    Impostor,
     /// A legacy RECONNECT.
     Repair(Part, RepairId),
     /// A protocol 2 session, which the client keeps up for as long as it lives.
-    Talk,
+    Session,
 }
 
-impl Ask {
+impl Request {
     /// Whether this request can get a partner for the socket `part`.
     fn covers(&self, part: Part) -> bool {
         match self {
-            Self::Connect | Self::Talk => true,
-            Self::Guess => false,
+            Self::Connect | Self::Session => true,
+            Self::Impostor => false,
             Self::Repair(of, _) => *of == part,
         }
     }
@@ -78,9 +78,9 @@ impl Ask {
 #[derive(Debug)]
 pub(crate) struct Connection {
     /// The client's index in `World::clients`.
-    pub(crate) person: usize,
-    pub(crate) ask: Ask,
-    pub(crate) visit: Visit,
+    pub(crate) client: usize,
+    pub(crate) request: Request,
+    pub(crate) stream: ClientEnd,
     /// The `seq` of the CONNECT on this connection, in protocol 2.
     pub(crate) seq: u64,
     /// Whether a PING is still unanswered.
@@ -90,55 +90,55 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(person: usize, ask: Ask, visit: Visit) -> Self {
-        Self { person, ask, visit, seq: 0, has_pinged: false, heard: Vec::new() }
+    pub(crate) fn new(client: usize, request: Request, stream: ClientEnd) -> Self {
+        Self { client, request, stream, seq: 0, has_pinged: false, heard: Vec::new() }
     }
 }
 
-impl Person {
+impl SimClient {
     /// Creates a legacy client, whose sockets follow from its number.
-    pub(crate) fn new(number: usize, is_client: bool) -> Self {
+    pub(crate) fn new(number: usize, joins_chain: bool) -> Self {
         let socket = |port| {
             let text = format!("198.51.{}.{}:{port}", number / 250, number % 250 + 1);
             Socket::parse(&text).expect("a socket")
         };
         let (head, tail) = (socket(2000), socket(1000));
-        let (told_head, told_tail, asks, doubts) = (None, None, Vec::new(), Vec::new());
+        let (told_head, told_tail, requests, suspected) = (None, None, Vec::new(), Vec::new());
         Self {
             number,
             alive: true,
-            is_client,
+            joins_chain,
             head,
             tail,
             told_head,
             told_tail,
-            asks,
-            doubts,
-            waits: 0,
-            talker: None,
+            requests,
+            suspected,
+            unanswered_checks: 0,
+            v2: None,
         }
     }
 
     /// Creates a protocol 2 client.
-    pub(crate) fn talker(number: usize) -> Self {
-        let (secret, words) = (format!("{number:0>22}"), BTreeMap::new());
-        let talker = Some(Talker { secret, seq: 0, welcomed: 0, moves: 0, words });
-        Self { talker, ..Self::new(number, true) }
+    pub(crate) fn new_v2(number: usize) -> Self {
+        let (secret, link_numbers) = (format!("{number:0>22}"), BTreeMap::new());
+        let v2 = Some(Protocol2State { secret, seq: 0, welcomed: 0, moves: 0, link_numbers });
+        Self { v2, ..Self::new(number, true) }
     }
 
     /// Gives a protocol 2 client new ports.
-    pub(crate) fn move_on(&mut self) {
-        let Some(talker) = &mut self.talker else { return };
-        talker.moves += 1;
+    pub(crate) fn change_sockets(&mut self) {
+        let Some(v2) = &mut self.v2 else { return };
+        v2.moves += 1;
         let at = |port| {
-            let text = format!("{}:{}", self.head.endpoint().ip, port + talker.moves);
+            let text = format!("{}:{}", self.head.endpoint().ip, port + v2.moves);
             Socket::parse(&text).expect("a socket")
         };
         (self.head, self.tail) = (at(2000), at(1000));
     }
 
     /// Returns the client's protocol 2 CONNECT, with this secret and `seq`.
-    pub(crate) fn sign_in(&self, secret: &str, seq: u64) -> String {
+    pub(crate) fn v2_connect(&self, secret: &str, seq: u64) -> String {
         let (head, tail) = (self.head.to_string(), self.tail.to_string());
         let (name, v) = (self.number.to_string(), 2);
         let caps: &[&str] = if self.number.is_multiple_of(3) { &[] } else { &["probe"] };
@@ -150,7 +150,7 @@ impl Person {
     }
 
     /// Returns the partner that the service last gave a socket.
-    pub(crate) fn told(&mut self, part: Part) -> &mut Option<Endpoint> {
+    pub(crate) fn partner_mut(&mut self, part: Part) -> &mut Option<Endpoint> {
         match part {
             Part::Head => &mut self.told_head,
             Part::Tail => &mut self.told_tail,
@@ -158,8 +158,8 @@ impl Person {
     }
 
     /// Returns the link number in the latest protocol 2 update for a socket.
-    pub(crate) fn word(&self, part: Part) -> Option<u64> {
-        self.talker.as_ref()?.words.get(&part).copied()
+    pub(crate) fn link_number(&self, part: Part) -> Option<u64> {
+        self.v2.as_ref()?.link_numbers.get(&part).copied()
     }
 
     pub(crate) fn socket(&self, part: Part) -> &Socket {
@@ -171,7 +171,7 @@ impl Person {
 
     /// Whether it has an open request for this socket.
     pub(crate) fn is_asking(&self, part: Part) -> bool {
-        self.asks.iter().any(|ask| ask.covers(part))
+        self.requests.iter().any(|request| request.covers(part))
     }
 
     /// Whether both its sockets have a partner.
@@ -190,15 +190,15 @@ impl Person {
     }
 
     /// Returns the server that a legacy request goes to, and the request's text.
-    pub(crate) fn request(&self, ask: &Ask) -> (Protocol, String) {
-        match ask {
-            Ask::Guess | Ask::Talk => unreachable!("by protocol 2"),
-            Ask::Connect => {
+    pub(crate) fn legacy_request(&self, request: &Request) -> (Protocol, String) {
+        match request {
+            Request::Impostor | Request::Session => unreachable!("by protocol 2"),
+            Request::Connect => {
                 let (head, tail) = (&self.head, &self.tail);
                 let text = format!(r#"{{"msg":"CONNECT","head":"{head}","tail":"{tail}"}}"#);
                 (Protocol::Chain, text)
             }
-            Ask::Repair(part, id) => {
+            Request::Repair(part, id) => {
                 let (id, ip) = (&id.0, self.socket(*part));
                 let text = format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"{ip}"}}"#);
                 (Protocol::Repair, text)

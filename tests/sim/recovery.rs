@@ -6,11 +6,11 @@ use emnetchain::{
     registry::{Client, Place, Side},
 };
 
-use crate::{people::Person, world::World};
+use crate::{sim_client::SimClient, world::World};
 
 impl World {
     /// Returns an error that describes what has not recovered yet.
-    pub(crate) fn complaint(&self) -> Result<(), String> {
+    pub(crate) fn check_recovered(&self) -> Result<(), String> {
         self.instances_agree()?;
         if !self.has_common_ids {
             self.survivors_are_one_path()?;
@@ -46,22 +46,22 @@ impl World {
 
     fn survivors_are_one_path(&self) -> Result<(), String> {
         // The second field is `None` if the client is dead, or has changed its sockets since.
-        let path: Vec<(Client, Option<&Person>)> = self.oracle.read(|registry| {
+        let path: Vec<(Client, Option<&SimClient>)> = self.oracle.read(|registry| {
             let window = registry.window(&ChainName::default(), Place::Start, usize::MAX);
             let members = window.unwrap_or_default().clients.into_iter();
             let owner = |client: &Client| {
                 let head = client.head.0.endpoint();
-                self.people.iter().find(|person| person.alive && person.head.endpoint() == head)
+                self.clients.iter().find(|client| client.alive && client.head.endpoint() == head)
             };
             let clients = members.filter_map(|serial| registry.client(serial));
             clients.map(|client| (client.clone(), owner(client))).collect()
         });
-        for person in self.people.iter().filter(|p| p.alive && p.is_client) {
-            if !path.iter().any(|(_, member)| member.is_some_and(|it| it.number == person.number)) {
-                return Err(format!("{} is in no path", person.number));
+        for client in self.clients.iter().filter(|p| p.alive && p.joins_chain) {
+            if !path.iter().any(|(_, member)| member.is_some_and(|it| it.number == client.number)) {
+                return Err(format!("{} is in no path", client.number));
             }
         }
-        let is_alive = |(_, person): &(Client, Option<&Person>)| person.is_some();
+        let is_alive = |(_, client): &(Client, Option<&SimClient>)| client.is_some();
         let first = path.iter().position(is_alive).unwrap_or_default();
         let last = path.iter().rposition(is_alive).unwrap_or_default();
         for pair in path.get(first..=last).unwrap_or_default().windows(2) {
@@ -75,7 +75,7 @@ impl World {
             if !knows {
                 return Err(format!("not told {what}: {left:?} {right:?}"));
             }
-            let [one, other] = [left.word(Part::Head), right.word(Part::Tail)];
+            let [one, other] = [left.link_number(Part::Head), right.link_number(Part::Tail)];
             if one.is_some() && other.is_some() && one != other {
                 return Err(format!("the link {what} has two numbers: {one:?} {other:?}"));
             }
@@ -97,8 +97,8 @@ impl World {
 
     /// Checks that each two unknown sockets with the same repair id got each other's address.
     fn pairs_are_told(&self) -> Result<(), String> {
-        let strangers: Vec<&Person> =
-            self.people.iter().filter(|person| !person.is_client).collect();
+        let strangers: Vec<&SimClient> =
+            self.clients.iter().filter(|client| !client.joins_chain).collect();
         for pair in strangers.chunks(2) {
             let [a, b] = pair else { unreachable!("they come in pairs") };
             let knows =

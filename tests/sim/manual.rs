@@ -4,7 +4,7 @@
 use crate::planted::TABLE;
 
 #[test]
-fn the_page_names_every_planted_mistake() {
+fn the_manual_lists_every_planted_bug() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/internals/simulation.md");
     let page = std::fs::read_to_string(path).expect("the page is there");
     let rows = page.lines().filter(|line| line.starts_with("| `"));
@@ -16,9 +16,9 @@ fn the_page_names_every_planted_mistake() {
         .collect();
     let planted: Vec<[String; 3]> = TABLE
         .iter()
-        .map(|(planted, search, promise)| {
+        .map(|(planted, search, property)| {
             let names: Vec<_> =
-                promise.split(" or ").filter_map(|it| it.split(':').next()).collect();
+                property.split(" or ").filter_map(|it| it.split(':').next()).collect();
             [format!("{planted:?}"), names.join(" or "), search.to_string()]
         })
         .collect();

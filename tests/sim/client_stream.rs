@@ -16,13 +16,13 @@ use futures_util::future::BoxFuture;
 use tokio::{io::AsyncReadExt as _, task::AbortHandle, time::Sleep};
 
 use crate::{
+    mailbox::{Mailbox, Notice},
     pipe::{End, Pipe},
-    post::{Letter, Post},
 };
 
 /// The instance's end.
 #[derive(Debug)]
-pub(crate) struct Guest {
+pub(crate) struct ServerEnd {
     incoming: Arc<Pipe>,
     outgoing: Arc<Pipe>,
     arrival: Mutex<Option<Pin<Box<Sleep>>>>,
@@ -30,7 +30,7 @@ pub(crate) struct Guest {
     pub(crate) knows_ages: bool,
 }
 
-impl ClientStream for Guest {
+impl ClientStream for ServerEnd {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes = self.incoming.take(buffer.len())?;
         let bytes = bytes.ok_or(io::ErrorKind::WouldBlock)?;
@@ -78,7 +78,7 @@ impl ClientStream for Guest {
 }
 
 /// The instance has crashed or closed the connection, and its kernel tells the client.
-impl Drop for Guest {
+impl Drop for ServerEnd {
     fn drop(&mut self) {
         self.outgoing.push(Vec::new());
         self.incoming.reset();
@@ -87,21 +87,26 @@ impl Drop for Guest {
 
 /// The client's end.
 #[derive(Debug)]
-pub(crate) struct Visit {
+pub(crate) struct ClientEnd {
     there: Arc<Pipe>,
     back: Arc<Pipe>,
     listening: AbortHandle,
 }
 
-impl Visit {
+impl ClientEnd {
     /// Opens a connection. What arrives at the client goes to `mailbox`, tagged with `number`.
-    pub(crate) fn begin(number: u64, delays: [Duration; 2], post: Post) -> (Self, Box<Guest>) {
+    pub(crate) fn begin(
+        number: u64,
+        delays: [Duration; 2],
+        mailbox: Mailbox,
+    ) -> (Self, Box<ServerEnd>) {
         let [there, back] = delays.map(|delay| Pipe::new(delay, false));
         let (incoming, outgoing) = (Arc::clone(&there), Arc::clone(&back));
-        let guest = Guest { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };
+        let server_end =
+            ServerEnd { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };
         let end = End::new(&back, &there);
-        let listening = tokio::spawn(listen(end, number, post)).abort_handle();
-        (Self { there, back, listening }, Box::new(guest))
+        let listening = tokio::spawn(listen(end, number, mailbox)).abort_handle();
+        (Self { there, back, listening }, Box::new(server_end))
     }
 
     /// Sets the latency of what the client sends from now on.
@@ -110,7 +115,7 @@ impl Visit {
     }
 
     /// Sends text to the instance.
-    pub(crate) fn say(&self, text: String) {
+    pub(crate) fn send(&self, text: String) {
         self.there.push(text.into_bytes());
     }
 
@@ -127,7 +132,7 @@ impl Visit {
     }
 
     /// Resets the connection at the instance's end, without notifying the client.
-    pub(crate) fn breaks_there(&self) {
+    pub(crate) fn reset_at_server(&self) {
         self.there.reset();
         self.back.leave_unread();
     }
@@ -138,14 +143,14 @@ impl Visit {
     }
 }
 
-async fn listen(mut end: End, number: u64, post: Post) {
+async fn listen(mut end: End, number: u64, mailbox: Mailbox) {
     let mut buffer = [0; 512];
     while let Ok(count) = end.read(&mut buffer).await
         && count > 0
     {
-        post.send(Letter::Heard(number, buffer[..count].to_vec()));
+        mailbox.send(Notice::Received(number, buffer[..count].to_vec()));
     }
-    post.send(Letter::Over(number));
+    mailbox.send(Notice::Closed(number));
     // Keep `end` alive, because dropping it would also close the client's sending side.
     std::future::pending::<()>().await;
 }
