@@ -67,7 +67,7 @@ pub(crate) struct Weights {
     /// The most clients that join before anything else happens. At least four do, unless this is 0.
     joined: u64,
     /// Whether most clients speak protocol 2: two in three, or five in six with `outages`.
-    keyed: bool,
+    protocol_2: bool,
     /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
     /// Whether the rules are raised to version 6 instead.
@@ -77,8 +77,8 @@ pub(crate) struct Weights {
     keys: bool,
 }
 
-/// What honest clients and an honest operator do.
-pub(crate) const LIFE: Weights = Weights {
+/// The commands of honest clients and an honest operator.
+pub(crate) const HONEST: Weights = Weights {
     connect: 34,
     reconnect: 20,
     stranger: 5,
@@ -95,14 +95,14 @@ pub(crate) const LIFE: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 0,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
 /// Every kind of command, often with mismatched sockets, sources and chains.
-pub(crate) const WILD: Weights = Weights {
+pub(crate) const ANYTHING: Weights = Weights {
     connect: 20,
     reconnect: 22,
     stranger: 14,
@@ -119,7 +119,7 @@ pub(crate) const WILD: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 0,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
@@ -127,7 +127,7 @@ pub(crate) const WILD: Weights = Weights {
 
 /// Small limits and short timeouts, so that tables fill up and deadlines pass.
 pub(crate) const TIGHT: Weights =
-    Weights { tight: true, mixed: 10, peer: 8, tick: 14, policy: 4, ..WILD };
+    Weights { tight: true, mixed: 10, peer: 8, tick: 14, policy: 4, ..ANYTHING };
 
 /// A longer chain, whose runs are cut off, return and are cut off again. Neighbours report each
 /// other, one source owns both ends of a run, and clients fall silent and return.
@@ -148,14 +148,14 @@ pub(crate) const RUNS: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 8,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
 /// Neighbours that repeatedly report each other, which causes hold-downs (rule 7).
-pub(crate) const DOUBTS: Weights =
+pub(crate) const HOLD_DOWNS: Weights =
     Weights { reconnect: 24, disconnect: 20, death: 6, flap: 20, mixed: 8, ..RUNS };
 
 /// More clients, unknown sockets and EMNet entries than the tables hold, which causes evictions
@@ -178,7 +178,7 @@ pub(crate) const CROWD: Weights = Weights {
     tight: false,
     crowd: true,
     joined: 14,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
@@ -186,17 +186,31 @@ pub(crate) const CROWD: Weights = Weights {
 
 /// Protocol 2 clients among legacy clients. They report each other, change their sockets, and send
 /// stale messages.
-pub(crate) const KEYED: Weights =
-    Weights { connect: 30, reconnect: 30, death: 4, mixed: 16, joined: 5, keyed: true, ..RUNS };
+pub(crate) const PROTOCOL_2: Weights = Weights {
+    connect: 30,
+    reconnect: 30,
+    death: 4,
+    mixed: 16,
+    joined: 5,
+    protocol_2: true,
+    ..RUNS
+};
 
 /// Mostly protocol 2 clients, whose links flap and whose sessions end, in a small table.
 pub(crate) const CHURN: Weights =
-    Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..KEYED };
+    Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..PROTOCOL_2 };
 
 /// Clients with and without `ice` that signal, report paths, and join while neighbours report each
 /// other.
-pub(crate) const ICE: Weights =
-    Weights { connect: 40, reconnect: 10, disconnect: 8, flap: 24, policy: 4, ice: true, ..KEYED };
+pub(crate) const ICE: Weights = Weights {
+    connect: 40,
+    reconnect: 10,
+    disconnect: 8,
+    flap: 24,
+    policy: 4,
+    ice: true,
+    ..PROTOCOL_2
+};
 
 /// Instances fail while clients resume, report each other and answer probes, or do not.
 pub(crate) const OUTAGES: Weights =
@@ -213,15 +227,15 @@ pub(crate) struct Generator {
     weights: Weights,
     /// The number of steps that remain.
     left: u64,
-    people: u64,
-    lives: [u64; 2],
+    clients: u64,
+    incarnations: [u64; 2],
     connections: u64,
     open: Vec<SessionId>,
     offered: Vec<SessionId>,
     /// The open protocol 2 session of each client.
-    talks: BTreeMap<u64, SessionId>,
+    v2_sessions: BTreeMap<u64, SessionId>,
     /// Every protocol 2 session so far.
-    talked: BTreeSet<SessionId>,
+    all_v2_sessions: BTreeSet<SessionId>,
     /// The latest link number that each session got for each of its sockets.
     links: BTreeMap<(SessionId, Part), Serial>,
     seq: u64,
@@ -250,11 +264,11 @@ impl Generator {
     pub(crate) fn new(seed: u64, weights: Weights) -> Self {
         let mut random = Chance::from_seed(seed);
         let left = 5 + random.under(6) + if random.percent(10) { random.under(30) } else { 0 };
-        let (left, people) = match weights.joined {
+        let (left, clients) = match weights.joined {
             0 => (left, 2 + random.under(if left > 12 { 5 } else { 3 })),
             joined => {
-                let people = 4 + random.under(joined - 3);
-                (people + left + random.under(8), people)
+                let clients = 4 + random.under(joined - 3);
+                (clients + left + random.under(8), clients)
             }
         };
         let mut extra = Chance::from_seed(!seed);
@@ -273,24 +287,24 @@ impl Generator {
             random,
             weights,
             left,
-            people,
-            lives: [0; 2],
+            clients,
+            incarnations: [0; 2],
             connections: 0,
             open: Vec::new(),
             offered: Vec::new(),
-            talks: BTreeMap::new(),
-            talked: BTreeSet::new(),
+            v2_sessions: BTreeMap::new(),
+            all_v2_sessions: BTreeSet::new(),
             links: BTreeMap::new(),
             seq: 0,
             first: true,
-            joining: if weights.joined > 0 { 0..people } else { 0..0 },
+            joining: if weights.joined > 0 { 0..clients } else { 0..0 },
             dead: BTreeSet::new(),
             reports: Vec::new(),
         }
     }
 
     /// Updates the open sessions, offers and link numbers from the registry's effects.
-    pub(crate) fn hear(&mut self, effects: &[Effect]) {
+    pub(crate) fn observe(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Tell {
                 session, message: Message::News(News::Partner(partner)), ..
@@ -316,7 +330,7 @@ impl Generator {
     fn forget(&mut self, session: SessionId) {
         self.open.retain(|open| *open != session);
         self.offered.retain(|open| *open != session);
-        self.talks.retain(|_, open| *open != session);
+        self.v2_sessions.retain(|_, open| *open != session);
     }
 
     /// Returns the next step, or `None` at the end of the sequence.
@@ -331,8 +345,8 @@ impl Generator {
                 2 => Rules::V10,
                 _ => Rules::V11,
             };
-            let keyed = if self.is_frozen { Rules::V7 } else { latest };
-            let newest = if self.weights.keys { keyed } else { newest };
+            let with_keys = if self.is_frozen { Rules::V7 } else { latest };
+            let newest = if self.weights.keys { with_keys } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.has_graces = rules >= Rules::V11;
             self.pending.push(Command::Raise { rules });
@@ -444,8 +458,8 @@ impl Generator {
         if std::mem::take(&mut self.first) && (self.weights.tight || self.weights.crowd) {
             return Command::SetPolicy(self.policy());
         }
-        if let Some(person) = self.joining.next() {
-            return self.join(person);
+        if let Some(client) = self.joining.next() {
+            return self.join(client);
         }
         if let Some(socket) = self.reports.pop() {
             return self.report(socket);
@@ -487,42 +501,44 @@ impl Generator {
         }
     }
 
-    fn speaks_2(&self, person: u64) -> bool {
-        self.weights.keyed && if self.weights.outages { person % 6 != 4 } else { person % 3 != 1 }
+    fn speaks_2(&self, client: u64) -> bool {
+        self.weights.protocol_2
+            && if self.weights.outages { client % 6 != 4 } else { client % 3 != 1 }
     }
 
     /// Returns a protocol 2 CONNECT. Sometimes it has other sockets, a stale `seq`, or another
     /// client's secret.
-    fn sign_in(&mut self, person: u64) -> Command {
+    fn sign_in(&mut self, client: u64) -> Command {
         // Sometimes reuse an open session, even that of another client.
-        let any = self.random.under(self.people);
-        let talks = self.talks.get(if self.random.percent(70) { &person } else { &any }).copied();
-        let session = talks.filter(|_| self.random.percent(20));
+        let any = self.random.under(self.clients);
+        let v2_sessions =
+            self.v2_sessions.get(if self.random.percent(70) { &client } else { &any }).copied();
+        let session = v2_sessions.filter(|_| self.random.percent(20));
         if self.random.percent(1) {
-            return self.terms();
+            return self.join_policy();
         }
         let session = session.unwrap_or_else(|| self.session());
         let token = self.random.percent(70).then_some(TOKEN);
-        let (mut head, mut tail, mut source) = (person * 2 + 1, person * 2, self.source_of(person));
-        let (mut secret, mut chain, mut key) = (person, "", "");
+        let (mut head, mut tail, mut source) = (client * 2 + 1, client * 2, self.source_of(client));
+        let (mut secret, mut chain, mut key) = (client, "", "");
         self.seq += 1;
         let mut seq = self.seq;
         if self.random.percent(self.weights.mixed) {
             match self.random.under(7) {
                 0 => head = 20 + self.random.under(4),
-                1 => (head, tail) = (30 + person, 40 + person),
+                1 => (head, tail) = (30 + client, 40 + client),
                 2 => seq = self.random.under(self.seq + 1),
                 3 => source = self.any_source(),
-                4 => secret = self.random.under(self.people),
+                4 => secret = self.random.under(self.clients),
                 5 => key = "k",
                 _ => chain = "blue",
             }
         }
         let mut hash = [u8::try_from(secret / 2).expect("few"); 32];
         hash[7] = u8::try_from(secret).expect("few");
-        self.talks.retain(|_, open| *open != session);
-        self.talks.insert(person, session);
-        self.talked.insert(session);
+        self.v2_sessions.retain(|_, open| *open != session);
+        self.v2_sessions.insert(client, session);
+        self.all_v2_sessions.insert(session);
         Command::SignIn(Box::new(SignIn {
             session,
             source: Source::of(source),
@@ -538,7 +554,7 @@ impl Generator {
     }
 
     /// Sets or drops the join policy of the chain "blue". The default chain never has a policy.
-    fn terms(&mut self) -> Command {
+    fn join_policy(&mut self) -> Command {
         let chain = ChainName(Arc::from("blue"));
         if self.random.percent(20) {
             return Command::DropTerms { chain };
@@ -554,8 +570,10 @@ impl Generator {
     }
 
     /// Returns a LOST, which sometimes names the wrong link, or occasionally a LEAVE.
-    fn lose(&mut self, person: u64, part: Part) -> Command {
-        let Some(session) = self.talks.get(&person).copied() else { return self.sign_in(person) };
+    fn lose(&mut self, client: u64, part: Part) -> Command {
+        let Some(session) = self.v2_sessions.get(&client).copied() else {
+            return self.sign_in(client);
+        };
         if self.random.percent(5) {
             return Command::Leave { session };
         }
@@ -565,34 +583,34 @@ impl Generator {
         link.map_or(Command::Tick, |link| Command::Lose { session, part, link })
     }
 
-    fn join(&mut self, person: u64) -> Command {
-        if self.speaks_2(person) {
-            return self.sign_in(person);
+    fn join(&mut self, client: u64) -> Command {
+        if self.speaks_2(client) {
+            return self.sign_in(client);
         }
         Command::Connect {
             session: self.session(),
-            source: Source::of(self.source_of(person)),
+            source: Source::of(self.source_of(client)),
             chain: ChainName::default(),
-            head: HeadAddr(self.socket(person * 2 + 1)),
-            tail: TailAddr(self.socket(person * 2)),
+            head: HeadAddr(self.socket(client * 2 + 1)),
+            tail: TailAddr(self.socket(client * 2)),
         }
     }
 
     fn connect(&mut self) -> Command {
-        let mut person = self.random.under(self.people);
-        if self.weights.ice && self.people < 10 && self.random.percent(50) {
-            (person, self.people) = (self.people, self.people + 1);
+        let mut client = self.random.under(self.clients);
+        if self.weights.ice && self.clients < 10 && self.random.percent(50) {
+            (client, self.clients) = (self.clients, self.clients + 1);
         }
-        if self.speaks_2(person) {
-            return self.sign_in(person);
+        if self.speaks_2(client) {
+            return self.sign_in(client);
         }
         let session = self.session();
-        let (mut head, mut tail) = (person * 2 + 1, person * 2);
-        let (mut source, mut chain) = (self.source_of(person), "");
+        let (mut head, mut tail) = (client * 2 + 1, client * 2);
+        let (mut source, mut chain) = (self.source_of(client), "");
         if self.random.percent(self.weights.mixed) {
             match self.random.under(5) {
-                0 => head = self.random.under(self.people) * 2 + 1,
-                1 => tail = self.random.under(self.people) * 2,
+                0 => head = self.random.under(self.clients) * 2 + 1,
+                1 => tail = self.random.under(self.clients) * 2,
                 2 => std::mem::swap(&mut head, &mut tail),
                 3 => source = self.any_source(),
                 _ => chain = "blue",
@@ -608,30 +626,30 @@ impl Generator {
     }
 
     fn reconnect(&mut self) -> Command {
-        let person = self.random.under(self.people);
+        let client = self.random.under(self.clients);
         let source = match self.random.percent(self.weights.mixed / 2) {
             true => self.any_source(),
-            false => self.source_of(person),
+            false => self.source_of(client),
         };
         let part = self.random.under(2);
-        if self.speaks_2(person) && !self.random.percent(self.weights.mixed / 2) {
-            return self.lose(person, if part == 0 { Part::Tail } else { Part::Head });
+        if self.speaks_2(client) && !self.random.percent(self.weights.mixed / 2) {
+            return self.lose(client, if part == 0 { Part::Tail } else { Part::Head });
         }
-        let socket = self.socket(person * 2 + part);
+        let socket = self.socket(client * 2 + part);
         self.request(source, socket)
     }
 
     /// A client dies, and both of its living neighbours report it. Repeated deaths leave a run
     /// whose clients did not join one after another, which random reports rarely do.
     fn death(&mut self) -> Command {
-        let person = self.random.under(self.people);
+        let client = self.random.under(self.clients);
         let living = |other: &u64| !self.dead.contains(other);
         let (Some(left), Some(right)) =
-            ((0..person).rfind(living), (person + 1..self.people).find(living))
+            ((0..client).rfind(living), (client + 1..self.clients).find(living))
         else {
             return Command::Tick;
         };
-        self.dead.insert(person);
+        self.dead.insert(client);
         self.reports = vec![left * 2 + 1, right * 2];
         if self.random.percent(50) {
             self.reports.reverse();
@@ -640,7 +658,7 @@ impl Generator {
     }
 
     fn flap(&mut self) -> Command {
-        let left = self.random.under(self.people - 1);
+        let left = self.random.under(self.clients - 1);
         let both = [left * 2 + 1, left * 2 + 2];
         self.reports = both.repeat(1 + self.random.under(2) as usize);
         self.reports.pop().map_or(Command::Tick, |socket| self.report(socket))
@@ -674,7 +692,7 @@ impl Generator {
 
     fn half_close(&mut self) -> Command {
         // Only legacy sessions half-close: in protocol 2, a FIN ends the session.
-        match self.any_open().filter(|session| !self.talked.contains(session)) {
+        match self.any_open().filter(|session| !self.all_v2_sessions.contains(session)) {
             Some(session) => Command::HalfClose { session },
             None => Command::Tick,
         }
@@ -698,11 +716,11 @@ impl Generator {
 
     fn start(&mut self) -> Command {
         let n = self.random.under(2) as usize;
-        self.lives[n] += 1;
+        self.incarnations[n] += 1;
         let instance = InstanceId(n as u64 + 1);
         self.open.retain(|session| session.instance != instance);
         self.offered.retain(|session| session.instance != instance);
-        Command::Start { instance, incarnation: Incarnation(self.lives[n]) }
+        Command::Start { instance, incarnation: Incarnation(self.incarnations[n]) }
     }
 
     fn peer(&mut self) -> Command {
@@ -762,7 +780,7 @@ impl Generator {
         self.connections += 1;
         SessionId {
             instance: InstanceId(n as u64 + 1),
-            incarnation: Incarnation(self.lives[n]),
+            incarnation: Incarnation(self.incarnations[n]),
             connection: self.connections,
         }
     }
@@ -774,7 +792,7 @@ impl Generator {
     /// Returns a client's source address. Usually there are two private addresses, which have no
     /// quota, and one public address. With `crowd` there is one private address, two public IPv4
     /// addresses, and five sources in one IPv6 /48.
-    fn source_of(&self, person: u64) -> IpAddr {
+    fn source_of(&self, client: u64) -> IpAddr {
         let few = ["10.0.0.1", "192.0.2.1", "10.0.0.2"];
         let many = [
             "2001:db8::1",
@@ -787,12 +805,12 @@ impl Generator {
             "198.51.100.1",
         ];
         let sources = if self.weights.crowd { &many[..] } else { &few[..] };
-        sources[(person % sources.len() as u64) as usize].parse().expect("an address")
+        sources[(client % sources.len() as u64) as usize].parse().expect("an address")
     }
 
     fn any_source(&mut self) -> IpAddr {
-        let person = self.random.under(if self.weights.crowd { 8 } else { 3 });
-        self.source_of(person)
+        let client = self.random.under(if self.weights.crowd { 8 } else { 3 });
+        self.source_of(client)
     }
 
     /// Returns the socket with this number, sometimes spelled as an IPv4-mapped IPv6 address.

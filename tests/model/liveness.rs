@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The longest hold-down (rule 7): a short link's 60 s, plus 5 s.
-const DOUBT_MS_MAX: u64 = 65_000;
+const HOLD_DOWN_MS_MAX: u64 = 65_000;
 
 /// A registry, and the partner that it last gave each socket.
 #[derive(Default)]
@@ -94,7 +94,7 @@ impl World {
 
     /// Confirms the delivery of every offer (rule 15), and then processes the deadlines that are
     /// due.
-    fn come_to_rest(&mut self, chain: &ChainName) {
+    fn settle(&mut self, chain: &ChainName) {
         loop {
             let clients = self.clients(chain);
             let asks = clients.iter().flat_map(|c| [c.tail_side.ask(), c.head_side.ask()]);
@@ -120,11 +120,11 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
     let mut generator = Generator::new(seed, weights);
     while let Some(step) = generator.step() {
         let effects = world.apply(step.wait_ms, step.command);
-        generator.hear(&effects);
+        generator.observe(&effects);
     }
     world.apply(0, Command::SetPolicy(Policy::default()));
     let chain = ChainName::default();
-    world.come_to_rest(&chain);
+    world.settle(&chain);
     let mut random = Chance::from_seed(seed ^ 0x5eed);
     let all = world.clients(&chain);
     let living: BTreeSet<Endpoint> =
@@ -154,9 +154,9 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
                 world.ask(&client, part, rounds * 1_000 + n as u64);
             }
         }
-        world.come_to_rest(&chain);
-        world.apply(DOUBT_MS_MAX, Command::Tick);
-        world.come_to_rest(&chain);
+        world.settle(&chain);
+        world.apply(HOLD_DOWN_MS_MAX, Command::Tick);
+        world.settle(&chain);
     }
     let path = world.path(&chain);
     let effects = world.apply(4 * world.registry.policy().gather_ms, Command::Tick);

@@ -15,9 +15,9 @@
 #[path = "../support/chance.rs"]
 #[allow(dead_code, unreachable_pub, clippy::print_stderr, reason = "other programs use the rest")]
 mod chance;
+mod client_sim;
 mod generate;
 mod liveness;
-mod lives;
 mod memory;
 mod mirror;
 mod model;
@@ -26,10 +26,13 @@ mod rooms;
 mod run;
 mod told;
 
+use client_sim::Scenario;
 use emnetchain::registry::{Registry, Rules};
-use generate::{CHURN, CROWD, DOUBTS, ICE, KEYED, KEYS, LIFE, OUTAGES, RUNS, TIGHT, WILD, Weights};
+use generate::{
+    ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, OUTAGES, PROTOCOL_2, RUNS, TIGHT,
+    Weights,
+};
 use liveness::survivors_become_one_path as assert_heals;
-use lives::Plot;
 use model::{Model, Planted};
 
 /// Declares two tests for each `name: seeds, check`: `name::sample` checks 2 % of the seeds, so
@@ -54,11 +57,11 @@ macro_rules! properties {
 }
 
 properties! {
-    clients_that_live_and_die: 5_000, |seed| assert_agrees(seed, LIFE);
-    clients_that_do_anything: 5_000, |seed| assert_agrees(seed, WILD);
+    clients_that_live_and_die: 5_000, |seed| assert_agrees(seed, HONEST);
+    clients_that_do_anything: 5_000, |seed| assert_agrees(seed, ANYTHING);
     bounds_and_short_times: 5_000, |seed| assert_agrees(seed, TIGHT);
-    crowds_for_which_room_is_made: 2_000, |seed| assert_agrees(seed, CROWD);
-    clients_with_secrets_beside_others: 3_000, |seed| assert_agrees(seed, KEYED);
+    crowds_that_cause_evictions: 2_000, |seed| assert_agrees(seed, CROWD);
+    protocol_2_clients_among_legacy_clients: 3_000, |seed| assert_agrees(seed, PROTOCOL_2);
     clients_that_sleep_and_are_abandoned: 2_000, |seed| assert_agrees(seed, CHURN);
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
     clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
@@ -67,20 +70,20 @@ properties! {
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
-    neighbours_that_doubt_each_other: 1_500, |seed| assert_agrees(seed, DOUBTS);
+    neighbours_that_hold_each_other_down: 1_500, |seed| assert_agrees(seed, HOLD_DOWNS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
-    survivors_become_one_path: 1_000, |seed| assert_heals(seed, LIFE);
+    survivors_become_one_path: 1_000, |seed| assert_heals(seed, HONEST);
     survivors_of_a_crowd_become_one_path: 1_000, |seed| assert_heals(seed, CROWD);
-    survivors_of_anything_become_one_path: 1_000, |seed| assert_heals(seed, WILD);
+    survivors_of_anything_become_one_path: 1_000, |seed| assert_heals(seed, ANYTHING);
     restored_registries_run_on: 500, |seed| restore::assert_runs_on(seed, KEYS);
     a_chain_of_200_loses_a_third: 20, liveness::a_third_is_killed_at_once;
-    honest_clients_live_together: 60, assert_plots_hold;
+    honest_clients_live_together: 60, assert_scenarios_pass;
 }
 
 /// In this sequence, one end of the gap would be an obstacle once the gap is empty.
 #[test]
 fn the_ends_of_a_gap_are_linked_as_its_window_passes() {
-    assert_agrees(243_245_716, DOUBTS);
+    assert_agrees(243_245_716, HOLD_DOWNS);
 }
 
 /// In this sequence, a request expires in the same millisecond as a hold-down earlier in the chain.
@@ -104,65 +107,66 @@ fn a_superseded_answer_expires() {
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_secrets_are_found() {
-    assert_found(KEYED, &Planted::OF_SECRETS);
+fn planted_protocol_2_bugs_are_detected() {
+    assert_detected(PROTOCOL_2, &Planted::PROTOCOL_2_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_room_are_found() {
-    assert_found(CROWD, &Planted::OF_ROOM);
+fn planted_eviction_bugs_are_detected() {
+    assert_detected(CROWD, &Planted::EVICTION_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_doubt_are_found() {
-    assert_found(DOUBTS, &Planted::OF_DOUBT);
+fn planted_hold_down_bugs_are_detected() {
+    assert_detected(HOLD_DOWNS, &Planted::HOLD_DOWN_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_churn_are_found() {
-    assert_found(CHURN, &Planted::OF_CHURN);
+fn planted_churn_bugs_are_detected() {
+    assert_detected(CHURN, &Planted::CHURN_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_ice_are_found() {
-    assert_found(ICE, &Planted::OF_ICE);
+fn planted_ice_bugs_are_detected() {
+    assert_detected(ICE, &Planted::ICE_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_outages_are_found() {
-    assert_found(OUTAGES, &Planted::OF_OUTAGES);
+fn planted_outage_bugs_are_detected() {
+    assert_detected(OUTAGES, &Planted::OUTAGE_BUGS);
 }
 
 #[test]
 #[ignore = "long"]
-fn mistakes_about_keys_are_found() {
-    assert_found(KEYS, &Planted::OF_KEYS);
+fn planted_key_bugs_are_detected() {
+    assert_detected(KEYS, &Planted::KEY_BUGS);
 }
 
 /// Removes, one at a time, the rules that protect honest clients from hostile or unlucky clients.
 /// Some scenario must fail without each rule.
 #[test]
 #[ignore = "long"]
-fn mistakes_that_hurt_honest_clients_are_found() {
+fn planted_bugs_that_harm_honest_clients_are_detected() {
     let finds = |planted: &Planted, seed| {
-        let hurts = |plot| lives::unfold(Model::with(*planted), seed, plot).is_err();
-        Plot::ALL.into_iter().any(hurts)
+        let hurts =
+            |scenario| client_sim::run_scenario(Model::with(*planted), seed, scenario).is_err();
+        Scenario::ALL.into_iter().any(hurts)
     };
     let found = |planted| (0..60).find(|seed| finds(planted, *seed));
-    let found: Vec<_> = Planted::OF_LIVES.iter().map(|it| (it, found(it))).collect();
+    let found: Vec<_> = Planted::HARMFUL_BUGS.iter().map(|it| (it, found(it))).collect();
     assert!(found.iter().all(|(_, seed)| seed.is_some()), "not found: {found:?}");
     assert!(!(0..20).any(|seed| finds(&Planted::Nothing, seed)));
 }
 
 /// Asserts that the sequences detect each of these planted bugs, and report nothing without a bug.
-fn assert_found(weights: Weights, mistakes: &[Planted]) {
+fn assert_detected(weights: Weights, bugs: &[Planted]) {
     let finds = |planted| (0..400).find(|seed| run::finds(*seed, weights, planted));
-    let found: Vec<_> = mistakes.iter().map(|planted| (planted, finds(*planted))).collect();
+    let found: Vec<_> = bugs.iter().map(|planted| (planted, finds(*planted))).collect();
     assert!(found.iter().all(|(_, seed)| seed.is_some()), "not found: {found:?}");
     assert!((0..20).all(|seed| !run::finds(seed, weights, Planted::Nothing)));
 }
@@ -176,10 +180,10 @@ fn assert_agrees(seed: u64, weights: Weights) {
     }
 }
 
-fn assert_plots_hold(seed: u64) {
-    for plot in Plot::ALL {
-        if let Err(wrong) = lives::unfold(Registry::default(), seed, plot) {
-            panic!("seed {seed} of {plot:?}: {wrong}");
+fn assert_scenarios_pass(seed: u64) {
+    for scenario in Scenario::ALL {
+        if let Err(failure) = client_sim::run_scenario(Registry::default(), seed, scenario) {
+            panic!("seed {seed} of {scenario:?}: {failure}");
         }
     }
 }

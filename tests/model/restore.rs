@@ -19,7 +19,7 @@ pub(crate) fn assert_runs_on(seed: u64, weights: Weights) {
     for number in 1.. {
         let Some(step) = generator.step() else { return };
         let (at, commands) = (registry.now().plus_ms(step.wait_ms), vec![step.command]);
-        generator.hear(&registry.apply(&Proposal { at, batch: None, commands }).effects);
+        generator.observe(&registry.apply(&Proposal { at, batch: None, commands }).effects);
         if number % BACKUP_EVERY == 0 {
             restore_and_wait(&registry).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         }

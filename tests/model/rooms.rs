@@ -50,7 +50,7 @@ struct World {
     registry: Registry,
     now: u64,
     counter: u64,
-    /// By secret.
+    /// The room's clients, by their secrets.
     clients: BTreeMap<u8, Client>,
     bans: Vec<Ban>,
     /// How many times the program with each secret has been restarted.

@@ -18,7 +18,7 @@ use emnetchain::{
 
 use crate::{
     generate::{Generator, Step, Weights},
-    model::{Brought, Model, Planted, view_of},
+    model::{Model, ModelOutcome, Planted, view_of},
     told::{Seen, Told},
 };
 
@@ -70,7 +70,7 @@ impl Run {
         let outcome = self.registry.apply_all(&proposal);
         self.follow_hosts(&outcome.member_changes)?;
         let applied = outcome.applied.clone();
-        let mut expected = self.model.apply(at, &self.in_the_models_words(&step.command));
+        let mut expected = self.model.apply(at, &self.with_model_numbers(&step.command));
         self.rename(&applied.effects, &mut expected.effects)?;
         same_effects(&applied.effects, &expected)?;
         self.same_departures(&outcome.member_changes, &expected)?;
@@ -133,7 +133,11 @@ impl Run {
     }
 
     /// Checks that the same memberships end for the same reasons, in any order.
-    fn same_departures(&self, changes: &[MemberChange], expected: &Brought) -> Result<(), String> {
+    fn same_departures(
+        &self,
+        changes: &[MemberChange],
+        expected: &ModelOutcome,
+    ) -> Result<(), String> {
         let ended = changes.iter().filter(|change| change.has_ended);
         let mut ours: Vec<_> = ended.map(|change| (Some(change.client.0), change.why)).collect();
         let renamed = |(name, why): &(u64, _)| (self.numbers.get(name).copied(), Some(*why));
@@ -144,7 +148,7 @@ impl Run {
     }
 
     /// Translates the registry's link number in a command into the model's.
-    fn in_the_models_words(&self, command: &Command) -> Command {
+    fn with_model_numbers(&self, command: &Command) -> Command {
         let mut command = command.clone();
         let rename = |link: &mut Serial| {
             let its = self.numbers.iter().find(|(_, ours)| **ours == link.0);
@@ -245,7 +249,7 @@ fn numbers_in(effect: &mut Effect) -> Vec<&mut Serial> {
 
 /// Checks that each session gets the same messages in the same order, and that two new partners are
 /// told in the right order. Between other sessions the order is unspecified.
-fn same_effects(ours: &[Effect], expected: &Brought) -> Result<(), String> {
+fn same_effects(ours: &[Effect], expected: &ModelOutcome) -> Result<(), String> {
     let sort = |effects: &[Effect]| {
         let mut effects = effects.to_vec();
         effects.sort_by_key(Effect::session); // keeps the order within a session
@@ -323,7 +327,7 @@ pub(crate) fn run_seed(seed: u64, weights: Weights) -> Result<(), String> {
         while let Some(step) = generator.step() {
             steps.push(step.clone());
             let effects = run.step(&step)?;
-            generator.hear(&effects);
+            generator.observe(&effects);
         }
         run.finish()
     });
@@ -341,7 +345,7 @@ pub(crate) fn finds(seed: u64, weights: Weights, planted: Planted) -> bool {
     let outcome = guarded(|| {
         while let Some(step) = generator.step() {
             let effects = run.step(&step)?;
-            generator.hear(&effects);
+            generator.observe(&effects);
         }
         Ok(())
     });

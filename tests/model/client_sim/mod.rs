@@ -6,9 +6,9 @@
 //! The checks use the outcome for honest clients. So they find a rule that lets one client harm
 //! another, even if the registry and the model agree on that rule.
 
-mod plots;
+mod scenarios;
 
-pub(crate) use plots::Plot;
+pub(crate) use scenarios::Scenario;
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ use emnetchain::{
 };
 
 use crate::{chance::Chance, model::Model};
-use plots::{HEAD, Person, Side, TAIL, Way, people};
+use scenarios::{Behaviour, HEAD, Side, SimClient, TAIL, generate_clients};
 
 /// The service under test: the registry, or the model with a planted bug.
 pub(crate) trait Service {
@@ -67,45 +67,49 @@ const STEP_MS: u64 = 1_000;
 /// One run of a scenario: the service, its clients, and the first failure.
 struct World<S> {
     service: S,
-    plot: Plot,
+    scenario: Scenario,
     now: u64,
-    people: Vec<Person>,
+    clients: Vec<SimClient>,
     /// The client of each session. Connection `n` is at index `n - 1`.
     sessions: Vec<usize>,
     later: Vec<(u64, Command)>,
     /// Since when each honest client that is cut off has been so.
     cut: BTreeMap<usize, u64>,
     /// A log of the answers that clients got, for a failure message.
-    story: Vec<String>,
-    wrong: Option<String>,
+    log: Vec<String>,
+    failure: Option<String>,
 }
 
 /// Runs a scenario, and returns the first violation together with a picture of the chain.
-pub(crate) fn unfold(service: impl Service, seed: u64, plot: Plot) -> Result<(), String> {
+pub(crate) fn run_scenario(
+    service: impl Service,
+    seed: u64,
+    scenario: Scenario,
+) -> Result<(), String> {
     let mut random = Chance::from_seed(seed);
     let mut world = World {
         service,
-        plot,
+        scenario,
         now: 0,
-        people: people(&mut random, plot),
+        clients: generate_clients(&mut random, scenario),
         sessions: Vec::new(),
         later: Vec::new(),
         cut: BTreeMap::new(),
-        story: Vec::new(),
-        wrong: None,
+        log: Vec::new(),
+        failure: None,
     };
     // The defences against hostile clients must hold under rules versions 2 and 3.
     if seed % 2 == 1 {
         world.apply(Command::Raise { rules: Rules::V3 });
     }
-    while world.now < END_MS && world.wrong.is_none() {
+    while world.now < END_MS && world.failure.is_none() {
         world.step();
     }
-    if plot != Plot::Strangers && !world.is_one_path() {
-        world.wrong.get_or_insert("the honest are one path".to_owned());
+    if scenario != Scenario::Strangers && !world.is_one_path() {
+        world.failure.get_or_insert("the honest are one path".to_owned());
     }
     let picture = world.picture();
-    world.wrong.map_or(Ok(()), |wrong| Err(format!("{wrong}\n{picture}")))
+    world.failure.map_or(Ok(()), |failure| Err(format!("{failure}\n{picture}")))
 }
 
 impl<S: Service> World<S> {
@@ -114,24 +118,24 @@ impl<S: Service> World<S> {
         self.apply(Command::Tick);
         let due: Vec<_> = self.later.extract_if(.., |(at, _)| *at <= self.now).collect();
         due.into_iter().for_each(|(_, command)| self.apply(command));
-        for who in 0..self.people.len() {
-            let person = self.people[who].clone();
-            if person.exits <= self.now {
+        for who in 0..self.clients.len() {
+            let client = self.clients[who].clone();
+            if client.exits <= self.now {
                 self.hang_up(who); // does nothing once its sessions are closed
-            } else if self.now < person.joins {
-                self.live_before_joining(who);
-            } else if !person.joined {
-                self.people[who].joined = true;
+            } else if self.now < client.joins {
+                self.step_before_joining(who);
+            } else if !client.joined {
+                self.clients[who].joined = true;
                 self.connect(who);
             } else {
-                if person.breaks == self.now {
+                if client.breaks == self.now {
                     self.hang_up(who);
                 }
                 for part in [TAIL, HEAD] {
-                    if person.way == Way::Honest {
-                        self.live(who, part)
+                    if client.behaviour == Behaviour::Honest {
+                        self.step_honest(who, part)
                     } else {
-                        self.harm(who, part)
+                        self.step_hostile(who, part)
                     }
                 }
             }
@@ -141,19 +145,19 @@ impl<S: Service> World<S> {
 
     /// In [`Scenario::Strangers`], two clients are paired by a repair id before they join: the head
     /// of one client with the tail of the other.
-    fn live_before_joining(&mut self, who: usize) {
-        let count = self.people.len();
-        if self.plot == Plot::Strangers && self.now == STEP_MS {
+    fn step_before_joining(&mut self, who: usize) {
+        let count = self.clients.len();
+        if self.scenario == Scenario::Strangers && self.now == STEP_MS {
             let part = if who == count - 1 { TAIL } else { HEAD };
             self.reconnect(who, part, "common");
         }
     }
 
     /// One step of an honest client's socket.
-    fn live(&mut self, who: usize, part: usize) {
+    fn step_honest(&mut self, who: usize, part: usize) {
         let answers = self.answers(who, part);
-        let (now, notices) = (self.now, self.people[who].notices);
-        let side = &mut self.people[who].sides[part];
+        let (now, notices) = (self.now, self.clients[who].notices);
+        let side = &mut self.clients[who].sides[part];
         if side.read.is_some() {
             if side.session.is_none() {
                 self.connect(who); // it hung up after reading an offer, and retries
@@ -179,17 +183,19 @@ impl<S: Service> World<S> {
 
     /// One step of a hostile client's socket: it asks again if its partner has left it, or reports
     /// that partner first.
-    fn harm(&mut self, who: usize, part: usize) {
-        let (way, side) = (self.people[who].way, self.people[who].sides[part].clone());
-        if part == TAIL && matches!(way, Way::AsksAhead | Way::Betrays) {
+    fn step_hostile(&mut self, who: usize, part: usize) {
+        let (behaviour, side) =
+            (self.clients[who].behaviour, self.clients[who].sides[part].clone());
+        if part == TAIL && matches!(behaviour, Behaviour::AsksAhead | Behaviour::Betrays) {
             return;
         }
         let is_told = side.partner.is_some() && self.now > side.since + STEP_MS;
         let is_left = side.session.is_none() && !self.is_mutual(who, part);
-        let reports = way == Way::Reports || way == Way::Betrays && self.betrays(who);
+        let reports =
+            behaviour == Behaviour::Reports || behaviour == Behaviour::Betrays && self.betrays(who);
         if is_left || is_told && reports {
             self.reconnect(who, part, "");
-        } else if is_told && way == Way::Pairs && part == TAIL {
+        } else if is_told && behaviour == Behaviour::Pairs && part == TAIL {
             self.reconnect(who, part, "own");
             let (session, id) = (self.session(who), RepairId("own".into()));
             let (source, orphan) = (source(who), OrphanAddr(socket(100 + who, part)));
@@ -205,7 +211,7 @@ impl<S: Service> World<S> {
 
     fn connect(&mut self, who: usize) {
         let session = self.session(who);
-        for side in &mut self.people[who].sides {
+        for side in &mut self.clients[who].sides {
             side.session = Some(session.connection);
         }
         self.apply(Command::Connect {
@@ -215,19 +221,21 @@ impl<S: Service> World<S> {
             head: HeadAddr(socket(who, HEAD)),
             tail: TailAddr(socket(who, TAIL)),
         });
-        if self.plot == Plot::Hasty && self.people[who].sides.iter().all(|it| it.read.is_none()) {
+        if self.scenario == Scenario::EarlyHangUps
+            && self.clients[who].sides.iter().all(|it| it.read.is_none())
+        {
             self.apply(Command::HalfClose { session });
         }
     }
 
     fn reconnect(&mut self, who: usize, part: usize, id: &str) {
         let session = self.session(who);
-        let side = &mut self.people[who].sides[part];
+        let side = &mut self.clients[who].sides[part];
         (side.session, side.partner) = (Some(session.connection), None);
         let id = if id.is_empty() { session.connection.to_string() } else { id.to_owned() };
         let (source, orphan) = (source(who), OrphanAddr(socket(who, part)));
         self.apply(Command::Reconnect { session, source, id: RepairId(id.into()), orphan });
-        if self.people[who].way == Way::AsksDeaf {
+        if self.clients[who].behaviour == Behaviour::AsksDeaf {
             self.apply(Command::HalfClose { session });
         }
     }
@@ -235,7 +243,7 @@ impl<S: Service> World<S> {
     /// All connections of a client break.
     fn hang_up(&mut self, who: usize) {
         for part in [TAIL, HEAD] {
-            if let Some(connection) = self.people[who].sides[part].session.take() {
+            if let Some(connection) = self.clients[who].sides[part].session.take() {
                 self.apply(Command::Disconnect { session: session_id(connection) });
             }
         }
@@ -247,26 +255,26 @@ impl<S: Service> World<S> {
             let who = self.sessions[session.connection as usize - 1];
             let then = match &effect {
                 Effect::Tell { message, then, .. } => {
-                    self.hear(who, session, message, *then);
+                    self.receive(who, session, message, *then);
                     *then
                 }
                 Effect::Release { .. } => Then::Close,
                 Effect::Refuse { .. } => Then::Stay,
             };
             if then == Then::Close {
-                let sides = self.people[who].sides.iter_mut();
+                let sides = self.clients[who].sides.iter_mut();
                 let its = sides.filter(|side| side.session == Some(session.connection));
                 its.for_each(|side| side.session = None);
             }
         }
     }
 
-    fn hear(&mut self, who: usize, session: SessionId, message: &Message, then: Then) {
+    fn receive(&mut self, who: usize, session: SessionId, message: &Message, then: Then) {
         let asked = |side: &Side| side.session == Some(session.connection);
         let (part, ip) = match message {
             Message::Link { part: Part::Tail, ip } => (TAIL, ip.endpoint()),
             Message::Link { part: Part::Head, ip } => (HEAD, ip.endpoint()),
-            Message::Repair { ip } => match self.people[who].sides.iter().position(asked) {
+            Message::Repair { ip } => match self.clients[who].sides.iter().position(asked) {
                 Some(part) => (part, ip.endpoint()),
                 None => return, // the answer is for the extra socket of `Behaviour::Pairs`
             },
@@ -276,30 +284,30 @@ impl<S: Service> World<S> {
             | Message::PeerFailed => return,
         };
         let asked = session.connection;
-        self.story.push(format!(
+        self.log.push(format!(
             "{} s: {who}.{part} is told {ip} ({then:?}, {asked})\n",
             self.now / 1000
         ));
-        let (now, is_deaf) = (self.now, self.people[who].way == Way::AsksDeaf);
-        let is_gone = self.people[who].exits <= now;
+        let (now, is_deaf) = (self.now, self.clients[who].behaviour == Behaviour::AsksDeaf);
+        let is_gone = self.clients[who].exits <= now;
         if then == Then::Confirm && (is_deaf || is_gone) {
             return self.later.push((now + HANGS_MS, Command::Disconnect { session }));
         }
-        let side = self.people[who].sides[part].clone();
+        let side = self.clients[who].sides[part].clone();
         let other = |known: Option<Endpoint>| known.is_some_and(|known| known != ip);
-        if self.people[who].way == Way::Honest
+        if self.clients[who].behaviour == Behaviour::Honest
             && (other(side.read) || other(side.partner) && self.answers(who, part))
         {
             let ways = format!("client {who} has {:?}, and is told {ip}", side.partner);
-            self.wrong.get_or_insert(ways);
+            self.failure.get_or_insert(ways);
         }
         let read = (then == Then::Confirm).then_some(ip);
-        let side = &mut self.people[who].sides[part];
+        let side = &mut self.clients[who].sides[part];
         (side.partner, side.since, side.had, side.silent) = (Some(ip), now, true, None);
         side.read = read;
         if then == Then::Confirm {
             // The connection is reset before the client's kernel has acknowledged the offer.
-            for side in &mut self.people[who].sides {
+            for side in &mut self.clients[who].sides {
                 side.session = None;
             }
             self.later.push((now, Command::Disconnect { session }));
@@ -308,22 +316,26 @@ impl<S: Service> World<S> {
 
     /// Whether this socket's partner is alive, and has this socket as its own partner.
     fn is_mutual(&self, who: usize, part: usize) -> bool {
-        let Some(partner) = self.people[who].sides[part].partner else { return false };
+        let Some(partner) = self.clients[who].sides[part].partner else { return false };
         let (other, its) = owner(partner);
         let own = socket(who, part).endpoint();
-        self.people
+        self.clients
             .get(other)
             .is_some_and(|other| other.exits > self.now && other.sides[its].partner == Some(own))
     }
 
     fn answers(&self, who: usize, part: usize) -> bool {
-        let Some(partner) = self.people[who].sides[part].partner else { return false };
+        let Some(partner) = self.clients[who].sides[part].partner else { return false };
         let (other, its) = owner(partner);
         self.is_mutual(who, part)
-            && match self.people[other].way {
-                Way::Honest => true,
-                Way::Betrays => its == HEAD && !self.betrays(other),
-                Way::Asks | Way::AsksAhead | Way::AsksDeaf | Way::Reports | Way::Pairs => false,
+            && match self.clients[other].behaviour {
+                Behaviour::Honest => true,
+                Behaviour::Betrays => its == HEAD && !self.betrays(other),
+                Behaviour::Asks
+                | Behaviour::AsksAhead
+                | Behaviour::AsksDeaf
+                | Behaviour::Reports
+                | Behaviour::Pairs => false,
             }
     }
 
@@ -333,16 +345,16 @@ impl<S: Service> World<S> {
 
     fn living(&self) -> Vec<usize> {
         let lives = |who: &usize| {
-            let person = &self.people[*who];
-            person.way == Way::Honest && person.exits > self.now
+            let client = &self.clients[*who];
+            client.behaviour == Behaviour::Honest && client.exits > self.now
         };
-        (0..self.people.len()).filter(lives).collect()
+        (0..self.clients.len()).filter(lives).collect()
     }
 
     /// In [`Scenario::Losses`], checks that no living honest client stays cut off for longer than
     /// the gather window.
     fn note_cut(&mut self) {
-        if self.plot != Plot::Losses {
+        if self.scenario != Scenario::Losses {
             return;
         }
         let cut = self.service.cut_off();
@@ -350,8 +362,8 @@ impl<S: Service> World<S> {
             if !cut.contains(&socket(who, HEAD).endpoint()) {
                 self.cut.remove(&who);
             } else if *self.cut.entry(who).or_insert(self.now) + 5_000 < self.now {
-                let wrong = format!("client {who} is cut off for more than five seconds");
-                self.wrong.get_or_insert(wrong);
+                let failure = format!("client {who} is cut off for more than five seconds");
+                self.failure.get_or_insert(failure);
             }
         }
     }
@@ -362,24 +374,29 @@ impl<S: Service> World<S> {
         let mut fronts = living.iter().filter(|who| !self.answers(**who, TAIL));
         let (Some(front), None) = (fronts.next(), fronts.next()) else { return false };
         let next = |who: &usize| {
-            let partner = self.people[*who].sides[HEAD].partner;
+            let partner = self.clients[*who].sides[HEAD].partner;
             partner.filter(|_| self.answers(*who, HEAD)).map(|partner| owner(partner).0)
         };
         std::iter::successors(Some(*front), next).count() == living.len()
     }
 
     fn picture(&self) -> String {
-        let one = |(who, person): (usize, &Person)| {
+        let one = |(who, client): (usize, &SimClient)| {
             let side = |part: usize| {
-                let side = &person.sides[part];
+                let side = &client.sides[part];
                 let partner = side.partner.map(|it| owner(it).0);
                 format!("{partner:?}{}", if side.session.is_some() { "?" } else { "" })
             };
-            let lives = if person.exits > self.now { "" } else { " exited" };
-            format!("{who} {:?}{lives}: tail {} head {}\n", person.way, side(TAIL), side(HEAD))
+            let lives = if client.exits > self.now { "" } else { " exited" };
+            format!(
+                "{who} {:?}{lives}: tail {} head {}\n",
+                client.behaviour,
+                side(TAIL),
+                side(HEAD)
+            )
         };
-        let people = self.people.iter().enumerate().map(one);
-        people.chain(self.story.iter().rev().take(40).rev().cloned()).collect()
+        let clients = self.clients.iter().enumerate().map(one);
+        clients.chain(self.log.iter().rev().take(40).rev().cloned()).collect()
     }
 }
 

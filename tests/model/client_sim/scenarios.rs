@@ -9,7 +9,7 @@ pub(super) const HEAD: usize = 1;
 
 /// What happens to a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Plot {
+pub(crate) enum Scenario {
     /// One or two hostile clients sit between honest clients. With one of them, a client also
     /// exits.
     Hostile,
@@ -18,19 +18,19 @@ pub(crate) enum Plot {
     /// A client loses both partners, and then all its connections.
     Breaks,
     /// Clients half-close, read the answer, hang up and ask again.
-    Hasty,
+    EarlyHangUps,
     /// Two clients are paired by a repair id, and join the chain later.
     Strangers,
 }
 
-impl Plot {
+impl Scenario {
     pub(crate) const ALL: [Self; 5] =
-        [Self::Hostile, Self::Losses, Self::Breaks, Self::Hasty, Self::Strangers];
+        [Self::Hostile, Self::Losses, Self::Breaks, Self::EarlyHangUps, Self::Strangers];
 }
 
 /// How a client behaves. Every variant except `Honest` is hostile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Behaviour {
     Honest,
     /// It answers no partner, and asks for a repair whenever its partner has left it.
     Asks,
@@ -48,8 +48,14 @@ pub(super) enum Way {
     Pairs,
 }
 
-const HOSTILE: [Way; 6] =
-    [Way::Asks, Way::AsksAhead, Way::AsksDeaf, Way::Reports, Way::Betrays, Way::Pairs];
+const HOSTILE: [Behaviour; 6] = [
+    Behaviour::Asks,
+    Behaviour::AsksAhead,
+    Behaviour::AsksDeaf,
+    Behaviour::Reports,
+    Behaviour::Betrays,
+    Behaviour::Pairs,
+];
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Side {
@@ -66,8 +72,8 @@ pub(super) struct Side {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Person {
-    pub(super) way: Way,
+pub(super) struct SimClient {
+    pub(super) behaviour: Behaviour,
     pub(super) joins: u64,
     pub(super) joined: bool,
     /// When it exits.
@@ -80,11 +86,11 @@ pub(super) struct Person {
 }
 
 /// Generates the clients of a scenario.
-pub(super) fn people(random: &mut Chance, plot: Plot) -> Vec<Person> {
+pub(super) fn generate_clients(random: &mut Chance, scenario: Scenario) -> Vec<SimClient> {
     let count = 4 + random.under(5) as usize;
-    let mut people: Vec<Person> = (0..count)
-        .map(|_| Person {
-            way: Way::Honest,
+    let mut clients: Vec<SimClient> = (0..count)
+        .map(|_| SimClient {
+            behaviour: Behaviour::Honest,
             joins: 0,
             joined: false,
             exits: u64::MAX,
@@ -94,49 +100,49 @@ pub(super) fn people(random: &mut Chance, plot: Plot) -> Vec<Person> {
         })
         .collect();
     let one = |random: &mut Chance| 1 + random.under(count as u64 - 2) as usize;
-    match plot {
-        Plot::Hostile => {
+    match scenario {
+        Scenario::Hostile => {
             let at = one(random);
             // Two hostile clients get only the behaviours that do not report first. Otherwise they
             // could surround an honest client and report it, which the service cannot tell from two
             // honest clients that report a hostile client.
             let hostile = 1 + random.under(2);
-            for person in people.iter_mut().skip(at).take(hostile as usize) {
-                person.way = HOSTILE[random.under(if hostile == 1 { 6 } else { 3 }) as usize];
+            for client in clients.iter_mut().skip(at).take(hostile as usize) {
+                client.behaviour = HOSTILE[random.under(if hostile == 1 { 6 } else { 3 }) as usize];
             }
             if hostile == 1 {
                 let gone = one(random);
-                people[gone].exits = 10_000 + 1_000 * random.under(30);
+                clients[gone].exits = 10_000 + 1_000 * random.under(30);
                 // One neighbour of the exited client notices late, so that the clients between it
                 // and the hostile client may be cut off.
-                people[at - 1].notices = 4_000;
-                people[gone - 1].notices = 16_000;
-                people[gone + 1].notices = 4_000;
+                clients[at - 1].notices = 4_000;
+                clients[gone - 1].notices = 16_000;
+                clients[gone + 1].notices = 4_000;
             }
-            people[count - 1].joins = 1_000 * random.under(100);
+            clients[count - 1].joins = 1_000 * random.under(100);
         }
-        Plot::Losses => {
+        Scenario::Losses => {
             let (gone, exits) = (one(random), 10_000);
-            people[gone].exits = exits;
-            people[gone - 1].notices = 4_000;
-            people[gone + 1].notices = 16_000;
-            people[count - 2].exits = exits;
-            people[count - 1].joins = exits + 1_000 * random.under(3);
+            clients[gone].exits = exits;
+            clients[gone - 1].notices = 4_000;
+            clients[gone + 1].notices = 16_000;
+            clients[count - 2].exits = exits;
+            clients[count - 1].joins = exits + 1_000 * random.under(3);
         }
-        Plot::Breaks => {
+        Scenario::Breaks => {
             let at = one(random);
-            people[at - 1].exits = 10_000;
-            people[at + 1].exits = 10_000;
-            people[at].breaks = 27_000;
-            people[count - 1].joins = 1_000 * random.under(100);
+            clients[at - 1].exits = 10_000;
+            clients[at + 1].exits = 10_000;
+            clients[at].breaks = 27_000;
+            clients[count - 1].joins = 1_000 * random.under(100);
         }
-        Plot::Hasty => {
-            people.iter_mut().for_each(|person| person.joins = 1_000 * random.under(60));
+        Scenario::EarlyHangUps => {
+            clients.iter_mut().for_each(|client| client.joins = 1_000 * random.under(60));
         }
-        Plot::Strangers => {
-            people[count - 2].joins = 1_000 * (1 + random.under(60));
-            people[count - 1].joins = 1_000 * (1 + random.under(60));
+        Scenario::Strangers => {
+            clients[count - 2].joins = 1_000 * (1 + random.under(60));
+            clients[count - 1].joins = 1_000 * (1 + random.under(60));
         }
     }
-    people
+    clients
 }

@@ -8,80 +8,88 @@ use emnetchain::{
     registry::Why,
 };
 
-use super::{Ask, By, Client, Model, Name, Partner, Past, Planted};
+use super::{Ask, Asker, Client, Model, Name, Partner, Past, Planted};
 
 /// The limit that a newcomer would exceed: its source's quota, its IPv6 /48's quota, or the table's
 /// size.
-enum TooMany {
-    OfSource,
-    InNetwork,
-    Altogether,
+enum Exceeded {
+    SourceQuota,
+    NetworkQuota,
+    TableSize,
 }
 
 impl Model {
     /// Evicts up to two clients for a newcomer. Returns whether the newcomer is admitted, which it
     /// always is without a planted bug.
-    pub(super) fn room_for_client(&mut self, source: Source, chain: &ChainName) -> bool {
+    pub(super) fn evict_for_client(&mut self, source: Source, chain: &ChainName) -> bool {
         for evicted in 0..2 {
             let sources: Vec<Source> = self.clients.iter().map(|client| client.source).collect();
             let policy = &self.policy;
-            let (whole, each) = (policy.clients_max, policy.clients_per_source_max);
-            let Some(too_many) = self.too_many(&sources, source, whole, each) else { break };
-            let abandoned = self.oldest_over(&self.abandoned(), source, &too_many); // 24
-            let gone = match too_many {
+            let (table_max, quota) = (policy.clients_max, policy.clients_per_source_max);
+            let Some(exceeded) = self.exceeded(&sources, source, table_max, quota) else { break };
+            let abandoned = self.oldest_over(&self.abandoned(), source, &exceeded); // 24
+            let victim = match exceeded {
                 _ if abandoned.is_some() => abandoned,
-                TooMany::OfSource => self.newest(|client| client.source == source),
-                TooMany::InNetwork => {
+                Exceeded::SourceQuota => self.newest(|client| client.source == source),
+                Exceeded::NetworkQuota => {
                     self.newest(|client| client.source.network() == source.network())
                 }
-                TooMany::Altogether if self.planted == Planted::FullRefuses => return false,
-                TooMany::Altogether => self.makes_room(source, self.path(chain).last().copied()),
+                Exceeded::TableSize if self.planted == Planted::FullRefuses => return false,
+                Exceeded::TableSize => {
+                    self.victim_in_full_table(source, self.path(chain).last().copied())
+                }
             };
-            let Some(gone) = gone else { return evicted > 0 };
-            self.forget(gone, Why::TakenOut);
+            let Some(victim) = victim else { return evicted > 0 };
+            self.forget(victim, Why::TakenOut);
             self.settle();
         }
         true
     }
 
     /// Chooses the client to evict when the whole table is full.
-    fn makes_room(&self, source: Source, tip: Option<Name>) -> Option<Name> {
+    fn victim_in_full_table(&self, source: Source, tip: Option<Name>) -> Option<Name> {
         let had_none = |client: &Client| client.pasts == [Past::New; 2];
         let is_new = |client: &Client| {
-            self.is_lone(client) && (had_none(client) || self.planted == Planted::ReportedGo)
+            self.is_lone(client)
+                && (had_none(client) || self.planted == Planted::ReportedEvictedFirst)
         };
         let newest = |network| self.newest(|client| client.source.network() == network);
         let newest_new = |network| {
             let theirs = self.clients.iter().filter(|client| client.source.network() == network);
             theirs.filter(|client| is_new(client)).map(|client| client.name).max()
         };
-        if self.planted == Planted::AskingStay {
-            return self.of_most(source, tip, |client| self.is_silent(client.name), newest);
+        if self.planted == Planted::WaitingNeverEvicted {
+            return self.victim_in_largest(
+                source,
+                tip,
+                |client| self.is_silent(client.name),
+                newest,
+            );
         }
         let is_cut_off =
             |client: &&Client| self.is_silent(client.name) && self.run(client.name).cut.is_some();
         let cut_off = self.clients.iter().filter(is_cut_off).map(|client| client.name).max();
         cut_off
-            .filter(|_| self.planted == Planted::CutOffGo)
-            .or_else(|| self.of_most(source, None, is_new, newest_new))
-            .or_else(|| self.of_most(source, tip, |_| true, newest))
+            .filter(|_| self.planted == Planted::CutOffEvictedFirst)
+            .or_else(|| self.victim_in_largest(source, None, is_new, newest_new))
+            .or_else(|| self.victim_in_largest(source, tip, |_| true, newest))
     }
 
     /// Finds the networks with the most clients that satisfy `counts`, and returns the newest of
     /// the victims that `victim_of` picks in them. It avoids evicting the tip if there is a choice.
-    fn of_most(
+    fn victim_in_largest(
         &self,
         source: Source,
         tip: Option<Name>,
         counts: impl Fn(&Client) -> bool,
-        goes: impl Fn(Network) -> Option<Name>,
+        victim_of: impl Fn(Network) -> Option<Name>,
     ) -> Option<Name> {
         let sources = self.clients.iter().filter(|client| counts(client));
         let sources: Vec<Source> = sources.map(|client| client.source).collect();
-        let is_tip = |network: &Network| tip.is_some() && goes(*network) == tip;
-        let spares_tip = |network: &Network| self.planted != Planted::TipsGo && is_tip(network);
-        let most = self.have_most(&sources, Some(source), spares_tip);
-        most.into_iter().filter_map(&goes).max()
+        let is_tip = |network: &Network| tip.is_some() && victim_of(*network) == tip;
+        let spares_tip = |network: &Network| self.planted != Planted::TipEvicted && is_tip(network);
+        let most = self.largest_networks(&sources, Some(source), spares_tip);
+        most.into_iter().filter_map(&victim_of).max()
     }
 
     /// Returns a group's newest client in the first class that has any: lone clients, silent
@@ -91,10 +99,10 @@ impl Model {
         let newest = |may: &dyn Fn(&Client) -> bool| {
             theirs.iter().filter(|client| may(client)).map(|client| client.name).max()
         };
-        if self.planted == Planted::OldestGoes {
+        if self.planted == Planted::OldestEvicted {
             return theirs.first().map(|client| client.name);
         }
-        if self.planted == Planted::AskingGo {
+        if self.planted == Planted::WaitingEvictedEarly {
             return newest(&|_| true);
         }
         newest(&|client| self.is_lone(client))
@@ -111,32 +119,32 @@ impl Model {
             Past::Lost => true,
             Past::Parted(parted) => !parted.reported,
         });
-        let lost = lost && self.planted != Planted::LosersLone;
+        let lost = lost && self.planted != Planted::LostCountAsLone;
         self.is_silent(client.name) && has_none && !lost
     }
 
     /// Evicts up to two waiting strangers for a new stranger.
-    pub(super) fn room_for_stranger(&mut self, source: Source) {
+    pub(super) fn evict_for_stranger(&mut self, source: Source) {
         for _ in 0..2 {
             let waits = |ask: &Ask| match &ask.by {
-                By::Stranger(_, source) => Some((ask.name, *source)),
-                By::Client(..) => None,
+                Asker::Stranger(_, source) => Some((ask.name, *source)),
+                Asker::Client(..) => None,
             };
             let waits: Vec<(Name, Source)> = self.asks.iter().filter_map(waits).collect();
-            let (whole, each) = (self.policy.repairs_max, self.policy.repairs_per_source_max);
-            let Some(gone) = self.goes(&waits, source, whole, each) else { break };
-            self.give_up(gone, Why::TakenOut);
+            let (table_max, quota) = (self.policy.repairs_max, self.policy.repairs_per_source_max);
+            let Some(victim) = self.victim_for(&waits, source, table_max, quota) else { break };
+            self.give_up(victim, Why::TakenOut);
         }
     }
 
     /// Evicts up to two EMNet entries for a new entry.
-    pub(super) fn room_for_peer(&mut self, source: Source) {
+    pub(super) fn evict_for_peer(&mut self, source: Source) {
         for _ in 0..2 {
             let entries = self.peers.values().map(|(name, source, _, _)| (*name, *source));
             let entries: Vec<(Name, Source)> = entries.collect();
-            let (whole, each) = (self.policy.peers_max, self.policy.peers_per_source_max);
-            let Some(gone) = self.goes(&entries, source, whole, each) else { break };
-            self.peers.retain(|_, (name, _, _, _)| *name != gone);
+            let (table_max, quota) = (self.policy.peers_max, self.policy.peers_per_source_max);
+            let Some(victim) = self.victim_for(&entries, source, table_max, quota) else { break };
+            self.peers.retain(|_, (name, _, _, _)| *name != victim);
         }
     }
 
@@ -145,71 +153,82 @@ impl Model {
         while self.answers.len() as u64 > self.policy.repairs_max.max(1) {
             let answers = self.answers.iter().map(|answer| (answer.name, answer.source));
             let answers: Vec<(Name, Source)> = answers.collect();
-            let gone = self.oldest_of_most(&answers, None).expect("there are some");
-            let gone = if self.planted == Planted::AnswersByAge { answers[0].0 } else { gone };
-            self.answers.retain(|answer| answer.name != gone);
+            let victim = self.oldest_in_largest(&answers, None).expect("there are some");
+            let victim = if self.planted == Planted::AnswersByAge { answers[0].0 } else { victim };
+            self.answers.retain(|answer| answer.name != victim);
         }
     }
 
     /// Returns the limit that one more entry from `source` would exceed. `of` has the source of
     /// each entry, `table_max` is the table's size, and `quota` is the limit per source.
-    fn too_many(&self, of: &[Source], source: Source, whole: u64, each: u64) -> Option<TooMany> {
+    fn exceeded(
+        &self,
+        of: &[Source],
+        source: Source,
+        table_max: u64,
+        quota: u64,
+    ) -> Option<Exceeded> {
         let count = |is_theirs: &dyn Fn(&Source) -> bool| {
             of.iter().filter(|source| is_theirs(source)).count() as u64
         };
-        let (whole, each) = (whole.max(1), each.max(1));
+        let (table_max, quota) = (table_max.max(1), quota.max(1));
         let is_public = !source.is_local() || self.planted == Planted::LocalsBounded;
-        let is_half_full = 2 * of.len() as u64 > whole || self.planted == Planted::BoundedAlways;
+        let is_half_full =
+            2 * of.len() as u64 > table_max || self.planted == Planted::BoundedAlways;
         let is_bounded = is_public && is_half_full;
         let is_wide = source.site().is_some() && self.planted != Planted::SitesUnbounded;
-        if is_bounded && count(&|other| *other == source) >= each {
-            return Some(TooMany::OfSource);
+        if is_bounded && count(&|other| *other == source) >= quota {
+            return Some(Exceeded::SourceQuota);
         }
         let network = count(&|other| other.network() == source.network());
-        if is_bounded && is_wide && network >= 4 * each {
-            return Some(TooMany::InNetwork);
+        if is_bounded && is_wide && network >= 4 * quota {
+            return Some(Exceeded::NetworkQuota);
         }
-        (of.len() as u64 >= whole).then_some(TooMany::Altogether)
+        (of.len() as u64 >= table_max).then_some(Exceeded::TableSize)
     }
 
     /// Chooses the entry to evict for a new entry from `source`, or `None` if no limit is exceeded.
-    fn goes(
+    fn victim_for(
         &self,
         entries: &[(Name, Source)],
         source: Source,
-        whole: u64,
-        each: u64,
+        table_max: u64,
+        quota: u64,
     ) -> Option<Name> {
         let sources: Vec<Source> = entries.iter().map(|(_, source)| *source).collect();
-        self.oldest_over(entries, source, &self.too_many(&sources, source, whole, each)?)
+        self.oldest_over(entries, source, &self.exceeded(&sources, source, table_max, quota)?)
     }
 
-    /// The oldest of these entries that counts against the bound that `source` exceeds.
+    /// Returns the oldest of these entries that counts towards the limit that `source` exceeds.
     fn oldest_over(
         &self,
         entries: &[(Name, Source)],
         source: Source,
-        too_many: &TooMany,
+        exceeded: &Exceeded,
     ) -> Option<Name> {
         let network = source.network();
-        match too_many {
-            TooMany::OfSource => oldest(entries, |other| other == source),
-            TooMany::InNetwork => oldest(entries, |other| other.network() == network),
-            TooMany::Altogether => self.oldest_of_most(entries, Some(source)),
+        match exceeded {
+            Exceeded::SourceQuota => oldest(entries, |other| other == source),
+            Exceeded::NetworkQuota => oldest(entries, |other| other.network() == network),
+            Exceeded::TableSize => self.oldest_in_largest(entries, Some(source)),
         }
     }
 
     /// Returns the oldest entry of the networks that have the most entries.
-    fn oldest_of_most(&self, entries: &[(Name, Source)], newcomer: Option<Source>) -> Option<Name> {
+    fn oldest_in_largest(
+        &self,
+        entries: &[(Name, Source)],
+        newcomer: Option<Source>,
+    ) -> Option<Name> {
         let sources: Vec<Source> = entries.iter().map(|(_, source)| *source).collect();
-        let most = self.have_most(&sources, newcomer, |_| false);
+        let most = self.largest_networks(&sources, newcomer, |_| false);
         oldest(entries, |source| most.contains(&source.network()))
     }
 
     /// Returns the networks that have the most of these sources. Spared networks are left out,
     /// unless all are spared. If the newcomer's network is among the rest, only that network is
     /// returned.
-    fn have_most(
+    fn largest_networks(
         &self,
         sources: &[Source],
         newcomer: Option<Source>,

@@ -5,9 +5,9 @@
 //! A number in a comment, such as (15), names a rule of that page. Two terms differ from the
 //! page's: an *ask* is a socket's request for a partner, and a *stranger* is an unknown socket.
 
-mod keyed;
+mod eviction;
 mod planted;
-mod room;
+mod protocol_2;
 mod rules;
 mod version11;
 mod version3;
@@ -87,7 +87,7 @@ struct Client {
     is_abandoned: bool,
     /// The link number of each socket.
     links: [u64; 2],
-    keyed: Option<keyed::Keyed>,
+    v2: Option<protocol_2::Protocol2State>,
 }
 
 #[derive(Clone, Debug)]
@@ -100,7 +100,7 @@ struct Run {
 
 /// The socket that an ask is for.
 #[derive(Clone, Debug, PartialEq)]
-enum By {
+enum Asker {
     Client(Name, Part),
     Stranger(Socket, Source),
 }
@@ -109,7 +109,7 @@ enum By {
 #[derive(Clone, Debug)]
 struct Ask {
     name: Name,
-    by: By,
+    by: Asker,
     session: SessionId,
     /// Orders the asks by when they began.
     number: u64,
@@ -158,7 +158,7 @@ pub(crate) struct Model {
     asks: Vec<Ask>,
     answers: Vec<Answer>,
     peers: BTreeMap<PeerId, (Name, Source, String, Timestamp)>,
-    lives: BTreeMap<InstanceId, Incarnation>,
+    incarnations: BTreeMap<InstanceId, Incarnation>,
     terms: BTreeMap<ChainName, Terms>,
     /// Whether a link is relayed, by its number.
     paths: BTreeMap<u64, bool>,
@@ -184,7 +184,7 @@ pub(crate) struct Model {
 
 /// The results of a command.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Brought {
+pub(crate) struct ModelOutcome {
     /// Their order matters only within each session.
     pub(crate) effects: Vec<Effect>,
     pub(crate) ice_effects: Vec<IceEffect>,
@@ -201,7 +201,7 @@ const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 /// How long an offer stands (15).
 const OFFER_MS: u64 = 5_000;
 
-/// How long it stands after a reset (15).
+/// How long an offer still stands after its recipient has disconnected (15).
 const RETURN_MS: u64 = 2_000;
 
 /// A protocol 2 client's relink is short if it is reported within this time (7).
@@ -209,7 +209,7 @@ const SHORT_V2_MS: u64 = 10_000;
 
 impl Model {
     /// Carries out one command at the given log time.
-    pub(crate) fn apply(&mut self, at: Timestamp, command: &Command) -> Brought {
+    pub(crate) fn apply(&mut self, at: Timestamp, command: &Command) -> ModelOutcome {
         self.advance(at);
         self.execute(command);
         self.settle();
@@ -220,7 +220,7 @@ impl Model {
         let departures = std::mem::take(&mut self.departures);
         let ice_effects = std::mem::take(&mut self.ice_effects);
         let has_returned = std::mem::take(&mut self.has_returned);
-        Brought { effects, ice_effects, pairs, departures, has_returned }
+        ModelOutcome { effects, ice_effects, pairs, departures, has_returned }
     }
 
     /// Creates a model with a planted bug.
@@ -252,7 +252,7 @@ impl Model {
             self.now = self.now.max(due_at);
             let released = self.released_before(due);
             self.expire(due);
-            released.into_iter().for_each(|name| self.say_released(name));
+            released.into_iter().for_each(|name| self.send_hold_down_end(name));
             self.settle();
             self.update_members();
         }
@@ -296,8 +296,8 @@ impl Model {
     fn expire(&mut self, due: Due) {
         match due {
             Due::Ask(_, name) => match self.found(name).offered {
-                Some(other) if self.lives_on(name) => self.fail_offer(name, other), // 15
-                Some(_) | None => self.give_up(name, Why::Expired),                 // 18
+                Some(other) if self.is_attached(name) => self.fail_offer(name, other), // 15
+                Some(_) | None => self.give_up(name, Why::Expired),                    // 18
             },
             Due::Forget(account) if self.owner_of(account).is_some() => {
                 self.member_is_due(self.owner_of(account).expect("just found")); // 28 and 29
@@ -320,9 +320,9 @@ impl Model {
 
     /// Whether a protocol 2 client has a session or, from version 3 on, a live partner.
     fn is_present(&self, name: Name) -> bool {
-        let is_its = |client: &Client| client.name == name && client.keyed.is_some();
+        let is_its = |client: &Client| client.name == name && client.v2.is_some();
         let is_vouched_for = |client: &Client| self.is_v3() && !client.is_abandoned;
-        self.listens(name).is_some()
+        self.session_of(name).is_some()
             || self.clients.iter().any(|it| is_its(it) && is_vouched_for(it))
     }
 
@@ -359,7 +359,7 @@ impl Model {
             Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys)),
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
-                if let Some(name) = self.listener(*session) {
+                if let Some(name) = self.client_of_session(*session) {
                     self.end_member(name, DepartureReason::Left); // 28
                     self.forget(name, Why::Left);
                 }
@@ -397,14 +397,14 @@ impl Model {
     }
 
     fn accept_probes(&mut self, session: SessionId) {
-        if let Some(name) = self.listener(session) {
+        if let Some(name) = self.client_of_session(session) {
             self.advance_probe(name, ProbeState::Unsupported, ProbeState::Idle);
         }
     }
 
     fn end_handshake(&mut self, session: SessionId) {
-        if let Some(name) = self.listener(session) {
-            self.client_mut(name).keyed.as_mut().expect("it listens").resumed = None; // 29
+        if let Some(name) = self.client_of_session(session) {
+            self.client_mut(name).v2.as_mut().expect("it listens").resumed = None; // 29
         }
     }
 
@@ -426,7 +426,7 @@ impl Model {
 
     fn add_peer(&mut self, session: SessionId, source: Source, address: &str, candidate: PeerId) {
         let mut free = (0..1_000_000).map(|n| PeerId((candidate.0 + n) % 1_000_000));
-        self.room_for_peer(source); // 19
+        self.evict_for_peer(source); // 19
         let id = free.find(|id| !self.peers.contains_key(id)).expect("few are");
         let until = self.now.plus_ms(self.policy.retention_ms);
         let entry = (self.new_name(), source, address.to_owned(), until);
@@ -445,12 +445,15 @@ impl Model {
         let sockets = [tail.0.clone(), head.0.clone()];
         let owners: Vec<Client> =
             self.clients.iter().filter(|c| owns_any(c, &sockets)).cloned().collect();
-        let is_strange = |owner: &Client| owner.source != source || owner.keyed.is_some();
-        if owners.iter().any(|owner| is_strange(owner) && !self.gives_way(owner.name, source)) {
+        let is_strange = |owner: &Client| owner.source != source || owner.v2.is_some();
+        if owners
+            .iter()
+            .any(|owner| is_strange(owner) && !self.has_free_sockets(owner.name, source))
+        {
             return self.refuse(session, Refusal::NotOwner); // 1
         }
         let same = |owner: &&Client| {
-            owner.keyed.is_none()
+            owner.v2.is_none()
                 && owner.chain == *chain
                 && PARTS.iter().all(|p| same(&owner.sockets[at(*p)], &sockets[at(*p)]))
         };
@@ -464,7 +467,7 @@ impl Model {
         {
             return self.refuse(session, Refusal::BadToken); // 22
         }
-        if owners.is_empty() && !self.room_for_client(source, chain) {
+        if owners.is_empty() && !self.evict_for_client(source, chain) {
             return self.refuse(session, Refusal::NotOwner); // only with a planted bug
         }
         let partners = match owners.is_empty() {
@@ -491,7 +494,7 @@ impl Model {
             counts_as_first: false,
             is_abandoned: false,
             links: [0; 2],
-            keyed: None,
+            v2: None,
         });
         self.place_newcomer(chain, name);
         self.ask_by_connect(name, session); // 4
@@ -545,7 +548,7 @@ impl Model {
             let first = part == Part::Tail && self.path(chain).first() == Some(&name);
             let waits = self.ask_of(name, part).is_some();
             if self.partner(name, part).is_none() && (waits || !first) {
-                self.ask(By::Client(name, part), session, None);
+                self.ask(Asker::Client(name, part), session, None);
             }
         }
     }
@@ -553,10 +556,10 @@ impl Model {
     fn reconnect(&mut self, session: SessionId, source: Source, id: &RepairId, socket: &Socket) {
         let owner = self.legacy_owner(source, socket);
         let by = match owner {
-            Some((name, part)) => By::Client(name, part),
-            None => By::Stranger(socket.clone(), source),
+            Some((name, part)) => Asker::Client(name, part),
+            None => Asker::Stranger(socket.clone(), source),
         };
-        let stranger = By::Stranger(socket.clone(), source);
+        let stranger = Asker::Stranger(socket.clone(), source);
         let before = self.asks.iter().find(|ask| is_same(ask, &stranger, id)).cloned();
         if let Some(ask) = before.filter(|ask| owner.is_some() && self.source(&ask.by) == source) {
             self.give_up(ask.name, Why::Superseded); // 13
@@ -572,7 +575,7 @@ impl Model {
             let partner = self.answers[n].partner.clone(); // 14
             let still = |(name, part)| {
                 self.partner(name, part).is_some_and(|p| same(&p, &partner))
-                    && !self.is_doubted(name, part)
+                    && !self.is_partner_suspect(name, part)
             };
             if owner.is_none_or(still) {
                 if let Some((name, _)) = owner {
@@ -593,7 +596,7 @@ impl Model {
     }
 
     /// Whether a socket's partner has been reported or cut off since the two became partners (14).
-    fn is_doubted(&self, name: Name, part: Part) -> bool {
+    fn is_partner_suspect(&self, name: Name, part: Part) -> bool {
         let since = self.client(name).since[at(part)];
         let Some(partner) = self.partner(name, part) else { return false };
         let mut owners =
@@ -612,21 +615,21 @@ impl Model {
     fn repair(&mut self, session: SessionId, id: &RepairId, name: Name, part: Part) {
         self.client_mut(name).refreshed = self.now;
         self.report(name, part);
-        self.ask(By::Client(name, part), session, Some(id.clone()));
+        self.ask(Asker::Client(name, part), session, Some(id.clone()));
     }
 
     /// Handles a client's report that the partner of a socket is gone (7).
     fn report(&mut self, name: Name, part: Part) {
         let client = self.client(name);
-        let is_again = client.again[at(part)] || self.planted == Planted::DoubtsFromTheFirst;
+        let is_again = client.again[at(part)] || self.planted == Planted::HoldDownOnFirstReport;
         let is_again = is_again && matches!(client.partners[at(part)], Partner::Linked(..));
         let has_path = self.rules >= Rules::V8 && self.paths.contains_key(&client.links[at(part)]);
         let lasted_ms = (is_again && !has_path).then(|| self.now.ms_since(client.since[at(part)]));
         let since = self.now;
-        let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksDoubted;
+        let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksHeldDown;
         let is_disrupted = self.is_disrupted(client.since[at(part)]); // 29
         let parted = |owner: &Client, from, reported| {
-            let is_quick = has_own_threshold && owner.keyed.is_some();
+            let is_quick = has_own_threshold && owner.v2.is_some();
             let lasted_ms = lasted_ms.filter(|ms| !is_quick || *ms < SHORT_V2_MS && !is_disrupted);
             Past::Parted(Parted { from, since, lasted_ms, reported })
         };
@@ -641,7 +644,7 @@ impl Model {
             self.begin_probe(gone); // 23
             self.alert_beyond(gone, side); // 41
             if !self.is_member(gone) {
-                self.end_doubts(gone); // 7
+                self.end_hold_downs(gone); // 7
                 self.spread_probes(gone); // 30
             }
         }
@@ -654,10 +657,10 @@ impl Model {
         id: &RepairId,
         socket: &Socket,
     ) {
-        let by = By::Stranger(socket.clone(), source);
+        let by = Asker::Stranger(socket.clone(), source);
         let retry = self.asks.iter().any(|ask| is_same(ask, &by, id));
         if !retry {
-            self.room_for_stranger(source); // 19
+            self.evict_for_stranger(source); // 19
         }
         self.ask(by, session, Some(id.clone()));
     }
@@ -681,15 +684,15 @@ impl Model {
     }
 
     /// Whether the instance that holds an ask is still in the same incarnation.
-    fn lives_on(&self, name: Name) -> bool {
+    fn is_attached(&self, name: Name) -> bool {
         let SessionId { instance, incarnation, .. } = self.found(name).session;
-        self.lives.get(&instance).is_none_or(|life| *life <= incarnation)
+        self.incarnations.get(&instance).is_none_or(|life| *life <= incarnation)
     }
 
     /// Ends the ask `name`, because its offer of the ask `other` was not delivered in time (15).
     fn fail_offer(&mut self, name: Name, other: Name) {
         let (silent, other) = (self.found(name), self.found(other));
-        if let (By::Client(from, _), By::Client(left, part)) = (&silent.by, &other.by)
+        if let (Asker::Client(from, _), Asker::Client(left, part)) = (&silent.by, &other.by)
             && self.face(&silent.by, &other.by)
             && self.client(*left).pasts[at(*part)] != Past::New
             && self.planted != Planted::OffersRenew
@@ -706,14 +709,14 @@ impl Model {
     }
 
     fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
-        let known = self.lives.entry(instance).or_default();
+        let known = self.incarnations.entry(instance).or_default();
         if incarnation <= *known {
             return;
         }
         if std::mem::replace(known, incarnation) > Incarnation(0) {
             self.recover(); // 29
         }
-        let listen = self.clients.iter().filter_map(|client| client.keyed.as_ref()?.session);
+        let listen = self.clients.iter().filter_map(|client| client.v2.as_ref()?.session);
         let gone = |it: &SessionId| it.instance == instance && it.incarnation < incarnation;
         for session in listen.filter(gone).collect::<Vec<_>>() {
             self.end_session(session, false); // 21
@@ -728,7 +731,7 @@ impl Model {
 
     /// Makes the sockets of two asks partners, or makes an offer if a session is half-closed (15).
     /// Always returns true, which tells `settle` that something changed.
-    fn engage(&mut self, a: Name, b: Name) -> bool {
+    fn link_or_offer(&mut self, a: Name, b: Name) -> bool {
         let (a, b) = (self.found(a), self.found(b));
         let (first, other) = match (a.half_closed, b.half_closed) {
             (false, false) => {
@@ -758,7 +761,7 @@ impl Model {
 
     /// Whether an absence has explained why the socket of an ask lost its partner (7).
     fn is_explained(&self, ask: &Ask) -> bool {
-        let By::Client(name, part) = ask.by else { return false };
+        let Asker::Client(name, part) = ask.by else { return false };
         let past = self.client(name).pasts[at(part)];
         matches!(past, Past::Parted(Parted { lasted_ms: Some(EXPLAINED_MS), .. }))
     }
@@ -772,23 +775,23 @@ impl Model {
         let a_first = match offered {
             Some(offered) => offered == a.name,
             None if !linked || a.id.is_some() && b.id.is_some() => a.number > b.number,
-            None => matches!(a.by, By::Client(_, Part::Head)),
+            None => matches!(a.by, Asker::Client(_, Part::Head)),
         };
         let told = if a_first { [(&a, &b), (&b, &a)] } else { [(&b, &a), (&a, &b)] };
         let repaired = !self.is_new(&a.by) && !self.is_new(&b.by);
         let left = |one: &Ask, other: &Ask| match (&one.by, &other.by) {
-            (By::Client(name, part), By::Client(of, _)) => {
+            (Asker::Client(name, part), Asker::Client(of, _)) => {
                 let past = self.client(*name).pasts[at(*part)];
                 matches!(past, Past::Parted(parted) if parted.from == *of)
             }
-            (By::Client(..) | By::Stranger(..), _) => false,
+            (Asker::Client(..) | Asker::Stranger(..), _) => false,
         };
         let is_explained = self.is_explained(&a) || self.is_explained(&b);
         let again = repaired && !is_explained && (left(&a, &b) || left(&b, &a));
         for (one, other) in told {
             let socket = self.socket(&other.by);
             let (now, until) = (self.now, self.now.plus_ms(self.policy.retention_ms));
-            if let By::Client(name, part) = one.by {
+            if let Asker::Client(name, part) = one.by {
                 let client = self.client_mut(name);
                 client.refreshed = now;
                 client.counts_as_first &= !(linked && part == Part::Tail); // 12
@@ -797,8 +800,10 @@ impl Model {
                 client.again[at(part)] = again;
                 client.pasts[at(part)] = Past::Lost; // applies once this link ends
                 client.partners[at(part)] = match other.by {
-                    By::Client(its_name, its_part) if linked => Partner::Linked(its_name, its_part),
-                    By::Client(..) | By::Stranger(..) => Partner::Paired(socket.clone()),
+                    Asker::Client(its_name, its_part) if linked => {
+                        Partner::Linked(its_name, its_part)
+                    }
+                    Asker::Client(..) | Asker::Stranger(..) => Partner::Paired(socket.clone()),
                 };
             }
             if let Some(id) = &one.id {
@@ -811,22 +816,22 @@ impl Model {
             }
         }
         let ends = [&a.by, &b.by].into_iter().filter_map(|by| match by {
-            By::Client(name, part) => Some((*name, *part)),
-            By::Stranger(..) => None,
+            Asker::Client(name, part) => Some((*name, *part)),
+            Asker::Stranger(..) => None,
         });
         self.number_link(ends.collect()); // 21
         let place = self.effects.len();
-        let is_keyed = |by: &By| match by {
-            By::Client(name, _) => self.client(*name).keyed.is_some(),
-            By::Stranger(..) => false,
+        let is_v2 = |by: &Asker| match by {
+            Asker::Client(name, _) => self.client(*name).v2.is_some(),
+            Asker::Stranger(..) => false,
         };
-        let keyed = [&a.by, &b.by].map(is_keyed);
-        if offered.is_none() && keyed == [false; 2] {
+        let v2 = [&a.by, &b.by].map(is_v2);
+        if offered.is_none() && v2 == [false; 2] {
             self.pairs.push((place, place + 1));
         }
         for (one, other) in told {
             match offered {
-                _ if matches!(one.by, By::Client(name, _) if self.client(name).keyed.is_some()) => {
+                _ if matches!(one.by, Asker::Client(name, _) if self.client(name).v2.is_some()) => {
                 }
                 Some(name) if name == one.name => self.release_if_done(one.session, Why::Answered),
                 Some(_) | None => {
@@ -837,8 +842,8 @@ impl Model {
     }
 
     /// Whether a client's socket never had a partner.
-    fn is_new(&self, by: &By) -> bool {
-        matches!(by, By::Client(name, part) if self.client(*name).pasts[at(*part)] == Past::New)
+    fn is_new(&self, by: &Asker) -> bool {
+        matches!(by, Asker::Client(name, part) if self.client(*name).pasts[at(*part)] == Past::New)
     }
 
     /// Removes a client, ends its links and closes its sessions (16).
@@ -857,14 +862,14 @@ impl Model {
                 (partner.partners[at(side)], partner.pasts[at(side)]) = (Partner::None, Past::Lost);
             }
         }
-        let listens = self.listens(name);
+        let session_of = self.session_of(name);
         for ask in self.asks_of(name) {
             let ask = self.found(ask);
             self.asks.retain(|other| other.name != ask.name);
             self.release_if_done(ask.session, why);
         }
         self.leave(name);
-        if let Some(session) = listens {
+        if let Some(session) = session_of {
             self.effects.push(Effect::Release { session, why }); // 21
         }
     }
@@ -880,9 +885,9 @@ impl Model {
 
     /// Ends an ask as a disconnect does (16).
     fn end_ask(&mut self, name: Name) {
-        let (ask, is_detached) = (self.found(name), !self.lives_on(name));
+        let (ask, is_detached) = (self.found(name), !self.is_attached(name));
         self.asks.retain(|other| other.name != name);
-        if let By::Client(client, _) = ask.by {
+        if let Asker::Client(client, _) = ask.by {
             let forgets = self.planted == Planted::BreaksForget;
             let leaves = |part: &Part| {
                 let is_new = self.client(client).pasts[at(*part)] == Past::New;
@@ -892,9 +897,9 @@ impl Model {
             let stays = self.is_v6() && self.is_member(client); // 29
             let stays = stays && (is_detached || self.is_excused(client));
             if PARTS.iter().all(leaves)
-                && self.listens(client).is_none()
+                && self.session_of(client).is_none()
                 && !stays
-                && !self.is_somebody(client)
+                && !self.has_keys(client)
             {
                 self.leave(client);
             }
@@ -902,9 +907,8 @@ impl Model {
     }
 
     /// Whether a client has keys, which from version 8 on keep a disconnect from removing it (16).
-    fn is_somebody(&self, name: Name) -> bool {
-        self.rules >= Rules::V8
-            && self.client(name).keyed.as_ref().is_some_and(|it| it.keys.is_some())
+    fn has_keys(&self, name: Name) -> bool {
+        self.rules >= Rules::V8 && self.client(name).v2.as_ref().is_some_and(|it| it.keys.is_some())
     }
 
     fn give_up(&mut self, name: Name, why: Why) {
@@ -924,7 +928,7 @@ impl Model {
     }
 
     /// Makes a socket wait for a partner. If it is waiting already, its ask moves to this session.
-    fn ask(&mut self, by: By, session: SessionId, id: Option<RepairId>) {
+    fn ask(&mut self, by: Asker, session: SessionId, id: Option<RepairId>) {
         let until = self.now.plus_ms(self.policy.ask_ms_max);
         let known = |ask: &&mut Ask| match &id {
             Some(id) => is_same(ask, &by, id),
@@ -940,7 +944,7 @@ impl Model {
                 self.conclude(name, other, None); // 15
             }
         } else {
-            if let By::Client(name, part) = by
+            if let Asker::Client(name, part) = by
                 && let Past::Parted(parted) = self.client(name).pasts[at(part)]
                 && parted.reported
             {
@@ -953,7 +957,7 @@ impl Model {
                 };
                 let past = match id {
                     Some(_) => Past::Parted(said_too),
-                    None if parted.was_short() && self.client(name).keyed.is_some() => {
+                    None if parted.was_short() && self.client(name).v2.is_some() => {
                         Past::Parted(Parted { reported: false, ..parted }) // 21
                     }
                     None => Past::Lost,
@@ -979,8 +983,8 @@ impl Model {
     fn tell_partner(&mut self, ask: &Ask, ip: &Socket, then: Then) {
         let ip = ip.clone();
         let message = match (&ask.id, &ask.by) {
-            (None, By::Client(_, part)) => Message::Link { part: *part, ip },
-            (Some(_), _) | (None, By::Stranger(..)) => Message::Repair { ip },
+            (None, Asker::Client(_, part)) => Message::Link { part: *part, ip },
+            (Some(_), _) | (None, Asker::Stranger(..)) => Message::Repair { ip },
         };
         self.tell(ask.session, message, then);
     }
@@ -994,7 +998,7 @@ impl Model {
     }
 
     fn release_if_done(&mut self, session: SessionId, why: Why) {
-        if self.held_by(session).is_empty() && self.listener(session).is_none() {
+        if self.held_by(session).is_empty() && self.client_of_session(session).is_none() {
             self.effects.push(Effect::Release { session, why });
         }
     }
@@ -1023,7 +1027,7 @@ impl Model {
     }
 
     fn ask_of(&self, client: Name, part: Part) -> Option<&Ask> {
-        self.asks.iter().find(|ask| ask.by == By::Client(client, part))
+        self.asks.iter().find(|ask| ask.by == Asker::Client(client, part))
     }
 
     fn asks_of(&self, client: Name) -> Vec<Name> {
@@ -1038,17 +1042,17 @@ impl Model {
         self.clients.iter_mut().find(|client| client.name == name).expect("its asks end with it")
     }
 
-    fn socket(&self, by: &By) -> Socket {
+    fn socket(&self, by: &Asker) -> Socket {
         match by {
-            By::Client(name, part) => self.client(*name).sockets[at(*part)].clone(),
-            By::Stranger(socket, _) => socket.clone(),
+            Asker::Client(name, part) => self.client(*name).sockets[at(*part)].clone(),
+            Asker::Stranger(socket, _) => socket.clone(),
         }
     }
 
-    fn source(&self, by: &By) -> Source {
+    fn source(&self, by: &Asker) -> Source {
         match by {
-            By::Client(name, _) => self.client(*name).source,
-            By::Stranger(_, source) => *source,
+            Asker::Client(name, _) => self.client(*name).source,
+            Asker::Stranger(_, source) => *source,
         }
     }
 
@@ -1111,10 +1115,12 @@ impl Model {
     }
 
     /// Whether these are the head of a client and the tail of the next client, in either order.
-    fn face(&self, a: &By, b: &By) -> bool {
+    fn face(&self, a: &Asker, b: &Asker) -> bool {
         match (a, b) {
-            (By::Client(a, Part::Head), By::Client(b, Part::Tail))
-            | (By::Client(b, Part::Tail), By::Client(a, Part::Head)) => self.after(*a) == Some(*b),
+            (Asker::Client(a, Part::Head), Asker::Client(b, Part::Tail))
+            | (Asker::Client(b, Part::Tail), Asker::Client(a, Part::Head)) => {
+                self.after(*a) == Some(*b)
+            }
             _ => false,
         }
     }
@@ -1127,8 +1133,8 @@ impl Model {
 
 fn order(ask: &Ask) -> Order {
     match ask.by {
-        By::Client(name, part) => (false, name, Some(part)),
-        By::Stranger(..) => (true, ask.name, None),
+        Asker::Client(name, part) => (false, name, Some(part)),
+        Asker::Stranger(..) => (true, ask.name, None),
     }
 }
 
@@ -1137,9 +1143,9 @@ fn same(a: &Socket, b: &Socket) -> bool {
 }
 
 /// Whether a RECONNECT by this socket with this id would repeat the ask.
-fn is_same(ask: &Ask, by: &By, id: &RepairId) -> bool {
+fn is_same(ask: &Ask, by: &Asker, id: &RepairId) -> bool {
     match (&ask.by, by) {
-        (By::Stranger(a, _), By::Stranger(b, _)) => ask.id.as_ref() == Some(id) && same(a, b),
+        (Asker::Stranger(a, _), Asker::Stranger(b, _)) => ask.id.as_ref() == Some(id) && same(a, b),
         (a, b) => a == b,
     }
 }

@@ -20,7 +20,7 @@ pub(crate) enum Planted {
     /// A probed client keeps its asks.
     ProbedTipsAsk,
     /// A relink counts as short for 60 s even for protocol 2 clients, instead of 10 s.
-    WorkingLinksDoubted,
+    WorkingLinksHeldDown,
     /// A deserted client is cut off although it is excused.
     ExcusedAreCut,
     /// Silent clients at the end of the path stay there.
@@ -34,29 +34,29 @@ pub(crate) enum Planted {
     /// The oldest cached answer is evicted, regardless of which source has the most answers.
     AnswersByAge,
     /// Waiting clients are evicted as readily as silent clients.
-    AskingGo,
+    WaitingEvictedEarly,
     /// Waiting clients are never evicted for a newcomer from another source.
-    AskingStay,
+    WaitingNeverEvicted,
     /// Quotas apply even while a table is less than half full.
     BoundedAlways,
     /// A client without a partner is removed when its connections break, unless it was reported.
     BreaksForget,
     /// Clients that are cut off are evicted first.
-    CutOffGo,
+    CutOffEvictedFirst,
     /// A newcomer is refused when the registry is full.
     FullRefuses,
     /// The operator's own networks have quotas too.
     LocalsBounded,
     /// A hold-down starts again with each new ask.
-    DoubtsAnew,
+    HoldDownRestarts,
     /// A hold-down lasts 5 s, regardless of the link's duration.
-    DoubtsAreShort,
+    HoldDownTooShort,
     /// One neighbour's hold-down is enough to cut a client off.
-    DoubtsCutAlone,
+    HoldDownCutsAlone,
     /// The first report already causes a hold-down, without a relink.
-    DoubtsFromTheFirst,
+    HoldDownOnFirstReport,
     /// There are no hold-downs.
-    DoubtsNever,
+    NoHoldDowns,
     /// A cut-off run is not split behind a waiting head, even if the next tail holds it down.
     FrontsHold,
     /// A newcomer always joins at the tip.
@@ -66,7 +66,7 @@ pub(crate) enum Planted {
     /// A socket that was paired by a repair id asks for another partner when its client joins.
     JoinersForget,
     /// Clients that have lost their partners are evicted as early as clients that never had any.
-    LosersLone,
+    LostCountAsLone,
     /// Link numbers do not increase.
     LinksGoBack,
     /// A waiting newcomer counts as a witness of a gap (9).
@@ -78,9 +78,9 @@ pub(crate) enum Planted {
     /// A CONNECT with a stale `seq` is accepted.
     OldSeqs,
     /// A source's oldest client is evicted, instead of its newest.
-    OldestGoes,
+    OldestEvicted,
     /// Reported clients are evicted before the clients of a larger source.
-    ReportedGo,
+    ReportedEvictedFirst,
     /// A client without a partner is removed after the retention, which is too early (18).
     ReportedSoonForgotten,
     /// A reset cancels an offer at once, although the client may have read it.
@@ -96,67 +96,67 @@ pub(crate) enum Planted {
     /// Among equally large sources, the highest address loses an entry.
     TiesByAddress,
     /// Among equally large sources, the tip's source is not passed over.
-    TipsGo,
+    TipEvicted,
 }
 
 impl Planted {
     /// The bugs in eviction (19), and in how long a client without a partner is kept (18).
-    pub(crate) const OF_ROOM: [Self; 14] = [
+    pub(crate) const EVICTION_BUGS: [Self; 14] = [
         Self::AnswersByAge,
-        Self::AskingGo,
-        Self::AskingStay,
+        Self::WaitingEvictedEarly,
+        Self::WaitingNeverEvicted,
         Self::BoundedAlways,
-        Self::CutOffGo,
+        Self::CutOffEvictedFirst,
         Self::FullRefuses,
         Self::LocalsBounded,
-        Self::LosersLone,
-        Self::OldestGoes,
-        Self::ReportedGo,
+        Self::LostCountAsLone,
+        Self::OldestEvicted,
+        Self::ReportedEvictedFirst,
         Self::ReportedSoonForgotten,
         Self::SitesUnbounded,
         Self::TiesByAddress,
-        Self::TipsGo,
+        Self::TipEvicted,
     ];
 
     /// The bugs in hold-downs and obstacles (7 and 8).
-    pub(crate) const OF_DOUBT: [Self; 5] = [
-        Self::DoubtsAnew,
-        Self::DoubtsAreShort,
-        Self::DoubtsCutAlone,
-        Self::DoubtsFromTheFirst,
-        Self::DoubtsNever,
+    pub(crate) const HOLD_DOWN_BUGS: [Self; 5] = [
+        Self::HoldDownRestarts,
+        Self::HoldDownTooShort,
+        Self::HoldDownCutsAlone,
+        Self::HoldDownOnFirstReport,
+        Self::NoHoldDowns,
     ];
 
     /// The bugs in what rules version 3 adds.
-    pub(crate) const OF_CHURN: [Self; 7] = [
+    pub(crate) const CHURN_BUGS: [Self; 7] = [
         Self::AbandonedStay,
         Self::AgesIgnored,
         Self::EndsHeldDown,
         Self::NeighboursIgnored,
         Self::OldIdsCount,
         Self::ProbedTipsAsk,
-        Self::WorkingLinksDoubted,
+        Self::WorkingLinksHeldDown,
     ];
 
     /// The bugs in what rules versions 4 and 5 add.
-    pub(crate) const OF_ICE: [Self; 3] =
+    pub(crate) const ICE_BUGS: [Self; 3] =
         [Self::GapsStay, Self::HostsComeBack, Self::StaleSignalsPass];
 
     /// The bugs in what rules version 6 adds.
-    pub(crate) const OF_OUTAGES: [Self; 3] =
+    pub(crate) const OUTAGE_BUGS: [Self; 3] =
         [Self::ExcusedAreCut, Self::LostEndsStay, Self::ProbesStop];
 
     /// The bugs in what rules version 7 adds.
-    pub(crate) const OF_KEYS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
+    pub(crate) const KEY_BUGS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
 
     /// The bugs in the handling of protocol 2 clients (21).
-    pub(crate) const OF_SECRETS: [Self; 4] =
+    pub(crate) const PROTOCOL_2_BUGS: [Self; 4] =
         [Self::LinksGoBack, Self::OldSeqs, Self::SecretsByPrefix, Self::SuspectsTear];
 
     /// The bugs that let one client harm another.
-    pub(crate) const OF_LIVES: [Self; 7] = [
+    pub(crate) const HARMFUL_BUGS: [Self; 7] = [
         Self::BreaksForget,
-        Self::DoubtsNever,
+        Self::NoHoldDowns,
         Self::FrontsHold,
         Self::JoinersForget,
         Self::NewcomersCut,

@@ -9,14 +9,14 @@ use emnetchain::{
 };
 
 use super::{
-    By, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
+    Asker, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
     version5::{DISCONNECTED_MS, FAILOVER_MS},
     version6::HANDSHAKE_MS,
 };
 
 /// The additional state of a protocol 2 client.
 #[derive(Clone, Debug)]
-pub(super) struct Keyed {
+pub(super) struct Protocol2State {
     pub(super) secret: SecretHash,
     seq: u64,
     pub(super) session: Option<SessionId>,
@@ -24,14 +24,14 @@ pub(super) struct Keyed {
     pub(super) profile: Profile,
     /// The last update for its tail and its head: the link number, and the reason if there is no
     /// partner.
-    words: [(u64, Option<Lack>); 2],
+    last_updates: [(u64, Option<Lack>); 2],
     /// Whether the state of both sockets must be sent again, after a resume or a spreading probe.
     pub(super) again: bool,
     /// The id of its account, which orders its deadlines among equal deadlines.
     pub(super) account: Name,
     /// Until when it is excused (29).
     pub(super) excused: Option<Timestamp>,
-    /// When its session resumed it (29).
+    /// When it resumed on its current session, until the handshake has ended (29).
     pub(super) resumed: Option<Timestamp>,
     /// The keys of its last CONNECT (32).
     pub(super) keys: Option<BoundKeys>,
@@ -44,9 +44,10 @@ impl Model {
         let is_its =
             |its: &SecretHash| its == secret || by_prefix && its.0.first() == secret.0.first();
         let mut all = self.clients.iter();
-        let known = all.find(|client| client.keyed.as_ref().is_some_and(|it| is_its(&it.secret)));
+        let known = all.find(|client| client.v2.as_ref().is_some_and(|it| is_its(&it.secret)));
         let known = known.cloned();
-        if let Some(why) = self.bars(request, known.as_ref().is_some_and(|it| self.takes_seat(it)))
+        if let Some(why) =
+            self.policy_refusal(request, known.as_ref().is_some_and(|it| self.takes_seat(it)))
         {
             return self.refuse(*session, why); // 22
         }
@@ -59,7 +60,7 @@ impl Model {
         {
             return self.ice_effects.push(IceEffect::EncryptionRequired(*session)); // 22
         }
-        let newest = known.as_ref().and_then(|known| known.keyed.as_ref()).map(|it| it.seq);
+        let newest = known.as_ref().and_then(|known| known.v2.as_ref()).map(|it| it.seq);
         let stale = newest.filter(|newest| *seq <= *newest && self.planted != Planted::OldSeqs);
         if let Some(newest) = stale {
             return self.refuse(*session, Refusal::TakenOver { newest });
@@ -67,7 +68,7 @@ impl Model {
         let known = known.map(|known| known.name);
         let request = &self.with_placeholders(request, known); // 26
         let sockets = [request.tail.0.clone(), request.head.0.clone()];
-        if self.listener(*session).is_some_and(|name| Some(name) != known) {
+        if self.client_of_session(*session).is_some_and(|name| Some(name) != known) {
             self.disconnect(*session);
         }
         let known = known.or_else(|| self.adopt(request));
@@ -80,13 +81,13 @@ impl Model {
             let Some(holder) = self.clients.iter().find(owns).map(|holder| holder.name) else {
                 continue;
             };
-            if !self.gives_way(holder, *source) {
+            if !self.has_free_sockets(holder, *source) {
                 return self.refuse(*session, Refusal::AddressTaken(part));
             }
             holders.push(holder);
         }
         if known.is_none() && holders.is_empty() {
-            self.room_for_client(*source, chain);
+            self.evict_for_client(*source, chain);
         }
         holders.sort_unstable();
         holders.dedup();
@@ -94,7 +95,7 @@ impl Model {
         match known {
             Some(name) => {
                 self.rebind(name, keys);
-                self.come_back(name, request);
+                self.resume_v2(name, request);
             }
             None => self.admit(request, keys),
         }
@@ -105,8 +106,8 @@ impl Model {
         if keys.is_none() && self.planted == Planted::KeysStay {
             return;
         }
-        let keyed = self.client_mut(name).keyed.as_mut().expect("it was found by its secret");
-        let before = std::mem::replace(&mut keyed.keys, keys);
+        let v2 = self.client_mut(name).v2.as_mut().expect("it was found by its secret");
+        let before = std::mem::replace(&mut v2.keys, keys);
         let [before, keys] = [before, keys].map(|it| it.map(|it| it.with_grace_ms(0))); // 41
         if before.is_some() && before != keys {
             self.end_member(name, DepartureReason::Restarted); // 28
@@ -131,13 +132,13 @@ impl Model {
             counts_as_first: false,
             is_abandoned: false,
             links: [0; 2],
-            keyed: Some(Keyed {
+            v2: Some(Protocol2State {
                 secret: *secret,
                 seq: *seq,
                 session: Some(*session),
                 probe: ProbeState::Unsupported,
                 profile: profile.clone(),
-                words: [(0, None); 2],
+                last_updates: [(0, None); 2],
                 again: false,
                 account,
                 excused: None,
@@ -151,12 +152,12 @@ impl Model {
     }
 
     /// Whether a client's sockets are free for another client from `source` to take (21).
-    pub(super) fn gives_way(&self, name: Name, source: Source) -> bool {
+    pub(super) fn has_free_sockets(&self, name: Name, source: Source) -> bool {
         let client = self.client(name);
         let back_until = client.refreshed.plus_ms(self.policy.resume_grace_ms);
         client.source == source
             && self.is_silent(name)
-            && self.listens(name).is_none()
+            && self.session_of(name).is_none()
             && back_until <= self.now
     }
 
@@ -164,22 +165,22 @@ impl Model {
     fn adopt(&mut self, request: &SignIn) -> Option<Name> {
         let sockets = [&request.tail.0, &request.head.0];
         let is_same = |client: &&Client| {
-            client.keyed.is_none()
+            client.v2.is_none()
                 && client.chain == request.chain
                 && PARTS.into_iter().all(|part| same(&client.sockets[at(part)], sockets[at(part)]))
         };
         let name = self.clients.iter().find(is_same)?.name;
-        if !self.gives_way(name, request.source) {
+        if !self.has_free_sockets(name, request.source) {
             return None;
         }
         let account = self.new_name();
-        self.client_mut(name).keyed = Some(Keyed {
+        self.client_mut(name).v2 = Some(Protocol2State {
             secret: request.secret,
             seq: 0,
             session: None,
             probe: ProbeState::Unsupported,
             profile: Profile::default(),
-            words: [(0, None); 2],
+            last_updates: [(0, None); 2],
             again: false,
             account,
             excused: None,
@@ -190,7 +191,7 @@ impl Model {
     }
 
     /// Returns the reason for which the chain's join policy refuses a CONNECT, if it does (22).
-    fn bars(&self, request: &SignIn, comes_again: bool) -> Option<Refusal> {
+    fn policy_refusal(&self, request: &SignIn, comes_again: bool) -> Option<Refusal> {
         let Some(terms) = self.terms.get(&request.chain) else {
             return request.needs_terms.then_some(Refusal::BadToken);
         };
@@ -203,36 +204,36 @@ impl Model {
         (is_full && !comes_again).then_some(Refusal::ChainFull)
     }
 
-    fn come_back(&mut self, name: Name, request: &SignIn) {
+    fn resume_v2(&mut self, name: Name, request: &SignIn) {
         let (session, now) = (request.session, self.now);
         let until = now.plus_ms(self.policy.ask_ms_max);
         for ask in
-            self.asks.iter_mut().filter(|ask| matches!(ask.by, By::Client(it, _) if it == name))
+            self.asks.iter_mut().filter(|ask| matches!(ask.by, Asker::Client(it, _) if it == name))
         {
             (ask.session, ask.until, ask.half_closed) = (session, until, false);
         }
         let sockets = [request.tail.0.clone(), request.head.0.clone()];
-        if self.listens(name) != Some(session) {
+        if self.session_of(name) != Some(session) {
             self.note_return(name);
         }
         let is_v6 = self.is_v6();
         let client = self.client_mut(name);
         client.refreshed = now;
-        let keyed = client.keyed.as_mut().expect("it was found by its secret");
-        let before = keyed.session.replace(session);
-        let answers = before == Some(session) && keyed.probe != ProbeState::Unsupported;
-        keyed.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported }; // 23
+        let v2 = client.v2.as_mut().expect("it was found by its secret");
+        let before = v2.session.replace(session);
+        let answers = before == Some(session) && v2.probe != ProbeState::Unsupported;
+        v2.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported }; // 23
         let is_there =
             PARTS.into_iter().all(|part| same(&client.sockets[at(part)], &sockets[at(part)]));
-        let has_moved = !is_there || keyed.profile != request.profile;
-        let [old, new] = [&keyed.profile, &request.profile].map(|it| (&it.key, &it.name, &it.data));
+        let has_moved = !is_there || v2.profile != request.profile;
+        let [old, new] = [&v2.profile, &request.profile].map(|it| (&it.key, &it.name, &it.data));
         let is_restarted = old != new;
         if before != Some(session) {
-            keyed.resumed = (is_v6 && !is_restarted).then_some(now); // 29
+            v2.resumed = (is_v6 && !is_restarted).then_some(now); // 29
         }
-        (keyed.seq, keyed.again) = (request.seq, true);
+        (v2.seq, v2.again) = (request.seq, true);
         if has_moved {
-            keyed.profile = request.profile.clone();
+            v2.profile = request.profile.clone();
         }
         if has_moved || client.source != request.source {
             (client.source, client.sockets) = (request.source, sockets);
@@ -240,7 +241,7 @@ impl Model {
         if is_restarted {
             self.end_member(name, DepartureReason::Restarted); // 28
             if self.rules >= Rules::V10 {
-                self.end_doubts(name); // 7
+                self.end_hold_downs(name); // 7
             }
         }
         if let Some(before) = before.filter(|before| *before != session) {
@@ -268,20 +269,20 @@ impl Model {
     }
 
     /// Returns a client's protocol 2 session, if it has any.
-    pub(super) fn listens(&self, name: Name) -> Option<SessionId> {
-        self.clients.iter().find(|client| client.name == name)?.keyed.as_ref()?.session
+    pub(super) fn session_of(&self, name: Name) -> Option<SessionId> {
+        self.clients.iter().find(|client| client.name == name)?.v2.as_ref()?.session
     }
 
     /// Returns the protocol 2 client that a session represents.
-    pub(super) fn listener(&self, session: SessionId) -> Option<Name> {
+    pub(super) fn client_of_session(&self, session: SessionId) -> Option<Name> {
         let mut all = self.clients.iter().map(|client| client.name);
-        all.find(|name| self.listens(*name) == Some(session))
+        all.find(|name| self.session_of(*name) == Some(session))
     }
 
     pub(super) fn lose(&mut self, session: SessionId, part: Part, link: u64) {
-        let Some(name) = self.listener(session) else { return };
+        let Some(name) = self.client_of_session(session) else { return };
         self.end_probe(session); // 23
-        let known = self.client(name).keyed.as_ref().map(|keyed| keyed.words[at(part)]);
+        let known = self.client(name).v2.as_ref().map(|v2| v2.last_updates[at(part)]);
         if known == Some((link, None)) {
             self.client_mut(name).refreshed = self.now;
             self.report(name, part);
@@ -289,13 +290,13 @@ impl Model {
     }
 
     pub(super) fn end_session(&mut self, session: SessionId, is_suspect: bool) {
-        let Some(name) = self.listener(session) else { return };
+        let Some(name) = self.client_of_session(session) else { return };
         let now = self.now;
         let client = self.client_mut(name);
         client.refreshed = now;
-        let keyed = client.keyed.as_mut().expect("it listens");
-        (keyed.session, keyed.probe) = (None, ProbeState::Unsupported);
-        let resumed = keyed.resumed.take();
+        let v2 = client.v2.as_mut().expect("it listens");
+        (v2.session, v2.probe) = (None, ProbeState::Unsupported);
+        let resumed = v2.resumed.take();
         if !is_suspect || resumed.is_some_and(|at| now.ms_since(at) < HANDSHAKE_MS) {
             self.excuse(name, self.grace_end()); // 29
         }
@@ -303,7 +304,7 @@ impl Model {
         self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // 28
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)
-                && let Some(session) = self.listens(other)
+                && let Some(session) = self.session_of(other)
             {
                 if self.planted == Planted::SuspectsTear {
                     self.report(other, part);
@@ -316,16 +317,16 @@ impl Model {
 
     /// While a client has a session, its sockets without a partner wait for one, except the tail of
     /// the first client (21). Returns whether a request was added.
-    pub(super) fn ask_for_listeners(&mut self) -> bool {
+    pub(super) fn ask_for_connected(&mut self) -> bool {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         let mut found = false;
         for name in names {
             let is_probed = self.probe(name) == ProbeState::Pending; // 23
-            let Some(session) = self.listens(name).filter(|_| !is_probed) else { continue };
+            let Some(session) = self.session_of(name).filter(|_| !is_probed) else { continue };
             let is_first = self.path(&self.client(name).chain).first() == Some(&name);
             for part in PARTS {
                 if self.is_open(name, part) && !(is_first && part == Part::Tail) {
-                    self.ask(By::Client(name, part), session, None);
+                    self.ask(Asker::Client(name, part), session, None);
                     found = true;
                 }
             }
@@ -335,22 +336,22 @@ impl Model {
 
     /// Once the rules have settled, sends each client with a session the updates for its sockets
     /// (21).
-    pub(super) fn say(&mut self) {
+    pub(super) fn send_updates(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for (name, part) in names.iter().flat_map(|name| PARTS.map(|part| (*name, part))) {
-            self.say_of(name, part);
+            self.send_update(name, part);
         }
     }
 
-    pub(super) fn say_of(&mut self, name: Name, part: Part) {
+    pub(super) fn send_update(&mut self, name: Name, part: Part) {
         let client = self.client(name).clone();
-        let Some(keyed) = &client.keyed else { return };
-        let before = keyed.words[at(part)];
+        let Some(v2) = &client.v2 else { return };
+        let before = v2.last_updates[at(part)];
         let partner = self.partner(name, part);
-        let word = match (&partner, keyed.session) {
+        let update = match (&partner, v2.session) {
             (Some(_), _) => (client.links[at(part)], None),
             (None, None) => return,
-            (None, Some(_)) if keyed.probe == ProbeState::Pending => match before {
+            (None, Some(_)) if v2.probe == ProbeState::Pending => match before {
                 (_, Some(_)) => before,
                 (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
             },
@@ -359,27 +360,27 @@ impl Model {
                 lack => (self.new_name(), Some(lack)),
             },
         };
-        let its = self.client_mut(name).keyed.as_mut().expect("just seen");
-        its.words[at(part)] = word;
+        let its = self.client_mut(name).v2.as_mut().expect("just seen");
+        its.last_updates[at(part)] = update;
         its.again &= part == Part::Tail;
-        let Some(session) = keyed.session.filter(|_| word != before || keyed.again) else {
+        let Some(session) = v2.session.filter(|_| update != before || v2.again) else {
             return;
         };
-        let link = Serial(word.0);
-        let news = match (word.1, partner) {
+        let link = Serial(update.0);
+        let news = match (update.1, partner) {
             (None, Some(ip)) => {
                 let by = if client.repaired[at(part)] { LinkedBy::Repair } else { LinkedBy::Join };
                 let other = self.partner_client(name, part).map(|(other, _)| self.client(other));
                 let peer = other.and_then(|other| {
                     let has_ice = self.has_ice(name) && self.has_ice(other.name); // 26
-                    let profile = other.keyed.as_ref()?.profile.clone();
+                    let profile = other.v2.as_ref()?.profile.clone();
                     Some((Serial(other.name), Profile { has_ice, ..profile }))
                 });
                 News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
             }
             (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
         };
-        let then = if keyed.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
+        let then = if v2.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
         self.tell(session, Message::News(news), then);
     }
 
@@ -398,8 +399,9 @@ impl Model {
         };
         let ends = [(name, part, other), (other, part.opposite(), name)];
         let asks = |(name, part, _)| self.ask_of(name, part).is_some();
-        let doubts = |(name, part, of)| self.doubt(name, part).is_some_and(|(it, _)| it == of);
-        if ends.into_iter().all(asks) && ends.into_iter().any(doubts) {
+        let holds_down =
+            |(name, part, of)| self.hold_down(name, part).is_some_and(|(it, _)| it == of);
+        if ends.into_iter().all(asks) && ends.into_iter().any(holds_down) {
             Lack::Unreachable
         } else if part == Part::Tail
             && self.client(name).counts_as_first

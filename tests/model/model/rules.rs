@@ -9,7 +9,7 @@ use emnetchain::{
 };
 
 use super::{
-    Ask, By, Due, Model, Name, PARTS, Parted, Partner, Past, Planted, Run, at, order, owns_any,
+    Ask, Asker, Due, Model, Name, PARTS, Parted, Partner, Past, Planted, Run, at, order, owns_any,
     same,
 };
 
@@ -17,7 +17,7 @@ use super::{
 const SHORT_MS: u64 = 60_000;
 
 /// A hold-down lasts for the link's duration plus this time (7).
-const DOUBT_MS: u64 = 5_000;
+const HOLD_DOWN_EXTRA_MS: u64 = 5_000;
 
 /// A waiting head and the next waiting socket in its run, if that is a tail.
 struct Gap {
@@ -39,18 +39,18 @@ impl Model {
     /// Applies the rules until nothing changes: first the rules about runs, then repair ids.
     pub(super) fn settle(&mut self) {
         let chains: BTreeSet<ChainName> = self.clients.iter().map(|c| c.chain.clone()).collect();
-        while self.ask_for_listeners()
+        while self.ask_for_connected()
             || chains.iter().any(|chain| self.settle_chain(chain))
             || self.pair_same_id()
         {}
         self.mark_abandoned(); // 24
-        self.say(); // 21
+        self.send_updates(); // 21
     }
 
     fn settle_chain(&mut self, chain: &ChainName) -> bool {
         self.end_first_tail(chain)
-            || self.cut_lost(chain)
-            || self.cut_doubted(chain)
+            || self.cut_deserted(chain)
+            || self.cut_obstacle(chain)
             || self.link_facing(chain)
             || self.cut_at_once(chain)
             || self.come_back_by_tail(chain)
@@ -61,9 +61,9 @@ impl Model {
     fn link_facing(&mut self, chain: &ChainName) -> bool {
         let gaps = self.gaps(chain);
         let facing = gaps.iter().find(|gap| {
-            gap.between.is_empty() && self.is_undecided(gap) && self.doubted_until(gap).is_none()
+            gap.between.is_empty() && self.is_undecided(gap) && self.held_down_until(gap).is_none()
         });
-        facing.is_some_and(|gap| self.engage(gap.head.name, gap.tail.name)) // 5
+        facing.is_some_and(|gap| self.link_or_offer(gap.head.name, gap.tail.name)) // 5
     }
 
     /// For an ask that expires, returns the client whose tail is the last waiting socket before the
@@ -77,26 +77,26 @@ impl Model {
     }
 
     /// Tells a client that the hold-down at its tail is over, before the two are linked (21).
-    pub(super) fn say_released(&mut self, name: Name) {
+    pub(super) fn send_hold_down_end(&mut self, name: Name) {
         let client = self.clients.iter().find(|it| it.name == name);
         let is_released = |gap: &Gap| {
             gap.ends.1 == name
                 && gap.between.is_empty()
                 && self.is_undecided(gap)
-                && self.doubted_until(gap).is_none()
+                && self.held_down_until(gap).is_none()
         };
         if client.is_some_and(|it| {
             it.partners[at(Part::Head)] != Partner::None
                 && self.gaps(&it.chain).iter().any(is_released)
         }) {
-            self.say_of(name, Part::Tail);
+            self.send_update(name, Part::Tail);
         }
     }
 
     fn end_first_tail(&mut self, chain: &ChainName) -> bool {
         let first = self.path(chain).first().and_then(|first| self.ask_of(*first, Part::Tail));
         let ends = first.filter(|ask| ask.id.is_none() && self.has_no_offer(ask)).cloned();
-        let Some(Ask { name, session, by: By::Client(..), .. }) = ends else { return false };
+        let Some(Ask { name, session, by: Asker::Client(..), .. }) = ends else { return false };
         self.asks.retain(|other| other.name != name); // 6
         self.release_if_done(session, Why::Answered);
         true
@@ -117,7 +117,7 @@ impl Model {
 
     /// Cuts off an obstacle (8): one or two clients, even waiting clients, whose neighbours on both
     /// sides have given up on them, and of which at least one is held down.
-    fn cut_doubted(&mut self, chain: &ChainName) -> bool {
+    fn cut_obstacle(&mut self, chain: &ChainName) -> bool {
         let runs = self.runs.iter().filter(|run| run.chain == *chain);
         let mut stretches = runs.flat_map(|run| {
             let from = |first| [3, 4].map(|len| run.clients.get(first..first + len));
@@ -130,8 +130,8 @@ impl Model {
             let asks = |(end, part, _): &(Name, Part, Name)| {
                 self.ask_of(*end, *part).is_some_and(|ask| self.has_no_offer(ask))
             };
-            let doubts = |(end, part, of): &(Name, Part, Name)| {
-                self.doubt(*end, *part).is_some_and(|(doubted, _)| doubted == *of)
+            let holds_down = |(end, part, of): &(Name, Part, Name)| {
+                self.hold_down(*end, *part).is_some_and(|(held, _)| held == *of)
             };
             let says = |(end, part, of): &(Name, Part, Name)| {
                 let facing = if *part == Part::Head { Part::Tail } else { Part::Head };
@@ -139,13 +139,13 @@ impl Model {
                 matches!(past, Past::Parted(it) if it.from == *of)
                     || self.ask_of(*of, facing).is_none()
             };
-            let alone = self.planted == Planted::DoubtsCutAlone;
+            let alone = self.planted == Planted::HoldDownCutsAlone;
             ends.iter().all(asks)
-                && ends.iter().any(doubts)
+                && ends.iter().any(holds_down)
                 && (alone || ends.iter().all(says))
                 && (first == last
                     || self.are_old_partners(first, &ends)
-                    || self.are_strangers(first, last))
+                    || self.wait_for_outsiders(first, last))
         });
         let between = found.map(|stretch| stretch[1..stretch.len() - 1].to_vec());
         drop(stretches);
@@ -153,7 +153,7 @@ impl Model {
     }
 
     /// Whether two unlinked neighbours wait with their outer sockets, and not for each other (8).
-    fn are_strangers(&self, first: Name, last: Name) -> bool {
+    fn wait_for_outsiders(&self, first: Name, last: Name) -> bool {
         let asks = |name, part| self.ask_of(name, part).is_some();
         let linked = self.client(first).partners[at(Part::Head)].clone();
         let apart = !matches!(linked, Partner::Linked(..));
@@ -202,34 +202,35 @@ impl Model {
     }
 
     /// Returns the neighbour that a waiting socket holds down, and until when (7).
-    pub(super) fn doubt(&self, name: Name, part: Part) -> Option<(Name, Timestamp)> {
+    pub(super) fn hold_down(&self, name: Name, part: Part) -> Option<(Name, Timestamp)> {
         let ask = self.ask_of(name, part)?;
         let Past::Parted(parted) = self.client(name).pasts[at(part)] else { return None };
         let lasted_ms = parted.lasted_ms.filter(|_| parted.was_short())?;
-        let since = if self.planted == Planted::DoubtsAnew { ask.since } else { parted.since };
-        let lasted_ms = if self.planted == Planted::DoubtsAreShort { 0 } else { lasted_ms };
-        let until = since.plus_ms(lasted_ms + DOUBT_MS);
+        let since =
+            if self.planted == Planted::HoldDownRestarts { ask.since } else { parted.since };
+        let lasted_ms = if self.planted == Planted::HoldDownTooShort { 0 } else { lasted_ms };
+        let until = since.plus_ms(lasted_ms + HOLD_DOWN_EXTRA_MS);
         let beyond = self.neighbour(name, part).and_then(|next| self.neighbour(next, part));
         let is_useless = self.is_v3()
             && beyond.is_none()
             && self.run(name).cut.is_none()
             && self.planted != Planted::EndsHeldDown;
-        let doubts = until > self.now && !is_useless && self.planted != Planted::DoubtsNever;
-        doubts.then_some((parted.from, until))
+        let holds_down = until > self.now && !is_useless && self.planted != Planted::NoHoldDowns;
+        holds_down.then_some((parted.from, until))
     }
 
     /// Returns until when a hold-down keeps two adjacent waiting sockets apart.
-    fn doubted_until(&self, gap: &Gap) -> Option<Timestamp> {
+    fn held_down_until(&self, gap: &Gap) -> Option<Timestamp> {
         let (left, right) = gap.ends;
-        let doubts = [(left, Part::Head, right), (right, Part::Tail, left)];
+        let holds_down = [(left, Part::Head, right), (right, Part::Tail, left)];
         let until = |(name, part, of)| {
-            self.doubt(name, part).filter(|(doubted, _)| *doubted == of).map(|(_, until)| until)
+            self.hold_down(name, part).filter(|(held, _)| *held == of).map(|(_, until)| until)
         };
-        doubts.into_iter().filter_map(until).max().filter(|_| gap.between.is_empty())
+        holds_down.into_iter().filter_map(until).max().filter(|_| gap.between.is_empty())
     }
 
     /// Cuts off a deserted client that a waiting socket faces (8).
-    fn cut_lost(&mut self, chain: &ChainName) -> bool {
+    fn cut_deserted(&mut self, chain: &ChainName) -> bool {
         let is_lost = |name: Name| {
             let is_new = |part: &Part| self.client(name).pasts[at(*part)] == Past::New;
             PARTS.iter().all(|part| self.is_open(name, *part))
@@ -310,31 +311,31 @@ impl Model {
         let pair = free.iter().enumerate().find_map(|(n, a)| {
             let b = free[n + 1..].iter().find(|b| {
                 let at_odds = match (&a.by, &b.by) {
-                    (By::Client(a, _), By::Client(b, _)) => {
+                    (Asker::Client(a, _), Asker::Client(b, _)) => {
                         a == b || self.client(*a).chain != self.client(*b).chain
                     }
-                    (By::Client(c, _), By::Stranger(socket, source)) => {
+                    (Asker::Client(c, _), Asker::Stranger(socket, source)) => {
                         let client = self.client(*c);
                         client.source == *source && owns_any(client, std::slice::from_ref(socket))
                     }
-                    (By::Stranger(..), _) => false, // clients come first
+                    (Asker::Stranger(..), _) => false, // clients come first
                 };
                 let one_socket = same(&self.socket(&a.by), &self.socket(&b.by));
                 a.id == b.id && !at_odds && !one_socket
             })?;
             Some((a.name, b.name))
         });
-        pair.is_some_and(|(a, b)| self.engage(a, b)) // 11
+        pair.is_some_and(|(a, b)| self.link_or_offer(a, b)) // 11
     }
 
     /// Whether a RECONNECT's ask may be paired by its repair id (11).
     fn is_free(&self, ask: &Ask) -> bool {
         let is_over = self.now >= ask.since.plus_ms(self.policy.gather_ms);
-        matches!(ask.by, By::Stranger(..)) || is_over && !self.is_end_of_gap(ask)
+        matches!(ask.by, Asker::Stranger(..)) || is_over && !self.is_end_of_gap(ask)
     }
 
     fn is_end_of_gap(&self, ask: &Ask) -> bool {
-        let By::Client(client, _) = ask.by else { return false };
+        let Asker::Client(client, _) = ask.by else { return false };
         let mut gaps = self.gaps(&self.client(client).chain).into_iter();
         gaps.any(|gap| gap.head.name == ask.name || gap.tail.name == ask.name)
     }
@@ -353,8 +354,8 @@ impl Model {
         if !gap.between.is_empty() {
             self.cut_off(&gap.between);
         } // otherwise a hold-down has ended
-        if self.doubted_until(&Gap { between: Vec::new(), ..gap }).is_none() {
-            self.engage(asks.0, asks.1); // 9, before 8
+        if self.held_down_until(&Gap { between: Vec::new(), ..gap }).is_none() {
+            self.link_or_offer(asks.0, asks.1); // 9, before 8
         }
     }
 
@@ -378,8 +379,8 @@ impl Model {
         for gap in chains.into_iter().flat_map(|chain| self.gaps(chain)) {
             let open = !gap.between.is_empty() && self.is_undecided(&gap) && !self.is_held(&gap);
             windows.extend(open.then(|| (self.gap_ends(&gap), Due::Gap(gap.ends.0)))); // 9
-            let doubted = self.doubted_until(&gap).filter(|_| self.is_undecided(&gap));
-            windows.extend(doubted.map(|due| (due, Due::Gap(gap.ends.0)))); // 7
+            let held = self.held_down_until(&gap).filter(|_| self.is_undecided(&gap));
+            windows.extend(held.map(|due| (due, Due::Gap(gap.ends.0)))); // 7
         }
         for run in &self.runs {
             let asks = self.asks_in(run);
@@ -392,10 +393,11 @@ impl Model {
                 let absent = beside.and_then(|it| self.absent_since(it, Part::Head));
                 let due =
                     ask.since.plus_ms(if run.cut.and(absent).is_some() { 0 } else { gather_ms });
-                let doubt = self.doubt(*client, Part::Tail);
-                let doubts = doubt.is_some_and(|(of, until)| Some(of) == beside && until >= due);
+                let hold_down = self.hold_down(*client, Part::Tail);
+                let holds_down =
+                    hold_down.is_some_and(|(of, until)| Some(of) == beside && until >= due);
                 // 10
-                let splits = run.cut.is_some() && doubts && self.planted != Planted::FrontsHold;
+                let splits = run.cut.is_some() && holds_down && self.planted != Planted::FrontsHold;
                 let after_head = n > 0 && asks[n - 1].1 == Part::Head && !splits;
                 let is_held = beside.is_some_and(|it| self.is_excused(it)); // 29
                 if *part == Part::Head || after_head || is_first || is_held {
@@ -409,7 +411,7 @@ impl Model {
                 }
             }
         }
-        let of_clients = |ask: &&Ask| ask.id.is_some() && matches!(ask.by, By::Client(..));
+        let of_clients = |ask: &&Ask| ask.id.is_some() && matches!(ask.by, Asker::Client(..));
         for ask in self.asks.iter().filter(of_clients) {
             let due = ask.since.plus_ms(gather_ms);
             let open = due > self.now && !self.is_end_of_gap(ask);

@@ -9,7 +9,7 @@ use super::{Client, Model, Name, at};
 
 impl Model {
     fn own_grace_ms(&self, name: Name) -> u64 {
-        let keys = self.client(name).keyed.as_ref().and_then(|it| it.keys);
+        let keys = self.client(name).v2.as_ref().and_then(|it| it.keys);
         keys.map_or(0, |it| it.grace_ms().into())
     }
 
@@ -19,7 +19,7 @@ impl Model {
 
     /// Whether a client counts towards the limit of a join policy.
     pub(super) fn takes_seat(&self, &Client { name, .. }: &Client) -> bool {
-        self.listens(name).is_some() || self.is_listed(name) && self.own_grace_ms(name) > 0
+        self.session_of(name).is_some() || self.is_listed(name) && self.own_grace_ms(name) > 0
     }
 
     /// Handles the deadline of a member that is not excused: it becomes away, stays away until a
@@ -39,12 +39,12 @@ impl Model {
     /// Sends SUSPECT to each client with a grace among the 32 that are linked beyond a reported
     /// client.
     pub(super) fn alert_beyond(&mut self, reported: Name, part: Part) {
-        if self.client(reported).keyed.is_none() {
+        if self.client(reported).v2.is_none() {
             return;
         }
         let link = Serial(self.client(reported).links[at(part)]);
         for other in self.linked_from(reported, part.opposite()).into_iter().take(32) {
-            if let Some(session) = self.listens(other).filter(|_| self.own_grace_ms(other) > 0) {
+            if let Some(session) = self.session_of(other).filter(|_| self.own_grace_ms(other) > 0) {
                 self.tell_news(session, News::Suspect { part, link });
             }
         }

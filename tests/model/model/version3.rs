@@ -6,7 +6,8 @@ use emnetchain::{
 };
 
 use super::{
-    Ask, By, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same, version5::REPORTED_MS,
+    Ask, Asker, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same,
+    version5::REPORTED_MS,
 };
 
 /// The default retention of abandoned clients (24).
@@ -21,13 +22,13 @@ impl Model {
     }
 
     pub(super) fn probe(&self, name: Name) -> ProbeState {
-        self.client(name).keyed.as_ref().map(|keyed| keyed.probe).unwrap_or_default()
+        self.client(name).v2.as_ref().map(|v2| v2.probe).unwrap_or_default()
     }
 
     /// Moves a client's probe from the state `from` to `to`. Returns false if it was not in `from`.
     pub(super) fn advance_probe(&mut self, name: Name, from: ProbeState, to: ProbeState) -> bool {
-        let keyed = self.client_mut(name).keyed.as_mut();
-        keyed.filter(|keyed| keyed.probe == from).map(|keyed| keyed.probe = to).is_some()
+        let v2 = self.client_mut(name).v2.as_mut();
+        v2.filter(|v2| v2.probe == from).map(|v2| v2.probe = to).is_some()
     }
 
     /// Probes a reported client, which ends its asks until it answers (23).
@@ -49,7 +50,7 @@ impl Model {
     }
 
     pub(super) fn end_probe(&mut self, session: SessionId) {
-        if let Some(name) = self.listener(session)
+        if let Some(name) = self.client_of_session(session)
             && self.advance_probe(name, ProbeState::Pending, ProbeState::Idle)
         {
             self.client_mut(name).refreshed = self.now;
@@ -58,18 +59,18 @@ impl Model {
     }
 
     pub(super) fn is_disconnected(&self, name: Name) -> bool {
-        self.client(name).keyed.as_ref().is_some_and(|keyed| keyed.session.is_none())
+        self.client(name).v2.as_ref().is_some_and(|v2| v2.session.is_none())
     }
 
     /// Returns since when a protocol 2 client has been absent, as seen from one side (9).
     pub(super) fn absent_since(&self, name: Name, part: Part) -> Option<Timestamp> {
         let client = self.client(name);
         match client.pasts[at(part)] {
-            _ if !self.is_v3() || client.keyed.is_none() => None,
+            _ if !self.is_v3() || client.v2.is_none() => None,
             Past::Parted(parted) if self.is_reported(name, part) => Some(parted.since),
             Past::New | Past::Lost | Past::Parted(_) => {
                 let is_running =
-                    self.listens(name).is_some() && self.probe(name) != ProbeState::Pending;
+                    self.session_of(name).is_some() && self.probe(name) != ProbeState::Pending;
                 (client.is_abandoned || self.rules >= Rules::V8 && !is_running)
                     .then_some(client.refreshed)
             }
@@ -112,7 +113,7 @@ impl Model {
     pub(super) fn legacy_owner(&self, source: Source, socket: &Socket) -> Option<(Name, Part)> {
         self.clients.iter().find_map(|client| {
             let part = PARTS.into_iter().find(|part| same(&client.sockets[at(*part)], socket))?;
-            (client.source == source && client.keyed.is_none()).then_some((client.name, part))
+            (client.source == source && client.v2.is_none()).then_some((client.name, part))
         })
     }
 
@@ -134,7 +135,7 @@ impl Model {
             (owners.any(has_rejoined), None)
         } else if let Command::Reconnect { source, id, orphan, .. } = &request {
             let owner = self.legacy_owner(*source, &orphan.0);
-            let stranger = By::Stranger(orphan.0.clone(), *source);
+            let stranger = Asker::Stranger(orphan.0.clone(), *source);
             let is_its =
                 |ask: &&Ask| is_same(ask, &stranger, id) && self.source(&ask.by) == *source;
             let is_superseded = match owner {
@@ -159,10 +160,12 @@ impl Model {
     pub(super) fn is_old_id(&mut self, index: usize, id: &RepairId, side: (Name, Part)) -> bool {
         let (name, part) = side;
         let is_old = match self.partner(name, part) {
-            Some(now) => !same(&now, &self.answers[index].partner) && !self.is_doubted(name, part),
+            Some(now) => {
+                !same(&now, &self.answers[index].partner) && !self.is_partner_suspect(name, part)
+            }
             None => self.ask_of(name, part).is_some_and(|ask| {
                 ask.id.as_ref().is_some_and(|current| current != id)
-                    && (self.lives_on(ask.name) || ask.offered.is_some())
+                    && (self.is_attached(ask.name) || ask.offered.is_some())
             }),
         };
         let is_old = is_old && self.is_v3() && self.planted != Planted::OldIdsCount;

@@ -9,7 +9,7 @@ use super::{Model, Name, Partner, Planted, at, owns_any};
 
 impl Model {
     pub(super) fn has_ice(&self, name: Name) -> bool {
-        self.client(name).keyed.as_ref().is_some_and(|keyed| keyed.profile.has_ice)
+        self.client(name).v2.as_ref().is_some_and(|v2| v2.profile.has_ice)
     }
 
     /// The request with placeholders for refused and taken sockets (26).
@@ -21,7 +21,7 @@ impl Model {
             let is_taken = self.clients.iter().any(|holder| {
                 owns_any(holder, std::slice::from_ref(socket))
                     && Some(holder.name) != known
-                    && !self.gives_way(holder.name, request.source)
+                    && !self.has_free_sockets(holder.name, request.source)
             });
             if request.profile.has_ice && (is_taken || socket.to_string().starts_with("[100::")) {
                 let spelled = Socket::parse(&format!("[100:{groups}]:{port}")).expect("a socket");
@@ -39,7 +39,7 @@ impl Model {
 
     /// The partner of a session's socket, if the link is current and has the capability.
     fn ice_link(&self, session: SessionId, part: Part, link: u64) -> Option<Name> {
-        let name = self.listener(session)?;
+        let name = self.client_of_session(session)?;
         let is_current =
             self.client(name).links[at(part)] == link || self.planted == Planted::StaleSignalsPass;
         self.ice_partner(name, part).filter(|_| is_current)
@@ -47,7 +47,7 @@ impl Model {
 
     pub(super) fn signal(&mut self, signal: &LinkSignal) {
         let LinkSignal { session, part, link, data, .. } = signal;
-        let recipient = self.ice_link(*session, *part, link.0).and_then(|it| self.listens(it));
+        let recipient = self.ice_link(*session, *part, link.0).and_then(|it| self.session_of(it));
         let signal = recipient.map(|to| LinkSignal::new(to, part.opposite(), *link, data.clone()));
         self.ice_effects.extend(signal.map(IceEffect::Signal));
     }
@@ -84,7 +84,8 @@ impl Model {
         sides.next_back();
         let (place, part) = sides.rfind(|(place, part)| asks(*place, *part))?;
         let (earlier, later) = (path[place.checked_sub(1)?], path[place]);
-        let holds_down = |name, part, of| self.doubt(name, part).is_some_and(|(it, _)| it == of);
+        let holds_down =
+            |name, part, of| self.hold_down(name, part).is_some_and(|(it, _)| it == of);
         let is_unreachable = part == Part::Tail
             && asks(place - 1, Part::Head)
             && (holds_down(earlier, Part::Head, later) || holds_down(later, Part::Tail, earlier))

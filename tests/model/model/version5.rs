@@ -18,7 +18,7 @@ pub(super) type MemberLists = BTreeMap<ChainName, Vec<(Endpoint, Option<Timestam
 
 impl Model {
     fn is_running(&self, name: Name) -> bool {
-        self.listens(name).is_some() && self.probe(name) != ProbeState::Pending
+        self.session_of(name).is_some() && self.probe(name) != ProbeState::Pending
     }
 
     /// Makes every running client a member, and clears its deadline.
@@ -28,7 +28,7 @@ impl Model {
             if self.rules < Rules::V5 || !self.is_running(name) {
                 continue;
             }
-            self.client_mut(name).keyed.as_mut().expect("it listens").excused = None; // 29
+            self.client_mut(name).v2.as_mut().expect("it listens").excused = None; // 29
             self.away.retain(|it| *it != name); // 41
             match self.members.iter_mut().find(|(member, _)| *member == name) {
                 Some((_, until)) => *until = None,

@@ -33,8 +33,8 @@ impl Model {
     }
 
     pub(super) fn excused_until(&self, name: Name) -> Option<Timestamp> {
-        let is_running = self.listens(name).is_some() && self.probe(name) != ProbeState::Pending;
-        self.client(name).keyed.as_ref()?.excused.filter(|_| !is_running)
+        let is_running = self.session_of(name).is_some() && self.probe(name) != ProbeState::Pending;
+        self.client(name).v2.as_ref()?.excused.filter(|_| !is_running)
     }
 
     pub(super) fn is_excused(&self, name: Name) -> bool {
@@ -45,8 +45,8 @@ impl Model {
         if !self.is_v6() || !self.is_member(name) || end <= self.now {
             return;
         }
-        let keyed = self.client_mut(name).keyed.as_mut().expect("it is a member");
-        keyed.excused = keyed.excused.max(Some(end));
+        let v2 = self.client_mut(name).v2.as_mut().expect("it is a member");
+        v2.excused = v2.excused.max(Some(end));
         for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && it.1.is_some()) {
             *until = Some(end).max(*until);
         }
@@ -60,7 +60,7 @@ impl Model {
     /// Excuses the probed clients of an instance that the leader finds unresponsive (29).
     pub(super) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
-            let is_there = self.listens(name).is_some_and(|it| it.instance == instance);
+            let is_there = self.session_of(name).is_some_and(|it| it.instance == instance);
             if is_there && self.probe(name) == ProbeState::Pending {
                 self.excuse(name, self.now.plus_ms(2_000));
             }
@@ -87,7 +87,7 @@ impl Model {
     /// Returns the deadlines of all excuses and memberships.
     pub(super) fn member_deadlines(&self) -> Vec<(Timestamp, Due)> {
         let ends = self.members.iter().flat_map(|(name, until)| {
-            let account = self.client(*name).keyed.as_ref().expect("it is a member").account;
+            let account = self.client(*name).v2.as_ref().expect("it is a member").account;
             [self.excused_until(*name), *until].map(|end| Some((end?, Due::Forget(account))))
         });
         ends.flatten().collect()
@@ -95,7 +95,7 @@ impl Model {
 
     pub(super) fn owner_of(&self, account: Name) -> Option<Name> {
         let mut all = self.clients.iter();
-        Some(all.find(|it| it.keyed.as_ref().is_some_and(|it| it.account == account))?.name)
+        Some(all.find(|it| it.v2.as_ref().is_some_and(|it| it.account == account))?.name)
     }
 
     pub(super) fn member_is_due(&mut self, name: Name) {
@@ -105,16 +105,16 @@ impl Model {
         if self.rules >= Rules::V8 && self.is_excused(name) && self.is_disrupted(self.now) {
             return self.excuse(name, self.recovery.unwrap_or_default());
         }
-        if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
+        if self.client_mut(name).v2.as_mut().and_then(|it| it.excused.take()).is_none() {
             self.go_away_or_leave(name);
-            self.end_doubts(name);
+            self.end_hold_downs(name);
             let pasts = self.client(name).pasts;
             let is_unused =
                 |part: &Part| self.is_open(name, *part) && pasts[at(*part)] == Past::New;
             if self.is_v6()
-                && self.listens(name).is_none()
+                && self.session_of(name).is_none()
                 && PARTS.iter().all(is_unused)
-                && !self.is_somebody(name)
+                && !self.has_keys(name)
             {
                 return self.leave(name); // 16
             }
@@ -124,8 +124,8 @@ impl Model {
 
     /// Ends the hold-downs around a client that has turned out to be absent: its links do not count
     /// as short (7).
-    pub(super) fn end_doubts(&mut self, name: Name) {
-        let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
+    pub(super) fn end_hold_downs(&mut self, name: Name) {
+        let applies = self.rules >= Rules::V8 && self.client(name).v2.is_some();
         let explained = (self.rules >= Rules::V11).then_some(super::EXPLAINED_MS);
         for part in PARTS {
             let former = self.clients.iter().map(|it| it.name).find(|other| {
@@ -171,7 +171,7 @@ impl Model {
             let reach = REACH * (1 + behind.count()).min(REACH);
             for other in self.linked_from(name, part).into_iter().take(reach) {
                 let is_active = self.now.ms_since(self.client(other).refreshed) < ACTIVE_MS;
-                if is_probed(&other) || is_active && self.listens(other).is_some() {
+                if is_probed(&other) || is_active && self.session_of(other).is_some() {
                     break;
                 }
                 disconnected.extend(
@@ -183,7 +183,7 @@ impl Model {
         disconnected.into_iter().for_each(|other| self.begin_probe(other));
         for other in found {
             self.begin_probe(other);
-            self.client_mut(other).keyed.as_mut().expect("it is probed").again = true;
+            self.client_mut(other).v2.as_mut().expect("it is probed").again = true;
         }
     }
 

@@ -23,8 +23,8 @@ impl Model {
     pub(super) fn turned_away(&mut self, secret: &SecretHash) {
         let Some(failed_at) = self.failed_at else { return };
         for (name, _) in self.members.clone() {
-            let keyed = self.client(name).keyed.as_ref().expect("it is a member");
-            if keyed.secret == *secret && keyed.session.is_none() {
+            let v2 = self.client(name).v2.as_ref().expect("it is a member");
+            if v2.secret == *secret && v2.session.is_none() {
                 self.excuse(name, self.grace_end().min(failed_at.plus_ms(300_000)));
             }
         }
@@ -43,7 +43,7 @@ impl Model {
         self.recovery = Some(end);
         self.returns = 0;
         for (name, _) in self.members.clone() {
-            if self.listens(name).is_none() && !self.is_excused(name) {
+            if self.session_of(name).is_none() && !self.is_excused(name) {
                 self.excuse(name, end);
             }
         }

@@ -9,7 +9,7 @@ use emnetchain::{
     registry::{self, AskRef, Line, Past, Place, Record, Registry, Serial, Totals},
 };
 
-use super::{Ask, By, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
+use super::{Ask, Asker, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
 
 /// The state between two commands.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -69,8 +69,10 @@ impl Model {
         let all = |run: &Run| run.clients.iter().map(|name| self.client_view(*name)).collect();
         let path = |run: &&Run| run.cut.is_none();
         let stranger = |ask: &Ask| match &ask.by {
-            By::Stranger(socket, source) => Some((socket.endpoint(), *source, self.ask_view(ask))),
-            By::Client(..) => None,
+            Asker::Stranger(socket, source) => {
+                Some((socket.endpoint(), *source, self.ask_view(ask)))
+            }
+            Asker::Client(..) => None,
         };
         let answer = |a: &super::Answer| {
             (a.id.clone(), a.socket.endpoint(), a.source, a.partner.endpoint(), a.until)
@@ -125,8 +127,8 @@ impl Model {
             is_abandoned: client.is_abandoned,
             sides: PARTS.map(side),
             transports: PARTS.map(|part| self.transport(name, part)),
-            session: client.keyed.as_ref().map(|keyed| keyed.session),
-            keys: client.keyed.as_ref().and_then(|keyed| keyed.keys.as_ref()).map(codec::encode),
+            session: client.v2.as_ref().map(|v2| v2.session),
+            keys: client.v2.as_ref().and_then(|v2| v2.keys.as_ref()).map(codec::encode),
         }
     }
 
@@ -145,8 +147,8 @@ impl Model {
 
     fn ask_view(&self, ask: &Ask) -> AskView {
         let past = match ask.by {
-            By::Client(name, part) => self.client(name).pasts[at(part)],
-            By::Stranger(..) => super::Past::Lost,
+            Asker::Client(name, part) => self.client(name).pasts[at(part)],
+            Asker::Stranger(..) => super::Past::Lost,
         };
         AskView {
             session: ask.session,

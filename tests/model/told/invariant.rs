@@ -4,7 +4,7 @@
 
 use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
 
-use super::{Fact, Key, Known, Request, Seen, Tell, Told, covers, told};
+use super::{Fact, Key, KnownClient, Request, Seen, Tell, Told, covers, told};
 
 /// How long a cached answer outlasts a superseded retry (rule 25).
 const SUPERSEDED_MS: u64 = 5_000;
@@ -16,7 +16,7 @@ impl Told {
         &self,
         seen: Seen<'_>,
         session: SessionId,
-        client: &Known,
+        client: &KnownClient,
     ) -> Result<(), String> {
         if !self.clients.iter().any(|known| known.is(client)) || self.unsure(seen, 0) {
             return Ok(());
@@ -77,8 +77,8 @@ impl Told {
     /// No two sockets get the same partner, and no client is linked to itself.
     pub(super) fn invariant_s3_i2_injective(&self, tell: &Tell<'_>) -> Result<(), String> {
         require(tell.me.0 != tell.partner, "S3: no client is linked to itself")?;
-        let both = |c: &Known| c.owns(tell.me.0) && c.owns(tell.partner);
-        let itself = |c: &Known| c.source == tell.me.1 && both(c) && c.first + 1 < self.clock;
+        let both = |c: &KnownClient| c.owns(tell.me.0) && c.owns(tell.partner);
+        let itself = |c: &KnownClient| c.source == tell.me.1 && both(c) && c.first + 1 < self.clock;
         let alien = |r: &Request| r.source != tell.me.1 && covers(r, tell.partner) && !r.gone;
         let stranger = tell.me.2.is_some() || self.requests.iter().any(alien);
         require(stranger || !self.clients.iter().any(itself), "S3: no client is linked to itself")?;
@@ -98,8 +98,9 @@ impl Told {
             matches!((to, from), (Some(to), Some(from)) if to.partner == b.0 && from.partner == a.0
                 && !to.by_id && !from.by_id && self.in_force(&a) && self.in_force(&b))
         };
-        let next =
-            |c: &Known| self.clients.iter().find(|d| link(c.head, d.tail, (c.source, d.source)));
+        let next = |c: &KnownClient| {
+            self.clients.iter().find(|d| link(c.head, d.tail, (c.source, d.source)))
+        };
         for client in &self.clients {
             let mut at = client;
             for _ in 0..=self.clients.len() {

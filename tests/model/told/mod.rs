@@ -47,7 +47,7 @@ struct Fact {
 
 /// A legacy client, as far as its requests show it.
 #[derive(Clone, Debug, PartialEq)]
-struct Known {
+struct KnownClient {
     chain: ChainName,
     head: Endpoint,
     tail: Endpoint,
@@ -62,7 +62,7 @@ struct Known {
     back: u64,
 }
 
-impl Known {
+impl KnownClient {
     fn is(&self, other: &Self) -> bool {
         let name = |client: &Self| (client.chain.clone(), client.head, client.tail, client.source);
         name(self) == name(other)
@@ -94,23 +94,23 @@ pub(crate) struct Told {
     /// A logical clock that orders requests and answers.
     clock: u64,
     requests: Vec<Request>,
-    clients: Vec<Known>,
+    clients: Vec<KnownClient>,
     /// The sockets of protocol 2 clients.
-    talkers: BTreeSet<Endpoint>,
+    v2_sockets: BTreeSet<Endpoint>,
     facts: BTreeMap<Key, Fact>,
     /// The offers to half-closed sessions whose delivery is not confirmed yet.
     offers: BTreeMap<Key, (Endpoint, SessionId)>,
     /// When each socket's answer last stopped being in force.
-    touched: BTreeMap<Key, u64>,
+    invalidated_at: BTreeMap<Key, u64>,
     /// When all answers last stopped being in force.
-    all_touched: u64,
+    all_invalidated_at: u64,
     /// The answer to each RECONNECT, with a time at or before which it was first given.
     answers: BTreeMap<(RepairId, Endpoint, Source), (Endpoint, Timestamp)>,
     /// When the first superseded retry of such a RECONNECT came.
     superseded: BTreeMap<(RepairId, Endpoint, Source), Timestamp>,
     new_policy: bool,
     /// The clients that this step may remove. Answers about them in this step are not in force.
-    gone: Vec<Known>,
+    gone: Vec<KnownClient>,
     /// Each socket that got an answer in this step, with its partner.
     said: Vec<(Endpoint, Endpoint)>,
 }
@@ -164,7 +164,7 @@ impl Told {
             }
         }
         let news = !fresh.is_empty();
-        for (me, partner) in fresh.into_iter().filter(|(_, it)| !self.talkers.contains(it)) {
+        for (me, partner) in fresh.into_iter().filter(|(_, it)| !self.v2_sockets.contains(it)) {
             self.invariant_s2_i2_symmetric(&me, partner)?;
         }
         closed.extend(self.hung_up(seen.command));
@@ -202,7 +202,7 @@ impl Told {
                 let (head, tail) = (head.0.endpoint(), tail.0.endpoint());
                 let (chain, source, first) = (chain.clone(), *source, self.clock);
                 let (waits, back, last) = (Some(seen.now), 0, first);
-                let client = Known { chain, head, tail, source, first, last, waits, back };
+                let client = KnownClient { chain, head, tail, source, first, last, waits, back };
                 self.invariant_s8_i1_resume(seen, *session, &client)?;
                 self.gone = self.connected(*session, client);
             }
@@ -213,7 +213,7 @@ impl Told {
             }
             Command::SignIn(request) => self.gone = self.signed_in(seen, request),
             Command::SignInWithKeys(it) => self.gone = self.signed_in(seen, &it.request),
-            Command::Leave { .. } | Command::Lose { .. } => self.touch_talkers(),
+            Command::Leave { .. } | Command::Lose { .. } => self.invalidate_v2_links(),
             Command::AcceptProbes(_)
             | Command::DropChain(_)
             | Command::Late(_)
@@ -250,7 +250,7 @@ impl Told {
     }
 
     /// Records a legacy CONNECT. Returns the clients that it replaces.
-    fn connected(&mut self, session: SessionId, client: Known) -> Vec<Known> {
+    fn connected(&mut self, session: SessionId, client: KnownClient) -> Vec<KnownClient> {
         self.requests.push(Request {
             session,
             source: client.source,
@@ -268,25 +268,25 @@ impl Told {
         let gone = self.take_out(|known| {
             known.source == client.source && (known.owns(client.head) || known.owns(client.tail))
         });
-        self.touch(&client);
+        self.invalidate(&client);
         for socket in [client.head, client.tail] {
-            self.talkers.remove(&socket);
+            self.v2_sockets.remove(&socket);
         }
         self.clients.push(client);
         gone
     }
 
     /// Removes and returns the clients that a newcomer replaces.
-    fn take_out(&mut self, replaced: impl Fn(&Known) -> bool) -> Vec<Known> {
-        let gone: Vec<Known> = self.clients.iter().filter(|c| replaced(c)).cloned().collect();
+    fn take_out(&mut self, replaced: impl Fn(&KnownClient) -> bool) -> Vec<KnownClient> {
+        let gone: Vec<KnownClient> = self.clients.iter().filter(|c| replaced(c)).cloned().collect();
         self.clients.retain(|known| !gone.contains(known));
-        gone.iter().for_each(|client| self.touch(client));
+        gone.iter().for_each(|client| self.invalidate(client));
         gone
     }
 
     /// Records a protocol 2 CONNECT. A legacy client with the same sockets is either replaced, or
     /// is switching to protocol 2.
-    fn signed_in(&mut self, seen: Seen<'_>, request: &SignIn) -> Vec<Known> {
+    fn signed_in(&mut self, seen: Seen<'_>, request: &SignIn) -> Vec<KnownClient> {
         let id = u64::from_be_bytes(request.secret.0[..8].try_into().expect("eight bytes"));
         let sockets = [(Part::Head, &request.head.0), (Part::Tail, &request.tail.0)];
         let sockets = sockets.map(|(part, socket)| {
@@ -295,15 +295,15 @@ impl Told {
             if is_replaced { placeholder } else { socket.endpoint() }
         });
         let gone = self.take_out(|known| sockets.iter().any(|socket| known.owns(*socket)));
-        self.talkers.extend(sockets);
-        self.touch_talkers();
+        self.v2_sockets.extend(sockets);
+        self.invalidate_v2_links();
         gone
     }
 
     /// Invalidates every answer that gave a legacy client a protocol 2 partner.
-    fn touch_talkers(&mut self) {
-        let theirs = self.facts.iter().filter(|(_, fact)| self.talkers.contains(&fact.partner));
-        self.touched.extend(theirs.map(|(key, _)| (key.clone(), self.clock)));
+    fn invalidate_v2_links(&mut self) {
+        let theirs = self.facts.iter().filter(|(_, fact)| self.v2_sockets.contains(&fact.partner));
+        self.invalidated_at.extend(theirs.map(|(key, _)| (key.clone(), self.clock)));
     }
 
     /// Records a RECONNECT, and invalidates the answers that it may end. Returns the clients that
@@ -313,9 +313,9 @@ impl Told {
         seen: Seen<'_>,
         key: (RepairId, Endpoint, Source),
         session: SessionId,
-    ) -> Vec<Known> {
+    ) -> Vec<KnownClient> {
         let (id, socket, source) = key.clone();
-        let known = seen.known.contains(&(socket, source)) && !self.talkers.contains(&socket);
+        let known = seen.known.contains(&(socket, source)) && !self.v2_sockets.contains(&socket);
         let me = (socket, source, Some(id.clone()).filter(|_| !known));
         self.requests.push(Request {
             session,
@@ -351,10 +351,10 @@ impl Told {
         self.superseded.remove(&key);
         let partners: Vec<Key> =
             self.facts.keys().filter(|key| Some(key.0) == lost).cloned().collect();
-        self.touched.extend(partners.into_iter().chain([me]).map(|key| (key, self.clock)));
-        let owns = |client: &&Known| lost.is_some_and(|lost| client.owns(lost));
-        let gone: Vec<Known> = self.clients.iter().filter(owns).cloned().collect();
-        gone.iter().for_each(|client| self.touch(client));
+        self.invalidated_at.extend(partners.into_iter().chain([me]).map(|key| (key, self.clock)));
+        let owns = |client: &&KnownClient| lost.is_some_and(|lost| client.owns(lost));
+        let gone: Vec<KnownClient> = self.clients.iter().filter(owns).cloned().collect();
+        gone.iter().for_each(|client| self.invalidate(client));
         gone
     }
 
@@ -367,8 +367,8 @@ impl Told {
         unsure: bool,
     ) -> Result<bool, String> {
         let (socket, source, _) = tell.me;
-        let talks = self.talkers.contains(&tell.partner);
-        let its = |known: &&mut Known| known.tail == socket && known.source == source;
+        let is_v2 = self.v2_sockets.contains(&tell.partner);
+        let its = |known: &&mut KnownClient| known.tail == socket && known.source == source;
         if let Some(client) = self.clients.iter_mut().find(its)
             && let Some(since) = client.waits.take()
             && since.plus_ms(seen.policy.gather_ms) <= seen.now
@@ -381,20 +381,20 @@ impl Told {
             || self.facts.get(&tell.me).is_some_and(|fact| fact.partner == tell.partner)
             || self.was_answered(&tell.me, tell.partner);
         if then == Then::Confirm {
-            if !talks {
+            if !is_v2 {
                 self.invariant_s9_i5_no_phantom(tell)?;
             }
             self.offers.insert(tell.me.clone(), (tell.partner, tell.request.session));
             return Ok(false);
         }
         self.invariant_s7_i4_exactly_two(tell, seen)?;
-        if !repeated && !talks {
+        if !repeated && !is_v2 {
             self.invariant_s9_i5_no_phantom(tell)?;
         }
         if !unsure {
             self.invariant_s1_one_partner(tell)?;
         }
-        if !unsure && !repeated && !talks {
+        if !unsure && !repeated && !is_v2 {
             self.invariant_s3_i2_injective(tell)?;
         }
         let by_id = tell.request.stranger || self.by_id(tell);
@@ -435,12 +435,13 @@ impl Told {
     }
 
     fn in_force(&self, key: &Key) -> bool {
-        let touched = self.touched.get(key).copied().unwrap_or_default().max(self.all_touched);
+        let invalidated_at =
+            self.invalidated_at.get(key).copied().unwrap_or_default().max(self.all_invalidated_at);
         let over = |fact: &Fact| {
             let mut lost = self.gone.iter().flat_map(|client| [client.head, client.tail]);
             fact.at == self.clock && lost.any(|socket| socket == key.0 || socket == fact.partner)
         };
-        self.facts.get(key).is_some_and(|fact| fact.at > touched && !over(fact))
+        self.facts.get(key).is_some_and(|fact| fact.at > invalidated_at && !over(fact))
     }
 
     /// Records the return of cut-off runs, which puts them behind all clients that have joined so
@@ -467,9 +468,9 @@ impl Told {
     fn forget(&mut self, seen: Seen<'_>) {
         self.clock += 1;
         if self.unsure(seen, self.gone.len()) {
-            self.all_touched = self.clock;
+            self.all_invalidated_at = self.clock;
         }
-        let known = |client: &Known| seen.known.contains(&(client.head, client.source));
+        let known = |client: &KnownClient| seen.known.contains(&(client.head, client.source));
         for client in self.clients.iter().filter(|client| !known(client)) {
             for socket in [client.head, client.tail] {
                 self.facts.remove(&(socket, client.source, None));
@@ -477,16 +478,16 @@ impl Told {
         }
         self.clients.retain(known);
         for client in std::mem::take(&mut self.gone) {
-            self.touch(&client);
+            self.invalidate(&client);
         }
     }
 
     /// Invalidates the answers to a client's sockets, and the answers that named those sockets.
-    fn touch(&mut self, client: &Known) {
+    fn invalidate(&mut self, client: &KnownClient) {
         for socket in [client.head, client.tail] {
             let others = self.facts.iter().filter(|(_, fact)| fact.partner == socket);
-            self.touched.extend(others.map(|(key, _)| (key.clone(), self.clock)));
-            self.touched.insert((socket, client.source, None), self.clock);
+            self.invalidated_at.extend(others.map(|(key, _)| (key.clone(), self.clock)));
+            self.invalidated_at.insert((socket, client.source, None), self.clock);
         }
     }
 
