@@ -19,7 +19,7 @@ use super::{
     told,
 };
 
-/// Deadlines that do not pass during a test, however busy the machine is.
+/// Flags that make the service's deadlines too long to pass during a test, even on a busy machine.
 pub(crate) const UNHURRIED: [&str; 4] = ["--gather", "10min", "--resume-grace", "10min"];
 
 /// The flags that enable the EMNet server.

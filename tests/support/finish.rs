@@ -27,8 +27,8 @@ impl Finish for Command {
 
 /// Waits for a child whose standard output and error are piped, and returns its output.
 pub fn output_of(mut child: Child) -> Output {
-    let stdout = child.stdout.take().map(read_on).expect("piped");
-    let stderr = child.stderr.take().map(read_on).expect("piped");
+    let stdout = child.stdout.take().map(read_in_thread).expect("piped");
+    let stderr = child.stderr.take().map(read_in_thread).expect("piped");
     let deadline = clock::now() + RUNNING_MAX;
     let status = loop {
         if let Some(status) = child.try_wait().expect("it can be waited for") {
@@ -47,7 +47,7 @@ pub fn output_of(mut child: Child) -> Output {
 }
 
 /// Reads a pipe to its end in a thread, so that the program never blocks on a full pipe.
-fn read_on(mut from: impl Read + Send + 'static) -> thread::JoinHandle<Vec<u8>> {
+fn read_in_thread(mut from: impl Read + Send + 'static) -> thread::JoinHandle<Vec<u8>> {
     thread::spawn(move || {
         let mut bytes = Vec::new();
         let _ = from.read_to_end(&mut bytes);

@@ -17,7 +17,7 @@ use super::{Chance, Member, told};
 
 /// The answers that clients have got. The workload's threads share it.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<Words>);
+pub(crate) struct History(Mutex<State>);
 
 /// The two clients on either side of a client that has left.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ pub(crate) struct Repair {
 }
 
 #[derive(Debug, Default)]
-struct Words {
+struct State {
     /// The number of answers so far. It also serves as a logical clock.
     count: u64,
     /// Every socket that was ever announced.
@@ -48,7 +48,7 @@ struct Words {
     /// The first client of the chain.
     first: Option<u16>,
     /// For each client, the value of `count` when it was announced and at its first answer.
-    lives: BTreeMap<u16, (u64, Option<u64>)>,
+    first_seen: BTreeMap<u16, (u64, Option<u64>)>,
     /// The clients that have got all their answers, and have not left.
     settled: BTreeSet<u16>,
     /// The clients that a worker thread has reserved.
@@ -62,26 +62,26 @@ struct Words {
     gone: usize,
     repairs: Vec<Repair>,
     /// Every answer, in order.
-    journal: Vec<Word>,
+    journal: Vec<Answer>,
 }
 
 /// One answer, which gave a socket its partner.
 #[derive(Debug)]
-struct Word {
+struct Answer {
     at: Instant,
     socket: String,
     partner: String,
     request: String,
 }
 
-impl Words {
+impl State {
     /// Lists the answers to or about these sockets, one per line, for a failure message.
     fn story(&self, sockets: &[&str]) -> String {
         let mut story = String::new();
         let concerns = |socket: &String| sockets.contains(&socket.as_str());
-        let words = self.journal.iter();
-        for word in words.filter(|word| concerns(&word.socket) || concerns(&word.partner)) {
-            let Word { at, socket, partner, request } = word;
+        let state = self.journal.iter();
+        for answer in state.filter(|answer| concerns(&answer.socket) || concerns(&answer.partner)) {
+            let Answer { at, socket, partner, request } = answer;
             let seconds = (*at - self.journal[0].at).as_secs_f64();
             let _ = write!(story, "\n{seconds:.3} s: {socket} was told {partner}, by {request}");
         }
@@ -96,20 +96,20 @@ impl Words {
 }
 
 impl History {
-    fn words(&self) -> MutexGuard<'_, Words> {
+    fn state(&self) -> MutexGuard<'_, State> {
         // Ignore poisoning: the thread that panicked has already failed the test.
         self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
     /// Returns the number of answers so far.
     pub(crate) fn count(&self) -> u64 {
-        self.words().count
+        self.state().count
     }
 
     /// Returns the longest period after `since` in which no client got an answer.
     pub(crate) fn longest_silence(&self, since: Instant) -> Duration {
-        let words = self.words();
-        let told = words.journal.iter().map(|word| word.at).filter(|at| *at > since);
+        let state = self.state();
+        let told = state.journal.iter().map(|answer| answer.at).filter(|at| *at > since);
         let ends = told.clone().chain([clock::now()]);
         let silences = [since].into_iter().chain(told).zip(ends).map(|(from, to)| to - from);
         silences.max().expect("it has an end")
@@ -117,36 +117,41 @@ impl History {
 
     /// Records a new client, just before it sends its first CONNECT.
     pub(crate) fn announce(&self, member: Member) {
-        let mut words = self.words();
-        let now = words.count;
-        words.announced.extend([member.head(), member.tail()]);
-        words.lives.insert(member.0, (now, None));
-        words.busy.insert(member.0);
+        let mut state = self.state();
+        let now = state.count;
+        state.announced.extend([member.head(), member.tail()]);
+        state.first_seen.insert(member.0, (now, None));
+        state.busy.insert(member.0);
     }
 
     /// Records an unknown socket, just before its first RECONNECT.
     pub(crate) fn announce_stranger(&self, socket: &str) {
-        self.words().announced.insert(socket.to_owned());
+        self.state().announced.insert(socket.to_owned());
     }
 
     /// Records an answer that gave a socket its partner. Panics if it contradicts an earlier
     /// answer.
     pub(crate) fn told(&self, socket: &str, partner: &str, request: &str) {
-        let mut words = self.words();
+        let mut state = self.state();
         let [socket_, partner_, request] = [socket, partner, request].map(str::to_owned);
-        words.journal.push(Word { at: clock::now(), socket: socket_, partner: partner_, request });
-        words.count += 1;
-        let now = words.count;
-        assert!(words.announced.contains(partner), "{socket} was told {partner}: no client's");
+        state.journal.push(Answer {
+            at: clock::now(),
+            socket: socket_,
+            partner: partner_,
+            request,
+        });
+        state.count += 1;
+        let now = state.count;
+        assert!(state.announced.contains(partner), "{socket} was told {partner}: no client's");
         assert_ne!(owner(socket), owner(partner), "{socket} was linked to its own client");
         for (one, other) in [(socket, partner), (partner, socket)] {
-            let known = words.partners.insert(one.to_owned(), other.to_owned());
+            let known = state.partners.insert(one.to_owned(), other.to_owned());
             if let Some(known) = known.filter(|known| known != other) {
-                let story = words.story(&[socket, partner, &known]);
+                let story = state.story(&[socket, partner, &known]);
                 panic!("{socket} was told {partner}, but {one} had {known} before{story}");
             }
         }
-        let heard = words.lives.get_mut(&owner(socket));
+        let heard = state.first_seen.get_mut(&owner(socket));
         if let Some((_, heard)) = heard.filter(|_| !is_stranger(socket)) {
             heard.get_or_insert(now);
         }
@@ -154,162 +159,162 @@ impl History {
 
     /// Lists the answers to or about these sockets, one per line, for a failure message.
     pub(crate) fn story(&self, sockets: &[&str]) -> String {
-        self.words().story(sockets)
+        self.state().story(sockets)
     }
 
     /// Records that a request for this socket got no answer, and may still take effect.
     pub(crate) fn doubt(&self, socket: &str) {
         if !is_stranger(socket) {
-            self.words().doubtful.insert(owner(socket));
+            self.state().doubtful.insert(owner(socket));
         }
     }
 
     /// Returns the exact answers that a client must get if it repeats its CONNECT.
     pub(crate) fn expected(&self, member: Member) -> String {
-        self.words().expected(member)
+        self.state().expected(member)
     }
 
     /// Returns every client that must be in the chain, with its expected answers. Both are read
     /// under one lock, because a client that left in between would seem to have no neighbours.
     pub(crate) fn settled_as_told(&self) -> Vec<(Member, String)> {
-        let words = self.words();
-        let settled = words.settled.iter().copied().map(Member);
-        settled.map(|member| (member, words.expected(member))).collect()
+        let state = self.state();
+        let settled = state.settled.iter().copied().map(Member);
+        settled.map(|member| (member, state.expected(member))).collect()
     }
 
     /// Whether no other client has been recorded as the first of the chain.
     pub(crate) fn may_be_first(&self, member: Member) -> bool {
-        self.words().first.is_none_or(|first| first == member.0)
+        self.state().first.is_none_or(|first| first == member.0)
     }
 
     /// Records a client as the first of the chain. Panics if another client already is.
     pub(crate) fn is_first(&self, member: Member) {
-        let mut words = self.words();
-        let first = *words.first.get_or_insert(member.0);
+        let mut state = self.state();
+        let first = *state.first.get_or_insert(member.0);
         if member.0 != first {
             let sockets = [member, Member(first)].map(|member| [member.head(), member.tail()]);
             let story =
-                words.story(&sockets.as_flattened().iter().map(String::as_str).collect::<Vec<_>>());
+                state.story(&sockets.as_flattened().iter().map(String::as_str).collect::<Vec<_>>());
             panic!("clients {first} and {} are told that no other is before them{story}", member.0);
         }
     }
 
     /// Records that a client has got all its answers, and releases it.
     pub(crate) fn settle(&self, member: Member) {
-        let mut words = self.words();
-        words.settled.insert(member.0);
-        words.fresh.insert(member.0);
-        words.busy.remove(&member.0);
+        let mut state = self.state();
+        state.settled.insert(member.0);
+        state.fresh.insert(member.0);
+        state.busy.remove(&member.0);
     }
 
     /// Reserves a random settled client that is not reserved yet. [`Self::release`] ends the
     /// reservation.
     pub(crate) fn take_any(&self, chance: &mut Chance) -> Option<Member> {
-        let mut words = self.words();
-        let free: Vec<u16> = words.settled.difference(&words.busy).copied().collect();
+        let mut state = self.state();
+        let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let member = chance.pick_any(&free)?;
-        words.busy.insert(member);
+        state.busy.insert(member);
         Some(Member(member))
     }
 
     /// Reserves every free settled client that has got an answer since the last call.
     pub(crate) fn take_fresh(&self) -> Vec<Member> {
-        let mut words = self.words();
-        let words = &mut *words;
-        let free: Vec<u16> = words.fresh.difference(&words.busy).copied().collect();
-        words.busy.extend(&free);
-        words.fresh.clear();
-        free.into_iter().filter(|member| words.settled.contains(member)).map(Member).collect()
+        let mut state = self.state();
+        let state = &mut *state;
+        let free: Vec<u16> = state.fresh.difference(&state.busy).copied().collect();
+        state.busy.extend(&free);
+        state.fresh.clear();
+        free.into_iter().filter(|member| state.settled.contains(member)).map(Member).collect()
     }
 
     /// Ends the reservation of these clients.
     pub(crate) fn release(&self, members: &[Member]) {
-        let mut words = self.words();
+        let mut state = self.state();
         for member in members {
-            words.busy.remove(&member.0);
+            state.busy.remove(&member.0);
         }
     }
 
     /// Makes a random settled client leave, forgets its links, and reserves its two neighbours.
     /// Returns `None` unless all three are settled and free, and have no request in doubt.
     pub(crate) fn take_gap(&self, chance: &mut Chance) -> Option<Gap> {
-        let mut words = self.words();
-        let free: Vec<u16> = words.settled.difference(&words.busy).copied().collect();
+        let mut state = self.state();
+        let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let gone = Member(chance.pick_any(&free)?);
-        let before = words.partners.get(&gone.tail()).map(|socket| Member(owner(socket)))?;
-        let after = words.partners.get(&gone.head()).map(|socket| Member(owner(socket)))?;
+        let before = state.partners.get(&gone.tail()).map(|socket| Member(owner(socket)))?;
+        let after = state.partners.get(&gone.head()).map(|socket| Member(owner(socket)))?;
         if ![before, after].iter().all(|neighbour| free.contains(&neighbour.0)) {
             return None;
         }
-        if [before, gone, after].iter().any(|member| words.doubtful.contains(&member.0)) {
+        if [before, gone, after].iter().any(|member| state.doubtful.contains(&member.0)) {
             return None;
         }
-        words.busy.extend([before.0, after.0]);
-        words.settled.remove(&gone.0);
-        words.fresh.remove(&gone.0);
-        words.gone += 1;
+        state.busy.extend([before.0, after.0]);
+        state.settled.remove(&gone.0);
+        state.fresh.remove(&gone.0);
+        state.gone += 1;
         for socket in [gone.head(), gone.tail(), before.head(), after.tail()] {
-            words.partners.remove(&socket);
+            state.partners.remove(&socket);
         }
         Some(Gap { before, after })
     }
 
     /// Records that both sides of a repair were answered, and releases its clients.
     pub(crate) fn repaired(&self, repair: Repair) {
-        let mut words = self.words();
+        let mut state = self.state();
         for member in &repair.members {
-            words.busy.remove(&member.0);
-            words.fresh.insert(member.0);
+            state.busy.remove(&member.0);
+            state.fresh.insert(member.0);
         }
-        words.repairs.push(repair);
+        state.repairs.push(repair);
     }
 
     /// How many repairs both sides were told of.
     pub(crate) fn repairs(&self) -> usize {
-        self.words().repairs.len()
+        self.state().repairs.len()
     }
 
     /// Picks a random finished repair, and reserves its clients. Returns `None` if its link has
     /// ended since, or a client is not free.
     pub(crate) fn take_repair(&self, chance: &mut Chance) -> Option<Repair> {
-        let mut words = self.words();
-        let repair = chance.pick_any(&words.repairs)?;
+        let mut state = self.state();
+        let repair = chance.pick_any(&state.repairs)?;
         let free =
-            |member: &Member| words.settled.contains(&member.0) && !words.busy.contains(&member.0);
+            |member: &Member| state.settled.contains(&member.0) && !state.busy.contains(&member.0);
         let [(_, one), (_, other)] = &repair.requests;
-        if words.partners.get(one) != Some(other) || !repair.members.iter().all(free) {
+        if state.partners.get(one) != Some(other) || !repair.members.iter().all(free) {
             return None;
         }
-        words.busy.extend(repair.members.iter().map(|member| member.0));
+        state.busy.extend(repair.members.iter().map(|member| member.0));
         Some(repair)
     }
 
     /// All clients that must be in the chain.
     pub(crate) fn settled(&self) -> Vec<Member> {
-        self.words().settled.iter().copied().map(Member).collect()
+        self.state().settled.iter().copied().map(Member).collect()
     }
 
     /// How many clients left.
     pub(crate) fn gone(&self) -> usize {
-        self.words().gone
+        self.state().gone
     }
 
     /// Asserts that the links form one path of `members` clients, in join order.
     pub(crate) fn assert_one_path(&self, members: usize) {
-        let words = self.words();
-        let ends: Vec<u16> = (words.settled.iter().copied())
-            .filter(|number| !words.partners.contains_key(&Member(*number).tail()))
+        let state = self.state();
+        let ends: Vec<u16> = (state.settled.iter().copied())
+            .filter(|number| !state.partners.contains_key(&Member(*number).tail()))
             .collect();
         assert_eq!(ends.len(), 1, "beginnings of the chain: {ends:?}");
         let mut path = ends;
-        while let Some(next) = words.partners.get(&Member(path[path.len() - 1]).head()) {
+        while let Some(next) = state.partners.get(&Member(path[path.len() - 1]).head()) {
             path.push(owner(next));
             assert!(path.len() <= members, "the chain goes in a circle");
         }
         assert_eq!(path.len(), members, "the chain is in pieces");
         let mut earliest_heard = u64::MAX;
         for number in path.iter().rev() {
-            let (announced, heard) = words.lives[number];
+            let (announced, heard) = state.first_seen[number];
             assert!(
                 announced <= earliest_heard,
                 "client {number} stands before one that was told something before it came"

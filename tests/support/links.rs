@@ -25,7 +25,7 @@ enum Meaning {
 
 /// One CONNECT, and the messages that answered it.
 #[derive(Debug)]
-struct Dial {
+struct Connection {
     sockets: [String; 2],
     /// The node id from the WELCOME.
     node: Option<String>,
@@ -38,23 +38,23 @@ struct Dial {
 /// The record of all protocol 2 clients' messages. The test identifies each client by a number.
 #[derive(Debug, Default)]
 pub struct Links {
-    /// By client and `seq`.
-    dials: BTreeMap<(usize, u64), Dial>,
+    /// Every CONNECT, by its client and its `seq`.
+    connections: BTreeMap<(usize, u64), Connection>,
     /// The client that currently uses each socket.
     owners: BTreeMap<String, usize>,
     /// The client that got each node id.
-    places: BTreeMap<String, usize>,
+    nodes: BTreeMap<String, usize>,
     numbers: BTreeMap<u64, Meaning>,
     /// The link numbers that each socket has had, according to its client or a partner.
     of_socket: BTreeMap<String, BTreeSet<u64>>,
     /// The links that a client has reported with LOST.
     lost: BTreeSet<u64>,
     /// The clients whose newest connection got TAKEN_OVER.
-    ousted: BTreeSet<usize>,
+    taken_over: BTreeSet<usize>,
 }
 
-fn require(holds: bool, promise: &str, what: impl FnOnce() -> String) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(format!("{promise}: {}", what())) }
+fn require(holds: bool, property: &str, what: impl FnOnce() -> String) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{property}: {}", what())) }
 }
 
 impl Links {
@@ -62,8 +62,8 @@ impl Links {
     pub fn connects(&mut self, client: usize, seq: u64, sockets: [String; 2]) {
         self.leaves(client);
         self.owners.extend(sockets.iter().map(|socket| (socket.clone(), client)));
-        let dial = Dial { sockets, node: None, told: [None; 2], state: 0 };
-        self.dials.insert((client, seq), dial);
+        let connection = Connection { sockets, node: None, told: [None; 2], state: 0 };
+        self.connections.insert((client, seq), connection);
     }
 
     /// Records a LOST that a client is about to send for this link.
@@ -73,7 +73,7 @@ impl Links {
 
     /// Records that a client is about to send LEAVE, or stops using its sockets.
     pub fn leaves(&mut self, client: usize) {
-        let last = self.dials_of(client).next_back().map(|(_, last)| last.sockets.clone());
+        let last = self.connections_of(client).next_back().map(|(_, last)| last.sockets.clone());
         for socket in last.into_iter().flatten() {
             self.owners.remove(&socket);
         }
@@ -87,7 +87,7 @@ impl Links {
         let text = |field: &str| message[field].as_str().unwrap_or_default().to_owned();
         let (part, link) = (text("part"), message["link"].as_u64().unwrap_or_default());
         let part = PARTS.iter().position(|name| *name == part).unwrap_or_default();
-        let socket = self.dials[&(client, seq)].sockets[part].clone();
+        let socket = self.connections[&(client, seq)].sockets[part].clone();
         let judged = match message["msg"].as_str() {
             Some("WELCOME") => self.welcomed(client, seq, text("node")),
             Some("CONNECT") => {
@@ -99,16 +99,16 @@ impl Links {
                 self.told((client, seq), part, link, Meaning::Alone(client, part, text("why")))
             }
             Some("SUSPECT") => {
-                let last = self.dials[&(client, seq)].told[part].map(|(_, last)| last);
+                let last = self.connections[&(client, seq)].told[part].map(|(_, last)| last);
                 let is_link = matches!(self.numbers.get(&link), Some(Meaning::Link(_)));
                 require(is_link && last == Some(link), "P2: a number is one link", || {
                     format!("SUSPECT names another than {last:?}")
                 })
             }
             Some("ERROR") if message["code"] == "TAKEN_OVER" => {
-                let newest = self.dials_of(client).next_back().map(|(newest, _)| newest);
+                let newest = self.connections_of(client).next_back().map(|(newest, _)| newest);
                 if newest == Some(seq) {
-                    self.ousted.insert(client); // a later WELCOME for it then violates P4
+                    self.taken_over.insert(client); // a later WELCOME for it then violates P4
                 }
                 Ok(())
             }
@@ -127,21 +127,21 @@ impl Links {
         require(!is_in, "P5: a wrong secret never gets a place", || message.to_string())
     }
 
-    fn dials_of(&self, client: usize) -> impl DoubleEndedIterator<Item = (u64, &Dial)> {
-        let its = self.dials.range((client, 0)..(client + 1, 0));
-        its.map(|((_, seq), dial)| (*seq, dial))
+    fn connections_of(&self, client: usize) -> impl DoubleEndedIterator<Item = (u64, &Connection)> {
+        let its = self.connections.range((client, 0)..(client + 1, 0));
+        its.map(|((_, seq), connection)| (*seq, connection))
     }
 
     fn welcomed(&mut self, client: usize, seq: u64, node: String) -> Result<(), String> {
-        let owner = *self.places.entry(node.clone()).or_insert(client);
+        let owner = *self.nodes.entry(node.clone()).or_insert(client);
         require(owner == client, "P5: a wrong secret never gets a place", || {
             format!("{node} is client {owner}")
         })?;
-        require(!self.ousted.contains(&client), "P4: a stale seq changes nothing", || {
+        require(!self.taken_over.contains(&client), "P4: a stale seq changes nothing", || {
             "its newest connection was taken over".to_owned()
         })?;
-        let dial = self.dials.get_mut(&(client, seq)).expect("it has said CONNECT");
-        (dial.node, dial.state) = (Some(node), 0);
+        let connection = self.connections.get_mut(&(client, seq)).expect("it has said CONNECT");
+        (connection.node, connection.state) = (Some(node), 0);
         Ok(())
     }
 
@@ -153,13 +153,16 @@ impl Links {
         number: u64,
         meaning: Meaning,
     ) -> Result<(), String> {
-        let dial = &self.dials[&(client, seq)];
+        let connection = &self.connections[&(client, seq)];
         require(
-            dial.node.is_some() && (dial.state >= PARTS.len() || dial.state == part),
+            connection.node.is_some()
+                && (connection.state >= PARTS.len() || connection.state == part),
             "P6: the present state follows WELCOME",
-            || format!("{} is told as number {}", PARTS[part], dial.state),
+            || format!("{} is told as number {}", PARTS[part], connection.state),
         )?;
-        for (other, its) in self.dials_of(client).filter(|(_, its)| its.node == dial.node) {
+        for (other, its) in
+            self.connections_of(client).filter(|(_, its)| its.node == connection.node)
+        {
             let Some((first, last)) = its.told[part] else { continue };
             if other <= seq {
                 require(last <= number, "P1: the numbers of links rise", || {
@@ -175,7 +178,7 @@ impl Links {
         require(*known == meaning, "P2: a number is one link", || format!("it was {known:?}"))?;
         let sockets = match &meaning {
             Meaning::Link(ends) => &ends[..],
-            Meaning::Alone(..) => &self.dials[&(client, seq)].sockets[part..=part],
+            Meaning::Alone(..) => &self.connections[&(client, seq)].sockets[part..=part],
         };
         for socket in sockets {
             let numbers = self.of_socket.entry(socket.clone()).or_default();
@@ -186,10 +189,10 @@ impl Links {
                 format!("neither end gave up {stands:?} of {socket}")
             })?;
         }
-        let dial = self.dials.get_mut(&(client, seq)).expect("it has said CONNECT");
-        dial.state += 1;
-        let first = dial.told[part].map_or(number, |(first, _)| first);
-        dial.told[part] = Some((first, number));
+        let connection = self.connections.get_mut(&(client, seq)).expect("it has said CONNECT");
+        connection.state += 1;
+        let first = connection.told[part].map_or(number, |(first, _)| first);
+        connection.told[part] = Some((first, number));
         Ok(())
     }
 

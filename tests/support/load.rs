@@ -17,7 +17,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// The client addresses of one running instance.
 #[derive(Clone, Copy, Debug)]
-struct Doors {
+struct Addresses {
     chain: SocketAddr,
     emnet: SocketAddr,
 }
@@ -25,7 +25,7 @@ struct Doors {
 /// The state that the test shares with the clients' thread.
 #[derive(Debug, Default)]
 struct Shared {
-    doors: Vec<Doors>,
+    addresses: Vec<Addresses>,
     paused: bool,
     stopped: bool,
     /// Whether the thread has noticed `paused`, and stopped sending requests.
@@ -55,11 +55,11 @@ impl Load {
     /// Resumes the load, on the instances that are running now.
     pub fn go_on(&self, cluster: &Cluster) {
         let mut shared = self.shared.lock().unwrap();
-        let doors = cluster.running().into_iter().map(|id| {
+        let addresses = cluster.running().into_iter().map(|id| {
             let service = cluster.at(id);
-            Doors { chain: service.chain(), emnet: service.address("EMNet") }
+            Addresses { chain: service.chain(), emnet: service.address("EMNet") }
         });
-        shared.doors = doors.collect();
+        shared.addresses = addresses.collect();
         shared.paused = false;
     }
 
@@ -89,25 +89,25 @@ fn run(shared: &Mutex<Shared>) {
     let mut tip = None;
     for number in 0.. {
         let mut turn = 0;
-        let doors = || loop {
+        let addresses = || loop {
             let mut now = shared.lock().unwrap();
             now.idle = now.paused;
             if now.stopped || !now.paused {
                 turn += 1;
-                return (!now.stopped).then(|| now.doors[turn % now.doors.len()]);
+                return (!now.stopped).then(|| now.addresses[turn % now.addresses.len()]);
             }
             drop(now);
             thread::sleep(Duration::from_millis(5));
         };
-        if join(number, &mut tip, doors).is_none() {
+        if join(number, &mut tip, addresses).is_none() {
             return;
         }
         shared.lock().unwrap().joined = number + 1;
-        let Some(door) = shared.lock().unwrap().doors.first().copied() else { continue };
+        let Some(instance) = shared.lock().unwrap().addresses.first().copied() else { continue };
         // No retry: the text may have been stored even if the answer is lost.
         let text = format!("text {number}");
         let ask = format!(r#"{{"msg":"ADD_PEER","IP_Peer":"{text}"}}"#);
-        if let Some((answer, _)) = ask_of(door.emnet, &ask, |told| told.ends_with('\n')) {
+        if let Some((answer, _)) = send_request(instance.emnet, &ask, |told| told.ends_with('\n')) {
             let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
             shared.lock().unwrap().kept.insert(answer["id"].as_u64().unwrap(), text);
         }
@@ -119,14 +119,14 @@ fn run(shared: &Mutex<Shared>) {
 fn join(
     number: u16,
     tip: &mut Option<TcpStream>,
-    mut door: impl FnMut() -> Option<Doors>,
+    mut instance: impl FnMut() -> Option<Addresses>,
 ) -> Option<()> {
     let member = Member(number);
     let before = number.checked_sub(1).map(Member);
     loop {
         // The first client gets no answer until the second joins.
         let is_told = |heard: &str| before.is_none() || heard.contains('}');
-        match ask_of(door()?.chain, &member.connect(), is_told) {
+        match send_request(instance()?.chain, &member.connect(), is_told) {
             Some((answer, stream)) => {
                 let expected = before.map(|before| told("tail", &before.head()));
                 assert_eq!(answer, expected.unwrap_or_default(), "the neighbour of {number}");
@@ -135,9 +135,9 @@ fn join(
             }
             // An instance was stopped. The tip may have been waiting there, so it reconnects too.
             None => {
-                let address = door()?.chain;
+                let address = instance()?.chain;
                 *tip = before
-                    .and_then(|before| ask_of(address, &before.connect(), |_| true))
+                    .and_then(|before| send_request(address, &before.connect(), |_| true))
                     .map(|(_, stream)| stream);
             }
         }
@@ -146,7 +146,7 @@ fn join(
 
 /// Sends a request, and returns the complete answer with its connection. Returns `None` after an
 /// error or a timeout.
-fn ask_of(
+fn send_request(
     address: SocketAddr,
     text: &str,
     is_whole: impl Fn(&str) -> bool,
@@ -186,7 +186,7 @@ pub fn assert_nothing_is_lost(cluster: &Cluster, joined: u16, kept: &BTreeMap<u6
     for (turn, (id, text)) in (0_usize..).zip(kept) {
         let emnet = cluster.at(turn % 3 + 1).address("EMNet");
         let ask = format!(r#"{{"msg":"ASK_IP","id":{id}}}"#);
-        let answer = ask_of(emnet, &ask, |told| told.ends_with('\n'));
+        let answer = send_request(emnet, &ask, |told| told.ends_with('\n'));
         assert!(answer.is_some_and(|(answer, _)| answer.contains(text.as_str())), "{id}: {text}");
     }
     cluster.assert_equal_registries();

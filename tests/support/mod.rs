@@ -221,7 +221,7 @@ impl Service {
     pub fn kill(&mut self) {
         self.child.kill().expect("it runs");
         let status = self.child.wait().expect("it can be waited for");
-        self.hear_out();
+        self.wait_for_log();
         assert_eq!(status.signal(), Some(9), "it ended by itself:\n{}", self.log());
     }
 
@@ -229,7 +229,7 @@ impl Service {
     pub fn end(&mut self) -> ExitStatus {
         let _ = self.child.kill();
         let status = self.child.wait().expect("it can be waited for");
-        self.hear_out();
+        self.wait_for_log();
         status
     }
 
@@ -271,13 +271,13 @@ impl Service {
     pub fn wait(&mut self) -> ExitStatus {
         let ended = || self.child.try_wait().expect("it can be waited for");
         let status = eventually("the service ends", ended);
-        self.hear_out();
+        self.wait_for_log();
         status
     }
 
     /// Waits up to 2 s until the log of an exited process has been read completely. The limit is
     /// for a wrapper that keeps the pipe open for longer, without writing to it.
-    fn hear_out(&self) {
+    fn wait_for_log(&self) {
         let deadline = clock::now() + Duration::from_secs(2);
         while !self.log_reader.is_finished() && clock::now() < deadline {
             thread::sleep(Duration::from_millis(1));
@@ -290,7 +290,7 @@ impl Service {
         loop {
             let status = self.child.try_wait().expect("it can be waited for");
             if status.is_some() {
-                self.hear_out();
+                self.wait_for_log();
             }
             if status.is_some() || clock::now() >= deadline {
                 return status;

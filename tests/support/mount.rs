@@ -33,7 +33,8 @@ impl Mount {
     pub(crate) fn new(mount: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let script = format!("{mount}\necho mounted\nread _");
-        let (holder, line) = keep(&["unshare", "-m", "sh", "-ec", &script, path(dir.path())]);
+        let (holder, line) =
+            start_holder(&["unshare", "-m", "sh", "-ec", &script, path(dir.path())]);
         assert_eq!(line, "mounted\n", "{mount}");
         let namespace = format!("--mount=/proc/{}/ns/mnt", holder.id());
         Self { holder, dir, enter: vec!["nsenter".to_owned(), namespace] }
@@ -72,7 +73,7 @@ impl Mount {
         // However the test ends, the script's input closes, and the script thaws the file system.
         let script = "fsfreeze -f \"$0\"; echo frozen; read _ || true; fsfreeze -u \"$0\"";
         let command = self.wrapper(&["sh", "-ec", script, path(self.dir.path())]);
-        let (keeper, line) = keep(&command);
+        let (keeper, line) = start_holder(&command);
         let frozen = Frozen(keeper);
         assert_eq!(line, "frozen\n");
         frozen
@@ -127,7 +128,7 @@ pub(crate) fn run(command: &[&str]) {
 
 /// Starts a program that sets something up, prints a line, and keeps that state until its input
 /// closes. Returns the child and the line.
-fn keep(command: &[&str]) -> (Child, String) {
+fn start_holder(command: &[&str]) -> (Child, String) {
     let mut keeper = Command::new(command[0])
         .args(&command[1..])
         .stdin(Stdio::piped())

@@ -51,7 +51,7 @@ pub(crate) enum Pace {
     Quick,
     /// A random delay between these two numbers of milliseconds.
     Slow(u64, u64),
-    /// Until another pace is set.
+    /// The task waits until another pace is set.
     Hangs,
 }
 
