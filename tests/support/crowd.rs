@@ -169,19 +169,15 @@ impl<'a> Crowd<'a> {
 
     /// Runs the workload while `drive` runs. Afterwards every client has all its answers, except
     /// the tip of the chain, which is returned with its open connection.
-    pub(crate) fn work_while(
-        &self,
-        chance: &mut Chance,
-        drive: impl FnOnce(),
-    ) -> (Member, Talk<'a>) {
-        self.resume_while(None, chance, drive)
+    pub(crate) fn work_while(&self, rng: &mut Chance, drive: impl FnOnce()) -> (Member, Talk<'a>) {
+        self.resume_while(None, rng, drive)
     }
 
     /// As [`Self::work_while`], beginning with the tip that an earlier call has returned.
     pub(crate) fn resume_while(
         &self,
         mut tip: Option<Member>,
-        chance: &mut Chance,
+        rng: &mut Chance,
         drive: impl FnOnce(),
     ) -> (Member, Talk<'a>) {
         self.stopping.store(false, Ordering::SeqCst);
@@ -190,12 +186,12 @@ impl<'a> Crowd<'a> {
             // ever.
             let _stopping = Stopping(self);
             self.active.store(WORKERS, Ordering::SeqCst);
-            for mut chance in (0..WORKERS).map(|_| chance.fork()).collect::<Vec<_>>() {
+            for mut rng in (0..WORKERS).map(|_| rng.fork()).collect::<Vec<_>>() {
                 let tip = tip.take();
                 scope.spawn(move || {
                     tip.into_iter().for_each(|tip| self.await_neighbours(tip));
                     while !self.stopping.load(Ordering::SeqCst) {
-                        self.act(&mut chance);
+                        self.act(&mut rng);
                     }
                     self.active.fetch_sub(1, Ordering::SeqCst);
                 });
@@ -216,27 +212,27 @@ impl<'a> Crowd<'a> {
     }
 
     /// Performs one random action.
-    fn act(&self, chance: &mut Chance) {
-        match chance.below(20) {
+    fn act(&self, rng: &mut Chance) {
+        match rng.below(20) {
             0..11 => self.join(),
             11..16 => {
-                if let Some(member) = self.history.take_any(chance) {
+                if let Some(member) = self.history.take_any(rng) {
                     self.come_back(member);
                     self.history.release(&[member]);
                 }
             }
             16..18 => {
-                if let Some(gap) = self.history.take_gap(chance) {
-                    self.close(gap, chance);
+                if let Some(gap) = self.history.take_gap(rng) {
+                    self.close(gap, rng);
                 }
             }
             18 => {
-                if let Some(repair) = self.history.take_repair(chance) {
+                if let Some(repair) = self.history.take_repair(rng) {
                     self.ask_about(&repair);
                     self.history.release(&repair.members);
                 }
             }
-            _ => self.pair_strangers(chance),
+            _ => self.pair_strangers(rng),
         }
     }
 
@@ -322,24 +318,24 @@ impl<'a> Crowd<'a> {
 
     /// Repairs the gap that a client has left. Its neighbours use the repair id that it gave them
     /// or, if it crashed, ids of their own.
-    fn close(&self, gap: Gap, chance: &mut Chance) {
+    fn close(&self, gap: Gap, rng: &mut Chance) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
-        let ids = match chance.below(3) {
+        let ids = match rng.below(3) {
             0 => [format!("a{number}"), format!("b{number}")],
             _ => [format!("c{number}"), format!("c{number}")],
         };
         let [one, other] = ids;
         let mut requests = [(one, gap.before.head()), (other, gap.after.tail())];
-        if chance.below(2) == 0 {
+        if rng.below(2) == 0 {
             requests.reverse();
         }
         self.repair(Repair { requests, members: vec![gap.before, gap.after] });
     }
 
     /// Pairs two unknown sockets by a common repair id.
-    fn pair_strangers(&self, chance: &mut Chance) {
+    fn pair_strangers(&self, rng: &mut Chance) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
-        let id = format!("s{}", chance.next());
+        let id = format!("s{}", rng.next());
         let requests = [0, 2].map(|port| {
             let socket = format!("127.0.0.2:{}", 1024 + 4 * (number % 16_000) + port);
             self.history.announce_stranger(&socket);

@@ -209,10 +209,10 @@ impl History {
 
     /// Reserves a random settled client that is not reserved yet. [`Self::release`] ends the
     /// reservation.
-    pub(crate) fn take_any(&self, chance: &mut Chance) -> Option<Member> {
+    pub(crate) fn take_any(&self, rng: &mut Chance) -> Option<Member> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
-        let member = chance.pick_any(&free)?;
+        let member = rng.pick_any(&free)?;
         state.busy.insert(member);
         Some(Member(member))
     }
@@ -237,10 +237,10 @@ impl History {
 
     /// Makes a random settled client leave, forgets its links, and reserves its two neighbours.
     /// Returns `None` unless all three are settled and free, and have no request in doubt.
-    pub(crate) fn take_gap(&self, chance: &mut Chance) -> Option<Gap> {
+    pub(crate) fn take_gap(&self, rng: &mut Chance) -> Option<Gap> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
-        let gone = Member(chance.pick_any(&free)?);
+        let gone = Member(rng.pick_any(&free)?);
         let before = state.partners.get(&gone.tail()).map(|socket| Member(owner(socket)))?;
         let after = state.partners.get(&gone.head()).map(|socket| Member(owner(socket)))?;
         if ![before, after].iter().all(|neighbour| free.contains(&neighbour.0)) {
@@ -276,9 +276,9 @@ impl History {
 
     /// Picks a random finished repair, and reserves its clients. Returns `None` if its link has
     /// ended since, or a client is not free.
-    pub(crate) fn take_repair(&self, chance: &mut Chance) -> Option<Repair> {
+    pub(crate) fn take_repair(&self, rng: &mut Chance) -> Option<Repair> {
         let mut state = self.state();
-        let repair = chance.pick_any(&state.repairs)?;
+        let repair = rng.pick_any(&state.repairs)?;
         let free =
             |member: &Member| state.settled.contains(&member.0) && !state.busy.contains(&member.0);
         let [(_, one), (_, other)] = &repair.requests;

@@ -34,7 +34,7 @@ pub mod slow;
 pub mod strangers;
 pub mod wrong;
 
-#[allow(unused_imports, reason = "not every test program leaves something to chance")]
+#[allow(unused_imports, reason = "not every test program needs random numbers")]
 pub use chance::Chance;
 #[allow(unused_imports, reason = "not every test program runs others to their end")]
 pub use finish::{Finish, output_of};

@@ -65,8 +65,8 @@ struct Lane {
 
 impl Lane {
     /// Returns when a packet leaves the lane, unless it is dropped.
-    fn pass(&mut self, packet: &Packet, now: Instant, chance: &mut Chance) -> Option<Instant> {
-        let mut fraction = || chance.next() as f64 / u64::MAX as f64;
+    fn pass(&mut self, packet: &Packet, now: Instant, rng: &mut Chance) -> Option<Instant> {
+        let mut fraction = || rng.next() as f64 / u64::MAX as f64;
         let mut exit = now;
         if let Some((line, empty_at)) = &mut self.bottleneck {
             if fraction() < line.loss || *empty_at > now + line.queue {
@@ -104,7 +104,7 @@ enum Leg {
 struct State {
     sites: Vec<SiteLine>,
     taps: Vec<Tap>,
-    chance: Chance,
+    rng: Chance,
 }
 
 impl State {
@@ -113,7 +113,7 @@ impl State {
         self.taps.retain(|tap| tap.record(packet));
         let from = &mut self.sites[usize::from(packet.sites()[0])];
         from.traffic.sent += packet.bytes().len() as u64;
-        let exit = from.uplink.pass(packet, now, &mut self.chance)?;
+        let exit = from.uplink.pass(packet, now, &mut self.rng)?;
         if exit > now {
             return Some((exit, Leg::Uplink));
         }
@@ -123,7 +123,7 @@ impl State {
     /// Returns when a packet that has left its uplink arrives, unless it is dropped.
     fn enter_downlink(&mut self, packet: &Packet, now: Instant) -> Option<Instant> {
         let [from, to] = packet.sites().map(usize::from);
-        let exit = self.sites[to].downlink.pass(packet, now, &mut self.chance)?;
+        let exit = self.sites[to].downlink.pass(packet, now, &mut self.rng)?;
         self.sites[to].traffic.received += packet.bytes().len() as u64;
         Some(exit + self.sites[from].delay + self.sites[to].delay)
     }
@@ -142,7 +142,7 @@ impl Lines {
         let state = Arc::new(Mutex::new(State {
             sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
             taps: Vec::new(),
-            chance: Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed)),
+            rng: Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed)),
         }));
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
