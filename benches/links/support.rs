@@ -25,7 +25,7 @@ use emnetchain::clock;
 use tempfile::TempDir;
 
 pub use self::process::ChildGuard;
-use self::{chance::Chance, finish::Finish, net::Host};
+use self::{chance::TestRng, finish::Finish, net::Host};
 
 /// Polls until `look` finds something, for at most 30 s.
 pub fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {

@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use chance::Chance;
+use chance::TestRng;
 use clap::Parser;
 use emnetchain::{
     clock,
@@ -58,7 +58,7 @@ struct Options {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut table = Table::new(&[
         "scenario",
         "clients",
@@ -300,7 +300,7 @@ fn hostile_ends(honest: u32) -> [Seen; 3] {
 }
 
 /// Many are lost at once, and those that are left ask for each lost neighbour within four seconds.
-fn mass_loss(clients: u32, percent: u64, chance: &mut Chance) -> Seen {
+fn mass_loss(clients: u32, percent: u64, chance: &mut TestRng) -> Seen {
     let mut world = World::new(clients);
     let lost: Vec<bool> = (0..clients).map(|_| chance.percent(percent)).collect();
     let left: Vec<u32> = (0..clients).filter(|number| !lost[*number as usize]).collect();

@@ -20,7 +20,7 @@ use std::{
     task::{Context, Poll},
 };
 
-pub(crate) use chance::Chance;
+pub(crate) use chance::TestRng;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::base::clock;
@@ -70,17 +70,17 @@ impl Target {
     }
 
     /// Runs the cases, `cases` of them by default. `one` says whether the input was taken as valid.
-    pub(crate) fn run(&self, cases: u64, mut one: impl FnMut(&[u8], &mut Chance) -> bool) {
+    pub(crate) fn run(&self, cases: u64, mut one: impl FnMut(&[u8], &mut TestRng) -> bool) {
         let cases = match std::env::var("EMNETCHAIN_FUZZ_CASES") {
             Ok(text) => text.parse().expect("a number"),
             Err(_) => cases,
         };
-        let seed = Chance::given_seed().unwrap_or_else(Chance::any_seed);
+        let seed = TestRng::given_seed().unwrap_or_else(TestRng::any_seed);
         let begun = clock::now();
         let (mut taken, mut memory) = (0_u64, 0);
         for number in 0..cases {
             let seed = seed.wrapping_add(number);
-            let mut chance = Chance::from_seed(seed);
+            let mut chance = TestRng::from_seed(seed);
             let case = Case { name: self.name, seed, input: self.input(&mut chance) };
             let (valid, peak) = memory::peak_of(|| one(&case.input, &mut chance));
             assert!(peak <= self.memory_max, "{peak} bytes of memory, of {}", self.memory_max);
@@ -96,7 +96,7 @@ impl Target {
         assert!(cases < 1000 || (taken > 0 && taken < cases), "{taken} inputs were taken as valid");
     }
 
-    fn input(&self, chance: &mut Chance) -> Vec<u8> {
+    fn input(&self, chance: &mut TestRng) -> Vec<u8> {
         match chance.below(32) {
             0 => noise(chance, 64),
             1 => self.of_corpus(chance).to_vec(),
@@ -112,12 +112,12 @@ impl Target {
         }
     }
 
-    fn of_corpus(&self, chance: &mut Chance) -> &[u8] {
+    fn of_corpus(&self, chance: &mut TestRng) -> &[u8] {
         &self.corpus[chance.below(self.corpus.len())]
     }
 
     /// Changes an input at one place.
-    pub(crate) fn change(&self, input: &mut Vec<u8>, chance: &mut Chance) {
+    pub(crate) fn change(&self, input: &mut Vec<u8>, chance: &mut TestRng) {
         let at = chance.below(input.len() + 1);
         let reach = 1 << chance.below(12);
         let end = at + chance.below(1 + reach.min(input.len() - at));
@@ -160,12 +160,12 @@ impl Target {
 }
 
 /// Returns a number at an edge of its type, or a small one.
-fn edge(chance: &mut Chance) -> u64 {
+fn edge(chance: &mut TestRng) -> u64 {
     let base: u64 = chance.pick(&[0, 1 << 7, 1 << 8, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63]);
     base.wrapping_add(chance.next() % 4).wrapping_sub(chance.next() % 4)
 }
 
-fn noise(chance: &mut Chance, most: usize) -> Vec<u8> {
+fn noise(chance: &mut TestRng, most: usize) -> Vec<u8> {
     (0..chance.below(most + 1)).map(|_| chance.next().to_le_bytes()[0]).collect()
 }
 
@@ -191,7 +191,7 @@ impl Drop for Case {
 }
 
 /// Cuts bytes at a few places of chance.
-pub(crate) fn pieces<'a>(bytes: &'a [u8], chance: &mut Chance) -> Vec<&'a [u8]> {
+pub(crate) fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]> {
     let (mut rest, mut pieces) = (bytes, Vec::new());
     let most = 1 + bytes.len() / (1 + chance.below(8));
     while !rest.is_empty() && pieces.len() < 100 {
@@ -209,7 +209,7 @@ pub(crate) struct Arriving<'a>(std::vec::IntoIter<&'a [u8]>, &'a [u8]);
 
 impl<'a> Arriving<'a> {
     /// Makes one.
-    pub(crate) fn new(bytes: &'a [u8], chance: &mut Chance) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], chance: &mut TestRng) -> Self {
         Self(pieces(bytes, chance).into_iter(), &[])
     }
 }

@@ -19,7 +19,7 @@ use crate::{
         ids::{ChainName, Endpoint, MemberId, PeerId, Socket, is_local},
         limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
     },
-    fuzz::{Chance, Target, pieces},
+    fuzz::{Target, TestRng, pieces},
 };
 
 const KIB: usize = 1024;
@@ -322,7 +322,7 @@ fn right(input: &[u8]) -> Vec<u8> {
     message
 }
 
-fn source(chance: &mut Chance) -> Endpoint {
+fn source(chance: &mut TestRng) -> Endpoint {
     let ip: IpAddr = chance.pick(&SOURCES).parse().expect("an address");
     let port = u16::try_from(chance.between(1, 65_535)).expect("in range");
     Endpoint { ip: ip.to_canonical(), port }

@@ -2,7 +2,7 @@
 
 use crate::{
     replicas::{Cluster, chain_through},
-    support::{Chance, Client, Member, Service, reconnect, repaired, told},
+    support::{Client, Member, Service, TestRng, reconnect, repaired, told},
 };
 
 /// Two neighbours of a lost client ask at these instances, and are told each other.
@@ -24,7 +24,7 @@ pub(super) fn expect_neighbours(at: &Service, member: Member, tail: Option<Membe
 /// different instances.
 fn the_third_of_five_is_lost(ids: [&str; 2]) {
     let cluster = Cluster::start(&[]);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let members @ [a, b, _, d, e] = [0, 1, 2, 3, 4].map(Member);
     let mut tip = chain_through(&members, || cluster.at(1 + chance.below(3)));
     let first = chance.below(3);

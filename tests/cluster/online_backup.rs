@@ -16,7 +16,7 @@ use std::{
 use tempfile::TempDir;
 
 use crate::support::{
-    Chance, Client, Finish as _, Member, PATIENCE, Service, chain,
+    Client, Finish as _, Member, PATIENCE, Service, TestRng, chain,
     cluster::{Cluster, wait_for_clients},
     crowd::{Crowd, UNHURRIED},
     eventually,
@@ -80,7 +80,7 @@ fn a_backup_under_load_holds_what_was_told_before_it() {
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let (site, history) = (Site::of(cluster.at(leader)), History::default());
     let crowd = Crowd::new(&site, &history);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut made = Vec::new();
     // The timeout is for each answer, because their rate depends on the machine.
     let wait_for_answers = |more: u64| {

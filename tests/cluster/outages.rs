@@ -6,7 +6,7 @@ use super::chains::expect_neighbours;
 use crate::{
     replicas::{Cluster, chain_through, wait_for_asks},
     support::{
-        Chance, Client, Member, eventually,
+        Client, Member, TestRng, eventually,
         operator::{done, operate, refused},
         reconnect, repaired, told,
     },
@@ -15,7 +15,7 @@ use crate::{
 #[test]
 fn after_an_outage_of_all_each_client_gets_its_place_again() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let members: Vec<Member> = (0..5).map(Member).collect();
     let _tip = chain_through(&members, || cluster.at(1 + chance.below(3)));
     let half = reconnect("half", "127.0.0.9:2000");

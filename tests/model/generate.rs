@@ -21,7 +21,7 @@ use emnetchain::{
     },
 };
 
-use crate::chance::Chance;
+use crate::chance::TestRng;
 
 /// The only chain token that the sequences use.
 const TOKEN: SecretHash = SecretHash([9; 32]);
@@ -223,7 +223,7 @@ pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 /// sessions are still open.
 #[derive(Debug)]
 pub(crate) struct Generator {
-    random: Chance,
+    random: TestRng,
     weights: Weights,
     /// The number of steps that remain.
     left: u64,
@@ -247,7 +247,7 @@ pub(crate) struct Generator {
     reports: Vec<u64>,
     /// A separate generator for what rules version 3 and later add, so that a seed has the same
     /// basic steps under every version.
-    extra: Chance,
+    extra: TestRng,
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
@@ -262,7 +262,7 @@ pub(crate) struct Generator {
 impl Generator {
     /// Creates the generator for a seed.
     pub(crate) fn new(seed: u64, weights: Weights) -> Self {
-        let mut random = Chance::from_seed(seed);
+        let mut random = TestRng::from_seed(seed);
         let left = 5 + random.under(6) + if random.percent(10) { random.under(30) } else { 0 };
         let (left, clients) = match weights.joined {
             0 => (left, 2 + random.under(if left > 12 { 5 } else { 3 })),
@@ -271,7 +271,7 @@ impl Generator {
                 (clients + left + random.under(8), clients)
             }
         };
-        let mut extra = Chance::from_seed(!seed);
+        let mut extra = TestRng::from_seed(!seed);
         let raise_at = match extra.under(4) {
             0 => None,
             1 => Some(extra.under(left)),

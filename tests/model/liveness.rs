@@ -15,7 +15,7 @@ use emnetchain::{
 };
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     generate::{Generator, Weights},
 };
 
@@ -125,7 +125,7 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
     world.apply(0, Command::SetPolicy(Policy::default()));
     let chain = ChainName::default();
     world.settle(&chain);
-    let mut random = Chance::from_seed(seed ^ 0x5eed);
+    let mut random = TestRng::from_seed(seed ^ 0x5eed);
     let all = world.clients(&chain);
     let living: BTreeSet<Endpoint> =
         all.iter().filter(|_| random.percent(70)).map(|c| c.head.0.endpoint()).collect();
@@ -242,7 +242,7 @@ impl World {
 /// given each other's sockets.
 pub(crate) fn a_third_is_killed_at_once(seed: u64) {
     const LENGTH: usize = 200;
-    let mut random = Chance::from_seed(seed);
+    let mut random = TestRng::from_seed(seed);
     let mut world = World::default();
     let socket = |n: usize, port| {
         Socket::parse(&format!("198.51.{}.{}:{port}", n / 256, n % 256)).expect("a socket")

@@ -24,7 +24,7 @@ use emnetchain::{
     },
 };
 
-use crate::{chance::Chance, mirror::Mirror};
+use crate::{chance::TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
 
@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    fn order(&mut self, random: &mut Chance) {
+    fn order(&mut self, random: &mut TestRng) {
         let (user, ban_ms) = (random.under(3) as u8, random.pick(&[0, 5_000, 60_000]));
         let (target, user) = (BanTarget::User(user.to_string().into()), Some(user));
         let (kind, version) = (random.under(5), self.state.0 + random.under(5) / 4);
@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    fn request(&mut self, secret: u8, random: &mut Chance) -> SignIn {
+    fn request(&mut self, secret: u8, random: &mut TestRng) -> SignIn {
         if !self.clients.contains_key(&secret) && random.percent(60) {
             self.runs[usize::from(secret)] += 1;
             self.dismissed.remove(&secret);
@@ -224,7 +224,7 @@ impl World {
         }
     }
 
-    fn sign_in(&mut self, secret: u8, random: &mut Chance) {
+    fn sign_in(&mut self, secret: u8, random: &mut TestRng) {
         let request = self.request(secret, random);
         let session = request.session;
         let (kind, size) = (random.under(6) as u8, 2 + random.under(6));
@@ -319,7 +319,7 @@ impl World {
         assert_eq!(self.registry, before);
     }
 
-    fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut Chance) {
+    fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut TestRng) {
         let epoch = self.members()[0].1 + random.under(5) / 4;
         let (version, data) = (self.state.0 + random.under(5) / 4, vec![random.under(256) as u8]);
         let action = RoomAction::SetState { epoch, version, data: StateBytes(data[..].into()) };
@@ -335,7 +335,7 @@ impl World {
         }
     }
 
-    fn remove(&mut self, host: u8, session: SessionId, is_host: bool, random: &mut Chance) {
+    fn remove(&mut self, host: u8, session: SessionId, is_host: bool, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         let Some(target) = self.clients.get(&secret).cloned() else { return };
         let ban_ms = random.pick(&[0, 5_000, 60_000]);
@@ -374,7 +374,7 @@ impl World {
         }
     }
 
-    fn step(&mut self, random: &mut Chance) {
+    fn step(&mut self, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         let Some(Client { id, session: Some(session), .. }) = self.clients.get(&secret).cloned()
         else {
@@ -419,14 +419,14 @@ impl World {
     }
 
     /// Lets a random other client try to connect while a client is absent.
-    fn step_others(&mut self, absent: u8, random: &mut Chance) {
+    fn step_others(&mut self, absent: u8, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         if secret != absent {
             self.sign_in(secret, random);
         }
     }
 
-    fn return_after_absence(&mut self, secret: u8, random: &mut Chance) {
+    fn return_after_absence(&mut self, secret: u8, random: &mut TestRng) {
         while self.clients.get(&secret).is_some_and(|it| it.session.is_none()) {
             self.sign_in(secret, random);
         }
@@ -488,7 +488,7 @@ fn welcome_in(outcome: &ApplyOutcome) -> Option<u64> {
 
 pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
     eprintln!("EMNETCHAIN_TEST_SEED={seed}");
-    let (mut world, mut random) = (World::default(), Chance::from_seed(seed));
+    let (mut world, mut random) = (World::default(), TestRng::from_seed(seed));
     world.apply(Command::Raise { rules });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
     for _ in 0..200 {

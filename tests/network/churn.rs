@@ -12,7 +12,7 @@ use crate::{
     fleet::{Fault, Fleet},
     hosted::Hosted,
     is_soak,
-    support::{Chance, eventually, net::Net},
+    support::{TestRng, eventually, net::Net},
     terminal::Language,
 };
 
@@ -55,12 +55,12 @@ fn sleep_until(at: Instant) {
     thread::sleep(at.saturating_duration_since(clock::now()));
 }
 
-fn draw(chance: &mut Chance, [least, most]: [u64; 2]) -> Duration {
+fn draw(chance: &mut TestRng, [least, most]: [u64; 2]) -> Duration {
     Duration::from_millis(chance.between(least, most))
 }
 
 /// Picks nodes that are adjacent now. The groups are fewer than the nodes, so there always is one.
-fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut Chance) -> Vec<usize> {
+fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut TestRng) -> Vec<usize> {
     let (size, place) = (1 + chance.below(GROUP_MAX), chance.next() as usize);
     let groups = eventually("some nodes can fail", || {
         let recent = history.wakings.iter().filter(|(at, ..)| clock::now() < *at + SPARED_FOR);
@@ -74,7 +74,7 @@ fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut Chance) ->
 }
 
 /// Begins faults for this long, and returns when the last one has ended.
-fn inject(fleet: &mut Fleet, net: &Net, duration: Duration, chance: &mut Chance) -> FaultHistory {
+fn inject(fleet: &mut Fleet, net: &Net, duration: Duration, chance: &mut TestRng) -> FaultHistory {
     let (start, mut history) = (clock::now(), FaultHistory::default());
     let mut schedule = BTreeMap::from([((start, 0), Step::Begin)]);
     while let Some(((due, _), step)) = schedule.pop_first() {
@@ -121,7 +121,7 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     let (nodes, seconds) = if is_soak() { (50, 600) } else { (16, 15) };
-    let (mut hosted, mut chance) = (Hosted::shared(ROUND_TRIP_MS), Chance::new());
+    let (mut hosted, mut chance) = (Hosted::shared(ROUND_TRIP_MS), TestRng::new());
     let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
     let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
     let history = inject(&mut fleet, &hosted.net, Duration::from_secs(seconds), &mut chance);

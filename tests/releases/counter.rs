@@ -26,7 +26,7 @@ use tempfile::TempDir;
 use crate::{
     Version,
     support::{
-        Chance, Service,
+        Service, TestRng,
         backend::{HttpConnection, call, keys_file},
         build_example,
         cluster::Cluster,
@@ -50,7 +50,7 @@ fn read(at: SocketAddr) -> Option<(Value, Vec<usize>, HttpConnection)> {
 }
 
 /// Increments until the sender of `running` is dropped, and returns its log.
-fn back_end(place: usize, at: SocketAddr, mut chance: Chance, running: &Receiver<()>) -> String {
+fn back_end(place: usize, at: SocketAddr, mut chance: TestRng, running: &Receiver<()>) -> String {
     let mut log = Vec::new();
     // The pauses let the host win some races.
     let mut pause = || running.recv_timeout(Duration::from_millis(chance.under(500)));
@@ -85,7 +85,7 @@ fn check_log(log: &str, last: usize) -> usize {
 }
 
 fn count_through_kills(host_program: &Path) {
-    let (dir, mut chance) = (TempDir::new().unwrap(), Chance::new());
+    let (dir, mut chance) = (TempDir::new().unwrap(), TestRng::new());
     let [chain, http] = [(); 2].map(|()| [(); 3].map(|()| free_address()));
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
     let wrapper = syncs.wrapper();

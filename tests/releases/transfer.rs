@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Chance, process::Process},
+    support::{TestRng, process::Process},
 };
 
 /// The first receiver gets the file through the second, which is of the other version.
@@ -14,7 +14,7 @@ pub(crate) fn transfer(server: Version, sender: Version, receivers: [Version; 2]
     let start = |name, version: Version, arguments: &[&str]| {
         Process::start(name, version.command().current_dir(&dir).args(arguments))
     };
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     // Several blocks, of which the last is short.
     let bytes: Vec<u8> = (0..300_000).map(|_| chance.next() as u8).collect();
     fs::write(dir.path().join("file"), &bytes).unwrap();

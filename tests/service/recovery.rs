@@ -18,7 +18,7 @@ use std::{
 use tempfile::TempDir;
 
 use crate::support::{
-    Chance, Client, Member, Service, chain, eventually, process::ChildGuard, reconnect, repaired,
+    Client, Member, Service, TestRng, chain, eventually, process::ChildGuard, reconnect, repaired,
     told,
 };
 
@@ -203,7 +203,7 @@ fn crowd(service: &Service, count: u16) -> (Vec<Member>, Client) {
 
 #[test]
 fn thirty_percent_of_two_hundred_are_killed_at_once() {
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let (path, tip) = crowd(&service, 200);

@@ -14,7 +14,7 @@ use emnetchain::{
 };
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     planted::Planted,
     sim_disk::{Faults, Pace, SimDisk, Survives},
 };
@@ -76,7 +76,7 @@ impl Durable {
 pub(crate) struct Disk(Mutex<State>);
 
 struct State {
-    rng: Chance,
+    rng: TestRng,
     /// The number of crashes so far. Only the process of the current boot may update `durable`.
     boot: u64,
     disk: SimDisk,
@@ -90,7 +90,7 @@ struct State {
 }
 
 impl Disk {
-    pub(crate) fn new(mut rng: Chance, planted: Planted) -> Arc<Self> {
+    pub(crate) fn new(mut rng: TestRng, planted: Planted) -> Arc<Self> {
         let disk = SimDisk::new(rng.next());
         Arc::new(Self(Mutex::new(State {
             rng,
@@ -175,7 +175,7 @@ impl Disk {
         let state = &mut *guard;
         state.boot += 1;
         state.fails = false;
-        let mut rng = Chance::from_seed(state.rng.next());
+        let mut rng = TestRng::from_seed(state.rng.next());
         let disk = match state.rng.below(4) {
             0 => state.disk.after_kill(),
             1 => state.disk.after_power_cut(Survives::Nothing, &mut rng),

@@ -19,7 +19,7 @@ use emnetchain::ids::InstanceId;
 
 use crate::{
     bootstrap::Loss,
-    chance::Chance,
+    chance::TestRng,
     given_budget,
     run::{Outcome, run_case},
     world::{Event, World},
@@ -91,7 +91,7 @@ impl Case {
     }
 
     /// Picks a random case.
-    pub(crate) fn drawn(rng: &mut Chance) -> Self {
+    pub(crate) fn drawn(rng: &mut TestRng) -> Self {
         rng.pick(&Self::all())
     }
 }
@@ -226,7 +226,7 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
     let (begun, budget) = (emnetchain::clock::now(), given_budget());
-    let mut rng = Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed));
+    let mut rng = TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed));
     let mut chosen = cases.clone();
     if let Ok(number) = std::env::var("EMNETCHAIN_SIM_CASE") {
         chosen = vec![cases[number.parse::<usize>().expect("the number of a case")].clone()];

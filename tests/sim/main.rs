@@ -76,7 +76,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use chance::Chance;
+use chance::TestRng;
 use oracle::Stats;
 use planted::Planted;
 use run::{Outcome, Scenario, run};
@@ -130,7 +130,7 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
 #[test]
 #[ignore = "slow"]
 fn seeds() {
-    match (Chance::given_seed(), given_budget()) {
+    match (TestRng::given_seed(), given_budget()) {
         (Some(seed), None) => drop(run_seeds(seed, 1, Duration::ZERO)),
         (seed, Some(budget)) => explore(seed, budget),
         (None, None) => assert_coverage(&run_seeds(1, SEEDS_QUICK, Duration::ZERO), SEEDS_QUICK),
@@ -140,11 +140,11 @@ fn seeds() {
 #[test]
 #[ignore = "long"]
 fn random_runs() {
-    explore(Chance::given_seed(), Duration::ZERO);
+    explore(TestRng::given_seed(), Duration::ZERO);
 }
 
 fn explore(first: Option<u64>, budget: Duration) {
-    let first = first.unwrap_or_else(Chance::any_seed);
+    let first = first.unwrap_or_else(TestRng::any_seed);
     assert_coverage(&run_seeds(first, SEEDS_LONG, budget), SEEDS_LONG);
 }
 
@@ -294,7 +294,7 @@ fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
 
 #[test]
 fn an_outage_changes_no_order_host_or_membership() {
-    let seed = Chance::given_seed().unwrap_or_default();
+    let seed = TestRng::given_seed().unwrap_or_default();
     assert_scenario_passes(Scenario::Outages, seed..seed + 1);
 }
 
@@ -307,7 +307,7 @@ fn many_outages_change_no_order_host_or_membership() {
 #[test]
 #[ignore = "slow"]
 fn the_state_of_a_room_outlasts_leaders_and_hosts() {
-    let seed = Chance::given_seed().unwrap_or_default();
+    let seed = TestRng::given_seed().unwrap_or_default();
     assert_scenario_passes(Scenario::Rooms, seed..seed + 1);
 }
 

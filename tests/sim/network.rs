@@ -18,7 +18,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     now,
     pipe::{End, Pipe},
     planted::Planted,
@@ -44,7 +44,7 @@ pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 pub(crate) struct Network(Arc<Mutex<State>>);
 
 struct State {
-    rng: Chance,
+    rng: TestRng,
     delays: BTreeMap<Route, (u64, u64)>,
     cut: BTreeSet<Route>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
@@ -80,7 +80,7 @@ impl State {
 
 impl Network {
     /// Creates a network that draws its delays from `rng`.
-    pub(crate) fn new(rng: Chance, planted: Planted) -> Self {
+    pub(crate) fn new(rng: TestRng, planted: Planted) -> Self {
         let (delays, cut, listeners) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (addresses, connections) = (BTreeMap::new(), vec![]);
         Self(Arc::new(Mutex::new(State {

@@ -12,7 +12,7 @@ use emnetchain::{
 
 use crate::{
     begin_time,
-    chance::Chance,
+    chance::TestRng,
     instance::Shared,
     late,
     lost_disks::{self, Case},
@@ -96,7 +96,7 @@ impl Scenario {
     }
 
     /// Creates the world in which the scenario starts.
-    fn begin(self, rng: Chance, shared: Shared) -> World {
+    fn begin(self, rng: TestRng, shared: Shared) -> World {
         match self {
             Self::Wild | Self::LeaderComesBack | Self::Mixed => World::new(rng, shared),
             Self::LostDisks => World::empty(rng, shared),
@@ -118,7 +118,7 @@ pub(crate) struct Outcome {
 
 /// Runs a scenario with a seed, and with a planted bug unless that is [`Planted::Nothing`].
 pub(crate) fn run(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
-    on_a_runtime(seed, simulate(Chance::from_seed(seed), scenario, planted))
+    on_a_runtime(seed, simulate(TestRng::from_seed(seed), scenario, planted))
 }
 
 fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
@@ -128,7 +128,7 @@ fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
     runtime.block_on(playing)
 }
 
-async fn simulate(rng: Chance, scenario: Scenario, planted: Planted) -> Outcome {
+async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome {
     begin_time();
     let mut world = build(rng, scenario, planted);
     match scenario {
@@ -167,7 +167,7 @@ async fn simulate(rng: Chance, scenario: Scenario, planted: Planted) -> Outcome 
 pub(crate) fn run_case(number: u64, case: &Case) -> Outcome {
     let playing = async {
         begin_time();
-        let rng = Chance::from_seed(number);
+        let rng = TestRng::from_seed(number);
         let mut world = build(rng, Scenario::LostDisks, Planted::Nothing);
         lost_disks::play(&mut world, case).await;
         finish(world, false).await
@@ -188,7 +188,7 @@ async fn finish(mut world: World, checks_recovery: bool) -> Outcome {
 }
 
 /// Creates the world and the cluster for a scenario.
-fn build(mut rng: Chance, scenario: Scenario, planted: Planted) -> World {
+fn build(mut rng: TestRng, scenario: Scenario, planted: Planted) -> World {
     let any = rng.pick(&[3, 3, 3, 4, 5]);
     let count = scenario.instances().unwrap_or(any);
     let member = |id| (InstanceId(id), Member::at(format!("instance-{id}:1")));

@@ -11,7 +11,7 @@ use emnetchain::ids::{Endpoint, InstanceId, Part};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     disk::Disk,
     faults::Fault,
     health::Health,
@@ -64,7 +64,7 @@ pub(crate) enum Event {
 
 /// The whole simulation: the instances, and everything around them.
 pub(crate) struct World {
-    pub(crate) rng: Chance,
+    pub(crate) rng: TestRng,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) instances: BTreeMap<InstanceId, Instance>,
     pub(crate) network: crate::network::Network,
@@ -94,7 +94,7 @@ pub(crate) struct World {
 
 impl World {
     /// Creates a world whose initial members have just started, with random faults and clients.
-    pub(crate) fn new(rng: Chance, shared: Shared) -> Self {
+    pub(crate) fn new(rng: TestRng, shared: Shared) -> Self {
         let mut world = Self::empty(rng, shared);
         world.injects_faults = true;
         for id in world.initial_members.clone() {
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Creates a world whose initial members have just started, with only their probers as clients.
-    pub(crate) fn without_faults(rng: Chance, shared: Shared) -> Self {
+    pub(crate) fn without_faults(rng: TestRng, shared: Shared) -> Self {
         let mut world = Self::empty(rng, shared);
         for id in world.initial_members.clone() {
             world.start_instance(id);
@@ -118,7 +118,7 @@ impl World {
     }
 
     /// Creates a world without instances or scheduled events.
-    pub(crate) fn empty(mut rng: Chance, shared: Shared) -> Self {
+    pub(crate) fn empty(mut rng: TestRng, shared: Shared) -> Self {
         let has_common_ids = rng.percent(40);
         let initial_members: BTreeSet<_> = shared.members.keys().copied().collect();
         Self {

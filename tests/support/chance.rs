@@ -2,9 +2,9 @@
 
 /// A small pseudorandom generator (splitmix64). The same seed always gives the same numbers.
 #[derive(Clone, Debug)]
-pub struct Chance(u64);
+pub struct TestRng(u64);
 
-impl Chance {
+impl TestRng {
     /// Uses the seed in `EMNETCHAIN_TEST_SEED`, or else a random seed, and prints it.
     pub fn new() -> Self {
         let seed = Self::given_seed().unwrap_or_else(Self::any_seed);

@@ -12,7 +12,7 @@ use std::{
 use emnetchain::limits::PROPOSALS_IN_FLIGHT_MAX;
 
 use super::{
-    Chance, Client, Member, Service, eventually,
+    Client, Member, Service, TestRng, eventually,
     history::{Gap, History, Repair},
     reconnect, repaired,
     site::{Door, Lost, Place},
@@ -169,7 +169,7 @@ impl<'a> Crowd<'a> {
 
     /// Runs the workload while `drive` runs. Afterwards every client has all its answers, except
     /// the tip of the chain, which is returned with its open connection.
-    pub(crate) fn work_while(&self, rng: &mut Chance, drive: impl FnOnce()) -> (Member, Talk<'a>) {
+    pub(crate) fn work_while(&self, rng: &mut TestRng, drive: impl FnOnce()) -> (Member, Talk<'a>) {
         self.resume_while(None, rng, drive)
     }
 
@@ -177,7 +177,7 @@ impl<'a> Crowd<'a> {
     pub(crate) fn resume_while(
         &self,
         mut tip: Option<Member>,
-        rng: &mut Chance,
+        rng: &mut TestRng,
         drive: impl FnOnce(),
     ) -> (Member, Talk<'a>) {
         self.stopping.store(false, Ordering::SeqCst);
@@ -212,7 +212,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// Performs one random action.
-    fn act(&self, rng: &mut Chance) {
+    fn act(&self, rng: &mut TestRng) {
         match rng.below(20) {
             0..11 => self.join(),
             11..16 => {
@@ -269,7 +269,7 @@ impl<'a> Crowd<'a> {
         match parts[..] {
             ["tail", "head"] => Ok(()),
             ["head"] if *without_tail == WITHOUT_TAIL_MAX || self.history.may_be_first(member) => {
-                self.history.is_first(member);
+                self.history.record_first(member);
                 Ok(())
             }
             ["head"] => {
@@ -318,7 +318,7 @@ impl<'a> Crowd<'a> {
 
     /// Repairs the gap that a client has left. Its neighbours use the repair id that it gave them
     /// or, if it crashed, ids of their own.
-    fn close(&self, gap: Gap, rng: &mut Chance) {
+    fn close(&self, gap: Gap, rng: &mut TestRng) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
         let ids = match rng.below(3) {
             0 => [format!("a{number}"), format!("b{number}")],
@@ -333,7 +333,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// Pairs two unknown sockets by a common repair id.
-    fn pair_strangers(&self, rng: &mut Chance) {
+    fn pair_strangers(&self, rng: &mut TestRng) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
         let id = format!("s{}", rng.next());
         let requests = [0, 2].map(|port| {

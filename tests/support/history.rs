@@ -13,7 +13,7 @@ use std::{
 
 use emnetchain::clock;
 
-use super::{Chance, Member, told};
+use super::{Member, TestRng, told};
 
 /// The answers that clients have got. The workload's threads share it.
 #[derive(Debug, Default)]
@@ -188,7 +188,7 @@ impl History {
     }
 
     /// Records a client as the first of the chain. Panics if another client already is.
-    pub(crate) fn is_first(&self, member: Member) {
+    pub(crate) fn record_first(&self, member: Member) {
         let mut state = self.state();
         let first = *state.first.get_or_insert(member.0);
         if member.0 != first {
@@ -209,7 +209,7 @@ impl History {
 
     /// Reserves a random settled client that is not reserved yet. [`Self::release`] ends the
     /// reservation.
-    pub(crate) fn take_any(&self, rng: &mut Chance) -> Option<Member> {
+    pub(crate) fn take_any(&self, rng: &mut TestRng) -> Option<Member> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let member = rng.pick_any(&free)?;
@@ -237,7 +237,7 @@ impl History {
 
     /// Makes a random settled client leave, forgets its links, and reserves its two neighbours.
     /// Returns `None` unless all three are settled and free, and have no request in doubt.
-    pub(crate) fn take_gap(&self, rng: &mut Chance) -> Option<Gap> {
+    pub(crate) fn take_gap(&self, rng: &mut TestRng) -> Option<Gap> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let gone = Member(rng.pick_any(&free)?);
@@ -276,7 +276,7 @@ impl History {
 
     /// Picks a random finished repair, and reserves its clients. Returns `None` if its link has
     /// ended since, or a client is not free.
-    pub(crate) fn take_repair(&self, rng: &mut Chance) -> Option<Repair> {
+    pub(crate) fn take_repair(&self, rng: &mut TestRng) -> Option<Repair> {
         let mut state = self.state();
         let repair = rng.pick_any(&state.repairs)?;
         let free =

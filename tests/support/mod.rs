@@ -35,7 +35,7 @@ pub mod strangers;
 pub mod wrong;
 
 #[allow(unused_imports, reason = "not every test program needs random numbers")]
-pub use chance::Chance;
+pub use chance::TestRng;
 #[allow(unused_imports, reason = "not every test program runs others to their end")]
 pub use finish::{Finish, output_of};
 

@@ -78,12 +78,12 @@ impl Site {
     /// Creates a site for a running service.
     pub(crate) fn of(service: &Service) -> Self {
         let site = Self::default();
-        site.is_up(service);
+        site.mark_up(service);
         site
     }
 
     /// Records that the service has started, perhaps at new addresses.
-    pub(crate) fn is_up(&self, service: &Service) {
+    pub(crate) fn mark_up(&self, service: &Service) {
         let mut state = self.state();
         let life = state.life + 1;
         let place = Place { life, chain: service.chain(), repair: service.repair() };
@@ -97,7 +97,7 @@ impl Site {
     }
 
     /// Records that the service is about to be stopped. Clients wait for its next start.
-    pub(crate) fn goes_down(&self) {
+    pub(crate) fn mark_down(&self) {
         self.state().place = None;
     }
 

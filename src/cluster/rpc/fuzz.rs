@@ -18,7 +18,7 @@ use crate::{
         service::check_author,
         state::progress::Progress,
     },
-    fuzz::{Arriving, Chance, Target},
+    fuzz::{Arriving, Target, TestRng},
     net::directory::ClientAddrs,
     registry::Rules,
     storage::{ClusterId, raft_types::Vote},
@@ -77,7 +77,7 @@ fn decodes<T: Serialize + DeserializeOwned>(body: &[u8]) -> Option<T> {
 }
 
 /// Bytes of frames: as they are, or with this body and a checksum that is right.
-fn framed(input: &[u8], chance: &mut Chance) -> Vec<u8> {
+fn framed(input: &[u8], chance: &mut TestRng) -> Vec<u8> {
     if chance.percent(30) {
         return input.to_vec();
     }

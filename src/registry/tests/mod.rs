@@ -593,7 +593,7 @@ fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {
 #[test]
 fn peers_are_drawn_evenly_from_those_that_take_direct_links() {
     let mut script = Script::new(Rules::V7);
-    let mut chance = crate::fuzz::Chance::from_seed(1);
+    let mut chance = crate::fuzz::TestRng::from_seed(1);
     let mut direct = Vec::new();
     for number in 0..300 {
         let Command::SignIn(request) = numbered_sign_in(number) else { unreachable!("a CONNECT") };

@@ -205,7 +205,7 @@ async fn assert_founded(dir: &Path) {
 
 #[tokio::test]
 async fn no_harm_to_a_backup_goes_unseen() {
-    let mut random = Chance::new();
+    let mut random = TestRng::new();
     let dir = directory(ENTRIES).await;
     let room = tempfile::tempdir().unwrap();
     let (file, new) = (room.path().join("it.backup"), room.path().join("new"));
@@ -266,7 +266,7 @@ async fn a_refused_directory_is_never_started_and_can_still_be_backed_up() {
 
 #[tokio::test]
 async fn a_snapshot_is_a_backup() {
-    let (base, model) = filled(Chance::new(), 50, 30).await;
+    let (base, model) = filled(TestRng::new(), 50, 30).await;
     let [snapshot] = &files::list(&RealDisk, &base.path().join("snapshot")).unwrap()[..] else {
         panic!()
     };

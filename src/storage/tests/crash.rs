@@ -47,7 +47,7 @@ impl PowerCut {
 /// still there.
 async fn survives_power_cut(seed: u64, honest: bool) -> bool {
     let (_temp, dir) = new_dir();
-    let mut model = Model::new(Chance::from_seed(seed));
+    let mut model = Model::new(TestRng::from_seed(seed));
     let power = PowerCut::new(dir.registry_dir());
     let sync: SyncFn = if honest { power.sync() } else { Arc::new(|_: &File| Ok(())) };
     let restored = restore(&dir, LogEnds::default()).unwrap();
@@ -68,7 +68,7 @@ async fn survives_power_cut(seed: u64, honest: bool) -> bool {
 
 #[tokio::test]
 async fn what_is_called_durable_survives_a_power_cut() {
-    let mut random = Chance::new();
+    let mut random = TestRng::new();
     for _ in 0..8 {
         assert!(survives_power_cut(random.next(), true).await);
     }
@@ -77,14 +77,14 @@ async fn what_is_called_durable_survives_a_power_cut() {
 /// The canary of the test above: a sync that does nothing must be found out.
 #[tokio::test]
 async fn a_sync_that_does_nothing_is_found_out() {
-    let mut random = Chance::new();
+    let mut random = TestRng::new();
     assert!(!survives_power_cut(random.next(), false).await);
 }
 
 #[tokio::test]
 async fn a_killed_process_loses_only_what_was_not_flushed() {
     let (_temp, dir) = new_dir();
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     let restored = restore(&dir, LogEnds::default()).unwrap();
     let mut writing = Writing::begin(&dir, restored, Options::default());
     let mut seen = std::collections::BTreeSet::new();
@@ -114,7 +114,7 @@ async fn a_killed_process_loses_only_what_was_not_flushed() {
 
 #[tokio::test]
 async fn a_kill_while_the_image_is_replaced_is_healed() {
-    let (temp, model) = filled(Chance::new(), 300, 299).await;
+    let (temp, model) = filled(TestRng::new(), 300, 299).await;
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     // Each sync of the new image is a kill point.
     let kills = Arc::new(Mutex::new(Vec::new()));
@@ -143,7 +143,7 @@ async fn a_kill_while_the_image_is_replaced_is_healed() {
 #[tokio::test]
 async fn a_sync_that_fails_stops_the_writer_for_good() {
     let (_temp, dir) = new_dir();
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     let restored = restore(&dir, LogEnds::default()).unwrap();
     let calls = Arc::new(Mutex::new(0));
     let counter = Arc::clone(&calls);
@@ -162,7 +162,7 @@ async fn a_sync_that_fails_stops_the_writer_for_good() {
 
 #[tokio::test]
 async fn an_open_that_hangs_ends_the_start_and_the_next_one_heals() {
-    let (temp, model) = filled(Chance::new(), 50, 20).await;
+    let (temp, model) = filled(TestRng::new(), 50, 20).await;
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     let hurried = Options { open_deadline: Duration::ZERO, ..Options::default() };
     let store = Arc::new(sled_store(&dir, hurried));

@@ -27,7 +27,7 @@ enum Harm {
 const HARMS: [Harm; 6] =
     [Harm::CutTail, Harm::CutHalf, Harm::FlipBit, Harm::ZeroPage, Harm::Empty, Harm::Delete];
 
-fn damage(path: &Path, harm: Harm, random: &mut Chance) {
+fn damage(path: &Path, harm: Harm, random: &mut TestRng) {
     let mut bytes = fs::read(path).unwrap();
     let length = bytes.len();
     match harm {
@@ -60,8 +60,8 @@ fn snapshot_file(path: &Path) -> std::path::PathBuf {
 /// snapshot, everything is restored, and the next start finds a whole image again.
 #[tokio::test]
 async fn every_damage_of_the_image_is_healed() {
-    let mut random = Chance::new();
-    let (base, model) = filled(Chance::from_seed(random.next()), ENTRIES, COVERED).await;
+    let mut random = TestRng::new();
+    let (base, model) = filled(TestRng::from_seed(random.next()), ENTRIES, COVERED).await;
     // A second life, so that sled has written its own `snap.` file.
     let dir = DataDir::open(base.path(), NODE, None).unwrap();
     drop(restore(&dir, ends(None, ENTRIES - 1)).unwrap());
@@ -99,7 +99,7 @@ async fn every_damage_of_the_image_is_healed() {
 
 #[tokio::test]
 async fn a_deleted_image_is_healed_and_a_damaged_one_is_kept_aside() {
-    let (base, model) = filled(Chance::new(), ENTRIES, COVERED).await;
+    let (base, model) = filled(TestRng::new(), ENTRIES, COVERED).await;
     let dir = DataDir::open(base.path(), NODE, None).unwrap();
     for round in 1..=3 {
         for file in image_files(base.path()) {
@@ -122,7 +122,7 @@ async fn a_deleted_image_is_healed_and_a_damaged_one_is_kept_aside() {
 /// a stamp that is older than the records. None of it is damage in sled's own eyes.
 #[tokio::test]
 async fn a_tree_that_does_not_agree_with_its_stamp_is_no_image() {
-    let (base, _) = filled(Chance::new(), ENTRIES, COVERED).await;
+    let (base, _) = filled(TestRng::new(), ENTRIES, COVERED).await;
     let tampers: [fn(&sled::Db); 5] = [
         |db| drop(db.pop_min().unwrap()),
         |db| {
@@ -150,8 +150,8 @@ async fn a_tree_that_does_not_agree_with_its_stamp_is_no_image() {
 
 #[tokio::test]
 async fn every_damage_of_a_snapshot_is_seen() {
-    let mut random = Chance::new();
-    let (base, model) = filled(Chance::from_seed(random.next()), ENTRIES, COVERED).await;
+    let mut random = TestRng::new();
+    let (base, model) = filled(TestRng::from_seed(random.next()), ENTRIES, COVERED).await;
     for round in 0..30 {
         let copy = copy_of(base.path());
         let file = snapshot_file(copy.path());
@@ -182,8 +182,8 @@ async fn every_damage_of_a_snapshot_is_seen() {
 
 #[tokio::test]
 async fn damage_of_both_is_refused_unless_the_log_is_whole() {
-    let mut random = Chance::new();
-    let (base, model) = filled(Chance::from_seed(random.next()), ENTRIES, COVERED).await;
+    let mut random = TestRng::new();
+    let (base, model) = filled(TestRng::from_seed(random.next()), ENTRIES, COVERED).await;
     let mut refused = 0;
     for round in 0..24 {
         let copy = copy_of(base.path());
@@ -217,7 +217,7 @@ async fn damage_of_both_is_refused_unless_the_log_is_whole() {
 /// and a draft, which a start removes.
 #[tokio::test]
 async fn a_refused_start_moves_and_removes_nothing() {
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     let alone = (vec![BTreeSet::from([NODE.0])], BTreeMap::from([(NODE.0, Member::default())]));
     let alone = openraft::Membership::new(alone.0, alone.1).unwrap();
     model.at.last_membership = Membership::new(None, alone);
@@ -255,8 +255,8 @@ async fn a_refused_start_moves_and_removes_nothing() {
 
 #[tokio::test]
 async fn files_of_another_cluster_are_refused() {
-    let (ours, _) = filled(Chance::new(), 30, 10).await;
-    let (theirs, _) = filled(Chance::from_seed(7), 30, 10).await;
+    let (ours, _) = filled(TestRng::new(), 30, 10).await;
+    let (theirs, _) = filled(TestRng::from_seed(7), 30, 10).await;
     for part in ["registry", "snapshot"] {
         let copy = copy_of(ours.path());
         fs::remove_dir_all(copy.path().join(part)).unwrap();
@@ -269,7 +269,7 @@ async fn files_of_another_cluster_are_refused() {
 
 #[tokio::test]
 async fn a_file_in_blobs_makes_an_image_worthless() {
-    let (temp, model) = filled(Chance::new(), 40, 20).await;
+    let (temp, model) = filled(TestRng::new(), 40, 20).await;
     // sled itself removes those whose number lies beyond its log.
     fs::write(temp.path().join("registry/blobs/1"), "never synced").unwrap();
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
@@ -281,7 +281,7 @@ async fn a_file_in_blobs_makes_an_image_worthless() {
 /// openraft takes a snapshot that ends before the log begins for a broken store.
 #[tokio::test]
 async fn a_snapshot_with_a_gap_to_the_log_is_not_offered() {
-    let (temp, _) = filled(Chance::new(), 60, 20).await;
+    let (temp, _) = filled(TestRng::new(), 60, 20).await;
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     let offered = |log| {
         let file: Option<SnapshotFile> = restore(&dir, log).unwrap().snapshots.current();

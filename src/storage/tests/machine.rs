@@ -164,7 +164,7 @@ async fn a_snapshot_is_built_while_entries_go_on_and_replaces_the_older_one() {
 #[tokio::test]
 async fn an_installed_snapshot_replaces_registry_and_image() {
     // The giver: a directory restored from hand-made records.
-    let (theirs, model) = filled(Chance::new(), 80, 79).await;
+    let (theirs, model) = filled(TestRng::new(), 80, 79).await;
     // The taker: same cluster, another node in the test's eyes; a copy of the identity suffices.
     let taken = tempfile::tempdir().unwrap();
     fs::copy(theirs.path().join("identity.json"), taken.path().join("identity.json")).unwrap();
@@ -256,7 +256,7 @@ async fn nothing_is_applied_from_a_raise_on_that_this_program_cannot_follow() {
 #[tokio::test]
 async fn an_image_a_snapshot_and_a_backup_of_newer_rules_are_refused_and_not_rebuilt() {
     let (temp, mut dir) = new_dir();
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     model.image.meta.rules = NEWER;
     let restored = restore(&dir, LogEnds::default()).unwrap();
     let writing = Writing::begin(&dir, restored, image::Options::default());

@@ -37,7 +37,7 @@ use crate::{
         ChainName, HeadAddr, Incarnation, InstanceId, PeerId, RepairId, SessionId, Socket, Source,
         TailAddr, Timestamp,
     },
-    fuzz::Chance,
+    fuzz::TestRng,
     registry::{
         Answer, Caller, Client, ConnectionState, Image, Past, Peer, PendingRequest, Record,
         Request, Serial, Side,
@@ -50,7 +50,7 @@ const NODE: InstanceId = InstanceId(1);
 
 /// A registry that is changed entry by entry, and all that it ever was.
 struct Model {
-    random: Chance,
+    random: TestRng,
     image: Image,
     at: SnapshotMeta,
     /// The registry after each entry; `None` is before the first.
@@ -58,7 +58,7 @@ struct Model {
 }
 
 impl Model {
-    fn new(random: Chance) -> Self {
+    fn new(random: TestRng) -> Self {
         let image = Image::default();
         let history = BTreeMap::from([(None, image.clone())]);
         Self { random, image, at: SnapshotMeta::default(), history }
@@ -131,8 +131,8 @@ fn peer(bytes: usize, until: Timestamp) -> Peer {
 }
 
 /// Any record.
-fn record(random: &mut Chance) -> Record {
-    let socket = |random: &mut Chance| {
+fn record(random: &mut TestRng) -> Record {
+    let socket = |random: &mut TestRng| {
         let [a, b, c, ..] = random.next().to_be_bytes();
         Socket::parse(&format!("10.{a}.{b}.{c}:{}", 1 + random.under(65535))).unwrap()
     };
@@ -271,7 +271,7 @@ fn restore(dir: &DataDir, log: LogEnds) -> Result<Restored, StorageError> {
 }
 
 /// Returns a directory with an image of `entries` entries, and a snapshot of the first `covered`.
-async fn filled(random: Chance, entries: u64, covered: u64) -> (TempDir, Model) {
+async fn filled(random: TestRng, entries: u64, covered: u64) -> (TempDir, Model) {
     filled_by(Model::new(random), entries, covered).await
 }
 

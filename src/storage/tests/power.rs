@@ -19,7 +19,7 @@ use crate::{
         ClusterId, Identity, Stores,
         disk::Disk as _,
         raft_types::{Entry, Member, SnapshotMeta, Vote},
-        sim_disk::{Chance, Faults, Pace, SimDisk, Survives},
+        sim_disk::{Faults, Pace, SimDisk, Survives, TestRng},
     },
 };
 
@@ -120,7 +120,7 @@ async fn a_hanging_image_lags_and_loses_its_end() {
     process.apply(10..20).await.unwrap();
     after(3_600_000).await;
     assert_eq!(process.image(), Some(9));
-    let disk = disk.after_power_cut(Survives::Nothing, &mut Chance::from_seed(2));
+    let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(2));
     let mut process = start(&disk).unwrap();
     assert_eq!(process.stores.machine.applied_state().await.unwrap().0, Some(log_id(9)));
     process.apply(10..20).await.unwrap();
@@ -263,7 +263,7 @@ async fn cut_power(seed: u64, cut_at: u64, survives: Survives, lies: Faults) -> 
     let disk = SimDisk::new(seed);
     disk.set_faults(Faults { dead_from: Some(cut_at), ..lies });
     let acknowledged = script(&disk).await;
-    let disk = disk.after_power_cut(survives, &mut Chance::from_seed(seed ^ cut_at));
+    let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(seed ^ cut_at));
     what_is_missing(&disk, &acknowledged).await
 }
 
@@ -373,7 +373,7 @@ async fn a_restore_is_served_whole_or_refused_wherever_it_is_cut_off() {
             let disk = SimDisk::new(10);
             disk.set_faults(Faults { dead_from: Some(cut_at), ..Faults::default() });
             let is_done = fill(&disk).is_ok();
-            let disk = disk.after_power_cut(survives, &mut Chance::from_seed(cut_at));
+            let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(cut_at));
             let has_begun = disk.names(Path::new(DIR)).unwrap().iter().any(|name| name != "LOCK");
             let context = format!("cut at operation {cut_at}, {survives:?} survives");
             match start(&disk) {

@@ -18,7 +18,7 @@ use crate::{
 
 #[tokio::test]
 async fn an_image_comes_back_as_it_was() {
-    let (temp, model) = filled(Chance::new(), 400, 100).await;
+    let (temp, model) = filled(TestRng::new(), 400, 100).await;
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     let restored = restore(&dir, ends(Some(100), 399)).unwrap();
     assert_eq!(restored.at, model.at);
@@ -30,7 +30,7 @@ async fn an_image_comes_back_as_it_was() {
 
 #[tokio::test]
 async fn an_image_goes_on_after_a_restart() {
-    let (temp, mut model) = filled(Chance::new(), 50, 10).await;
+    let (temp, mut model) = filled(TestRng::new(), 50, 10).await;
     for _ in 0..3 {
         let dir = DataDir::open(temp.path(), NODE, None).unwrap();
         let last = model.at.last_log_id.unwrap().index;
@@ -51,7 +51,7 @@ async fn an_image_goes_on_after_a_restart() {
 #[tokio::test]
 async fn a_stamp_may_grow_over_several_values_and_shrink_again() {
     let (_temp, dir) = new_dir();
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     for instances in [1000, 3, 400] {
         let restored = restore(&dir, ends(None, 1000)).unwrap();
         let writing = Writing::begin(&dir, restored, image::Options::default());
@@ -74,7 +74,7 @@ async fn a_stamp_may_grow_over_several_values_and_shrink_again() {
 #[tokio::test]
 async fn a_page_may_grow_over_several_values_and_shrink_again() {
     let (_temp, dir) = new_dir();
-    let mut model = Model::new(Chance::new());
+    let mut model = Model::new(TestRng::new());
     let values = |dir: &DataDir| {
         let copy = copy_of(&dir.registry_dir()); // the writer's sled may not have let go yet
         let db = sled::open(copy.path()).unwrap();
@@ -105,7 +105,7 @@ async fn a_page_may_grow_over_several_values_and_shrink_again() {
 
 #[tokio::test]
 async fn no_other_user_may_read_the_files() {
-    let (temp, _) = filled(Chance::new(), 30, 10).await;
+    let (temp, _) = filled(TestRng::new(), 30, 10).await;
     let mut seen = 0;
     let mut left = vec![temp.path().join("registry"), temp.path().join("snapshot")];
     while let Some(path) = left.pop() {
@@ -123,7 +123,7 @@ async fn no_other_user_may_read_the_files() {
 
 #[tokio::test]
 async fn a_check_reports_and_changes_nothing() {
-    let (temp, _) = filled(Chance::new(), 60, 20).await;
+    let (temp, _) = filled(TestRng::new(), 60, 20).await;
     make_log(temp.path()).await;
     let before = contents(temp.path());
     let report = check(temp.path()).unwrap();

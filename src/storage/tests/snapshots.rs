@@ -7,7 +7,7 @@ use super::*;
 use crate::storage::{
     ClusterId,
     error::Unusable,
-    sim_disk::{Chance, Faults, SimDisk, Survives},
+    sim_disk::{Faults, SimDisk, Survives, TestRng},
     snapshot::{self, SnapshotFile},
 };
 
@@ -25,7 +25,7 @@ fn survey(disk: &SimDisk) -> Option<SnapshotFile> {
 
 /// Returns a model after some entries, with records in it.
 fn model_after(seed: u64, entries: u64) -> Model {
-    let mut model = Model::new(Chance::from_seed(seed));
+    let mut model = Model::new(TestRng::from_seed(seed));
     for _ in 0..entries {
         model.step();
     }
@@ -55,7 +55,7 @@ async fn an_older_snapshot_does_not_replace_a_newer_one() {
     assert_eq!(built.meta().last_log_id, newer.at.last_log_id);
     assert_eq!(covered(snapshots.current()), newer.at.last_log_id);
     drop((snapshots, sender, dir));
-    let disk = disk.after_power_cut(Survives::Everything, &mut Chance::from_seed(1));
+    let disk = disk.after_power_cut(Survives::Everything, &mut TestRng::from_seed(1));
     assert_eq!(covered(survey(&disk)), newer.at.last_log_id);
     let files = disk.share().names(&Path::new(DIR).join("snapshot")).unwrap();
     assert_eq!(files.len(), 1, "{files:?}");
@@ -70,7 +70,7 @@ fn write_and_cut(cut_at: Option<u64>, survives: Survives, lies: Faults) -> (bool
     let dead_from = cut_at.map(|cut_at| disk.operations() + cut_at);
     disk.set_faults(Faults { dead_from, ..lies });
     let written = snapshots.write(&model.at, &model.image).is_ok();
-    let disk = disk.after_power_cut(survives, &mut Chance::from_seed(cut_at.unwrap_or(0)));
+    let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(cut_at.unwrap_or(0)));
     let survey = snapshot::survey(&*disk.share(), Path::new(DIR), ClusterId(7)).unwrap();
     if survey.damaged.is_empty() || lies.file_sync_lies {
         let covered = survey.intact.and_then(|file| file.meta().last_log_id);

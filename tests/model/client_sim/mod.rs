@@ -20,7 +20,7 @@ use emnetchain::{
     registry::{Command, Effect, Message, Proposal, Record, Registry, Rules, Then},
 };
 
-use crate::{chance::Chance, model::Model};
+use crate::{chance::TestRng, model::Model};
 use scenarios::{Behaviour, HEAD, Side, SimClient, TAIL, generate_clients};
 
 /// The service under test: the registry, or the model with a planted bug.
@@ -86,7 +86,7 @@ pub(crate) fn run_scenario(
     seed: u64,
     scenario: Scenario,
 ) -> Result<(), String> {
-    let mut random = Chance::from_seed(seed);
+    let mut random = TestRng::from_seed(seed);
     let mut world = World {
         service,
         scenario,

@@ -2,7 +2,7 @@
 
 use emnetchain::ids::Endpoint;
 
-use crate::chance::Chance;
+use crate::chance::TestRng;
 
 pub(super) const TAIL: usize = 0;
 pub(super) const HEAD: usize = 1;
@@ -86,7 +86,7 @@ pub(super) struct SimClient {
 }
 
 /// Generates the clients of a scenario.
-pub(super) fn generate_clients(random: &mut Chance, scenario: Scenario) -> Vec<SimClient> {
+pub(super) fn generate_clients(random: &mut TestRng, scenario: Scenario) -> Vec<SimClient> {
     let count = 4 + random.under(5) as usize;
     let mut clients: Vec<SimClient> = (0..count)
         .map(|_| SimClient {
@@ -99,7 +99,7 @@ pub(super) fn generate_clients(random: &mut Chance, scenario: Scenario) -> Vec<S
             sides: Default::default(),
         })
         .collect();
-    let one = |random: &mut Chance| 1 + random.under(count as u64 - 2) as usize;
+    let one = |random: &mut TestRng| 1 + random.under(count as u64 - 2) as usize;
     match scenario {
         Scenario::Hostile => {
             let at = one(random);

@@ -16,7 +16,9 @@ use super::{
 use crate::{
     faults::name::Name,
     is_soak,
-    support::{Chance, Member, crowd::Crowd, dashboards::Prometheus, eventually, history::History},
+    support::{
+        Member, TestRng, crowd::Crowd, dashboards::Prometheus, eventually, history::History,
+    },
 };
 
 const AWAITED: &str = "overview: Members awaited";
@@ -35,7 +37,7 @@ fn dashboards_show_a_rolling_restart_and_a_kill_of_all() {
     let setup = Setup { instances: 3, tls: Some(TlsKey::P256), ..Setup::default() };
     let mut scenario = Scenario::start(setup, count);
     let prometheus = start_prometheus(&scenario.instances);
-    let (mut chance, history) = (Chance::new(), History::default());
+    let (mut chance, history) = (TestRng::new(), History::default());
     let name = Name::new(scenario.instances.net.dns(), chance.fork());
     let legacy = Crowd::new(&name, &history);
     let since = clock::unix_seconds();
@@ -109,7 +111,7 @@ fn print_panel(prometheus: &Prometheus, panel: &str, since: u64) {
 
 /// Has legacy clients join and repair, and returns the new tip of their chain. Their oracle knows
 /// no deadlines, so they do this between the faults.
-fn extend_legacy_chain(legacy: &Crowd<'_>, tip: Option<Member>, chance: &mut Chance) -> Member {
+fn extend_legacy_chain(legacy: &Crowd<'_>, tip: Option<Member>, chance: &mut TestRng) -> Member {
     let enough = legacy.history.count() + LEGACY_ANSWERS;
     let has_enough = || (legacy.history.count() >= enough).then_some(());
     legacy.resume_while(tip, chance, || eventually("legacy clients are answered", has_enough)).0

@@ -3,7 +3,7 @@
 use std::{os::unix::process::ExitStatusExt as _, thread, time::Duration};
 
 use super::{disk::cut_power, fleet::Fleet, slow::FOR_EVER};
-use crate::support::Chance;
+use crate::support::TestRng;
 
 /// What may happen to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ impl Fault {
     }
 
     /// Has it happen, and returns when it is over, with the number of kills.
-    pub(crate) fn happen(self, fleet: &mut Fleet, chance: &mut Chance) -> usize {
+    pub(crate) fn happen(self, fleet: &mut Fleet, chance: &mut TestRng) -> usize {
         let ids = fleet.ids();
         // The leader is the most interesting victim.
         let victim = match (chance.below(3), fleet.leader()) {
@@ -149,7 +149,7 @@ impl Fault {
     }
 
     /// What happens to disks that keep what they have acknowledged.
-    fn slow_or_cut(self, fleet: &mut Fleet, chance: &mut Chance, victim: u8, kills: &mut usize) {
+    fn slow_or_cut(self, fleet: &mut Fleet, chance: &mut TestRng, victim: u8, kills: &mut usize) {
         match self {
             Self::CutPower => lose_power(fleet, &[victim]),
             Self::CutPowerOfAll => {
@@ -232,7 +232,7 @@ impl Fault {
     }
 
     /// What happens to the network alone.
-    fn break_network(self, fleet: &Fleet, chance: &mut Chance, victim: u8, other: u8) {
+    fn break_network(self, fleet: &Fleet, chance: &mut TestRng, victim: u8, other: u8) {
         let others = fleet.others(victim);
         match self {
             Self::Part => others.iter().for_each(|other| cut_both_ways(fleet, victim, *other)),
@@ -274,6 +274,6 @@ fn lose_power(fleet: &mut Fleet, ids: &[u8]) {
 }
 
 /// Lasts long enough that an instance may be given up, or not.
-fn last(chance: &mut Chance) {
+fn last(chance: &mut TestRng) {
     thread::sleep(Duration::from_millis(200 + chance.next() % 4500));
 }

@@ -18,7 +18,7 @@ use super::{
     net::SERVICE_NAME,
     site::{Door, Lost, Place},
 };
-use crate::support::{Chance, eventually};
+use crate::support::{TestRng, eventually};
 
 /// How long a connection may take.
 const CONNECTING_MAX: Duration = Duration::from_millis(300);
@@ -36,13 +36,13 @@ const LOOK_UP_MAX: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct Name {
     dns: SocketAddr,
-    chance: Mutex<Chance>,
+    chance: Mutex<TestRng>,
     abandoned: AtomicBool,
 }
 
 impl Name {
     /// The name as this DNS server knows it.
-    pub(crate) fn new(dns: SocketAddr, chance: Chance) -> Self {
+    pub(crate) fn new(dns: SocketAddr, chance: TestRng) -> Self {
         Self { dns, chance: Mutex::new(chance), abandoned: AtomicBool::new(false) }
     }
 

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     exclusive,
-    support::{Chance, eventually, privileged::require},
+    support::{TestRng, eventually, privileged::require},
 };
 
 /// Deadlines that do not pass during a run, so that only repairs may end a link.
@@ -71,7 +71,7 @@ fn run(plan: &Plan) {
     };
     require(tools);
     let _turn = exclusive();
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut fleet = Fleet::start(plan.instances, plan.protection, plan.disks, &UNHURRIED);
     let name = Name::new(fleet.net.dns(), chance.fork());
     let history = History::default();

@@ -26,7 +26,7 @@ use crate::{
     is_soak,
     links::{FIRST_SITE, KINDS, node::Node, start_service},
     manual::ROOT,
-    support::{Chance, net::Access, python::wheel_python},
+    support::{TestRng, net::Access, python::wheel_python},
     web::{
         browser::{Browser, SITE, Tab, build_package},
         new_urls,
@@ -56,7 +56,7 @@ struct Stage<'a> {
     tab: Tab<'a>,
     urls: [String; 2],
     secrets: TempDir,
-    chance: Chance,
+    chance: TestRng,
     began: Instant,
     record: Record,
     /// One for each process of the record.
@@ -271,7 +271,7 @@ impl Stage<'_> {
 }
 
 fn play(script: &Script) -> Record {
-    let (mut hosted, mut chance) = (start_service(&[]), Chance::from_seed(script.seed));
+    let (mut hosted, mut chance) = (start_service(&[]), TestRng::from_seed(script.seed));
     for member in PAGE..=script.steps.iter().map(|step| step.member).max().unwrap() {
         let access = if member == PAGE { Access::Home } else { chance.pick(&KINDS).0 };
         hosted.add_client(site(member), access);
@@ -297,7 +297,7 @@ fn play(script: &Script) -> Record {
 fn real_programs_keep_the_guarantees() {
     build_package();
     wheel_python();
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut counts = ExcuseCounts::default();
     for _ in 0..if is_soak() { 12 } else { 1 } {
         let script = Script::random(chance.next());

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     hosted::Hosted,
     is_soak,
-    support::{Chance, eventually},
+    support::{TestRng, eventually},
 };
 
 const NODES: u8 = 10;
@@ -54,7 +54,7 @@ fn form_and_repair(hosted: &Hosted, first_site: u8) -> (Duration, Duration) {
 #[ignore = "needs root, nft, dnsmasq"]
 fn chains_of_random_networks_are_whole_and_outlive_a_middle_node() {
     let chains = if is_soak() { 20 } else { 2 };
-    let (mut hosted, mut chance) = (start_service(&[]), Chance::new());
+    let (mut hosted, mut chance) = (start_service(&[]), TestRng::new());
     for site in FIRST_SITE..FIRST_SITE + chains * NODES {
         hosted.add_client(site, chance.pick(&KINDS).0);
     }

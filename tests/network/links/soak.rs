@@ -17,7 +17,7 @@ use crate::{
     hosted::{Hosted, INSTANCES},
     is_soak,
     lives::{check_lives, hosts},
-    support::{Chance, python::wheel_python},
+    support::{TestRng, python::wheel_python},
 };
 
 /// One broadcast is sent in each tick.
@@ -50,7 +50,7 @@ impl Member {
 
 /// Returns all processes that have run.
 fn run(hosted: &mut Hosted, nodes: usize, ticks: u32) -> Vec<Member> {
-    let (url, mut chance) = (new_chain(), Chance::new());
+    let (url, mut chance) = (new_chain(), TestRng::new());
     let mut living = Vec::from_iter((0..nodes).map(|slot| Member::start(hosted, &url, slot)));
     living.iter_mut().for_each(|member| _ = member.node.wait_joined().expect("it joins"));
     // The oldest node is the host, and every third kill takes it.
@@ -96,7 +96,7 @@ fn survivors_lose_no_message_and_agree_on_the_host() {
     wheel_python();
     let (nodes, ticks) = if is_soak() { (20, 30_000) } else { (6, 1600) };
     let mut hosted = start_service(&[]);
-    let offset = Chance::new().below(KINDS.len());
+    let offset = TestRng::new().below(KINDS.len());
     for slot in 0..nodes {
         // 5 and 12 have no common factor, so this passes through all kinds.
         hosted.add_client(FIRST_SITE + slot as u8, KINDS[(offset + 5 * slot) % KINDS.len()].0);

@@ -12,7 +12,7 @@ use crate::{
     hosted::{Hosted, INSTANCES},
     is_soak,
     support::{
-        Chance,
+        TestRng,
         dashboards::Prometheus,
         eventually,
         net::{
@@ -69,7 +69,7 @@ struct Outage {
 impl Outage {
     /// Returns outages of one, two and all instances in turn. Those of the short form are just long
     /// enough to break the relayed links.
-    fn schedule(chance: &mut Chance) -> Vec<Self> {
+    fn schedule(chance: &mut TestRng) -> Vec<Self> {
         let (count, [shortest, longest]) = if is_soak() { (20, [2, 25]) } else { (3, [5, 6]) };
         let outages = (0..count).map(|round| {
             let mut victims = INSTANCES.to_vec();
@@ -129,7 +129,7 @@ impl Deployment {
 #[ignore = "needs root, nft, dnsmasq, prometheus"]
 fn chains_keep_their_order_and_host_while_instances_are_killed() {
     let (mut deployment, mut kills) = (Deployment::start(), 0);
-    for outage in Outage::schedule(&mut Chance::new()) {
+    for outage in Outage::schedule(&mut TestRng::new()) {
         eprintln!("{outage:?}");
         deployment.begin(&outage);
         deployment.end(&outage);

@@ -32,7 +32,7 @@ use crate::{
     is_soak,
     lives::check_lives,
     support::{
-        Chance, Member, crowd::Crowd, eventually, history::History, net::Access,
+        Member, TestRng, crowd::Crowd, eventually, history::History, net::Access,
         python::wheel_python,
     },
     web::browser::build_package,
@@ -66,7 +66,7 @@ struct Soak<'a> {
     tip: Option<Member>,
     /// The last release has no watch.
     watcher: Option<Watcher>,
-    chance: Chance,
+    chance: TestRng,
     began: Instant,
     counts: BTreeMap<String, usize>,
 }
@@ -214,7 +214,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     build_package();
     wheel_python();
     let (seconds, faults_min) = if is_soak() { (3600, 500) } else { (0, 20) };
-    let (mut chance, (mut hosted, ca)) = (Chance::new(), service::start());
+    let (mut chance, (mut hosted, ca)) = (TestRng::new(), service::start());
     hosted.add_client(LEGACY_SITE, Access::Home);
     let browsers = Room::start_browsers(&mut hosted);
     let room = Room::start(&hosted, &browsers, &ca);

@@ -16,7 +16,7 @@ use crate::{
     links::{FIRST_SITE, node::Node, poll},
     lives::Life,
     support::{
-        Chance,
+        TestRng,
         backend::sign,
         eventually,
         net::{Access, SERVICE_NAME},
@@ -166,7 +166,7 @@ impl<'a> Room<'a> {
         self.state().players[slot] = Some(Player { program, sent: Vec::new(), is_paused: false });
     }
 
-    pub(super) fn draw(slot: usize, chance: &mut Chance) -> MemberFault {
+    pub(super) fn draw(slot: usize, chance: &mut TestRng) -> MemberFault {
         use MemberFault::{Close, Kill, Leave, Pause, Reload, Unplug};
         chance.pick(match MEMBERS[slot].0 {
             _ if slot == 0 => &[Pause, Unplug][..],

@@ -10,7 +10,7 @@ use crate::{
     program,
     released::build_released_program,
     support::{
-        Chance,
+        TestRng,
         backend::{call, keys_file},
         eventually,
     },
@@ -72,7 +72,7 @@ fn others(id: u8) -> impl Iterator<Item = u8> {
 
 impl ServiceFault {
     /// Returns the faults that may happen at any time, in a random order.
-    pub(super) fn one_of_each(chance: &mut Chance) -> Vec<Self> {
+    pub(super) fn one_of_each(chance: &mut TestRng) -> Vec<Self> {
         let mortal = Vec::from_iter(others(LONG_LIVED));
         let faults = [
             Self::Kill(chance.pick(&mortal)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::support::{
-    Chance, Finish as _, backend::HttpConnection, cluster::Cluster, process::Process,
+    Finish as _, TestRng, backend::HttpConnection, cluster::Cluster, process::Process,
 };
 
 const CHAINS: [&str; 3] = ["blue", "default", "red"];
@@ -96,7 +96,7 @@ impl Reader {
 }
 
 struct Churn {
-    chance: Chance,
+    chance: TestRng,
     players: Vec<Player>,
     count: u32,
 }
@@ -156,7 +156,7 @@ fn through_kills_restarts_a_snapshot_and_a_restore() {
     let flags = ["--access-keys-file", &keys_file(dir.path())];
     let mut cluster = Cluster::start(&flags);
     let (mut reader, mut churn) =
-        (Reader::default(), Churn { chance: Chance::new(), players: Vec::new(), count: 0 });
+        (Reader::default(), Churn { chance: TestRng::new(), players: Vec::new(), count: 0 });
     assert_eq!(reader.settle(&running(&cluster)), ["new"]);
     for _ in 0..2 {
         churn.run(&running(&cluster), 30);

@@ -20,7 +20,7 @@ use emnetchain::clock;
 
 use crowd::Crowd;
 
-use crate::support::{self, Chance, cluster::Cluster, eventually, free_address};
+use crate::support::{self, TestRng, cluster::Cluster, eventually, free_address};
 
 /// Between two kills of an instance.
 const INSTANCE_EVERY: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl Site {
         }
     }
 
-    fn kill_one_by_one(&mut self, kills: u32, chance: &mut Chance) {
+    fn kill_one_by_one(&mut self, kills: u32, chance: &mut TestRng) {
         let began = clock::now();
         for kill in 1..=kills {
             let id = chance.pick(&[1, 2, 3]);
@@ -114,7 +114,7 @@ impl Site {
 
 /// Kills one node after another; returns the times until its neighbours were linked with each
 /// other, and until a token had gone round.
-fn kill_nodes(crowd: &mut Crowd, every: Duration, chance: &mut Chance) -> [Vec<Duration>; 2] {
+fn kill_nodes(crowd: &mut Crowd, every: Duration, chance: &mut TestRng) -> [Vec<Duration>; 2] {
     let [mut closed, mut round] = [Vec::new(), Vec::new()];
     for victim in chance.shuffled(&crowd.victims()) {
         let began = clock::now();
@@ -139,7 +139,7 @@ fn percentiles(mut times: Vec<Duration>) -> String {
 fn links_outlive_the_service_and_close_over_dead_nodes() {
     support::privileged::require(&["python3"]);
     let plan = Plan::of_this_run();
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut site = Site::start();
     let doors = site.chains.clone().map(|chain| site.name.clone().unwrap_or(chain));
     let urls = doors.map(|door| format!("emnet://{door}/blue"));

@@ -21,7 +21,7 @@ use emnetchain::clock;
 use serde_json::{Value, json};
 
 use crate::support::{
-    Chance, Member, Service,
+    Member, Service, TestRng,
     cluster::Cluster,
     crowd::{Crowd, UNHURRIED},
     eventually,
@@ -56,12 +56,12 @@ const PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 struct Instances {
     places: Mutex<BTreeMap<usize, Place>>,
-    chance: Mutex<Chance>,
+    chance: Mutex<TestRng>,
     is_abandoned: AtomicBool,
 }
 
 impl Instances {
-    fn new(cluster: &Cluster, chance: Chance) -> Self {
+    fn new(cluster: &Cluster, chance: TestRng) -> Self {
         let (places, chance) = (Mutex::default(), Mutex::new(chance));
         let instances = Self { places, chance, is_abandoned: AtomicBool::new(false) };
         cluster.ids().for_each(|id| instances.is_up(id, cluster.at(id)));
@@ -194,7 +194,7 @@ impl<'a> Chain<'a> {
             }
             if knows == [true; 2] {
                 if is_first {
-                    self.history.is_first(member);
+                    self.history.record_first(member);
                 }
                 return Ok(is_known);
             }
@@ -206,7 +206,7 @@ impl<'a> Chain<'a> {
     fn work(
         &self,
         crowd: &Crowd<'_>,
-        chance: &mut Chance,
+        chance: &mut TestRng,
         joined: &AtomicUsize,
         enough: &AtomicBool,
     ) {
@@ -252,7 +252,7 @@ fn wanted() -> usize {
 #[test]
 #[ignore = "long"]
 fn joins_while_instances_are_killed() {
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let mut cluster = Cluster::start(&UNHURRIED);
     let door = Instances::new(&cluster, chance.fork());
     let histories = [History::default(), History::default()];

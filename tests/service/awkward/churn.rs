@@ -8,7 +8,7 @@ use super::{
     honest::Honest,
     kernel::{Cost, crowd_turn},
 };
-use crate::support::{Chance, Client, Member, Service, reconnect};
+use crate::support::{Client, Member, Service, TestRng, reconnect};
 
 /// Connections of the whole test.
 const CLIENTS: u16 = 10_000;
@@ -74,7 +74,7 @@ fn churn(service: &Service, seed: u64, numbers: std::ops::Range<u16>) {
                         chain,
                         repair,
                         number,
-                        Chance::from_seed(seed ^ u64::from(number) << 32),
+                        TestRng::from_seed(seed ^ u64::from(number) << 32),
                     );
                 }
             });
@@ -83,7 +83,7 @@ fn churn(service: &Service, seed: u64, numbers: std::ops::Range<u16>) {
 }
 
 /// One client: says part of something or all of it, to one of the servers, and goes somehow.
-fn come_and_go(chain: SocketAddr, repair: SocketAddr, number: u16, mut chance: Chance) {
+fn come_and_go(chain: SocketAddr, repair: SocketAddr, number: u16, mut chance: TestRng) {
     let (server, request) = match chance.below(2) {
         0 => (chain, Member(number).connect()),
         _ => (repair, reconnect(&format!("id {}", number / 2), &Member(number).head())),

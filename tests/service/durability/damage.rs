@@ -19,7 +19,7 @@ use super::{
     history::History,
     site::Site,
 };
-use crate::support::{Chance, Finish as _, Service, eventually};
+use crate::support::{Finish as _, Service, TestRng, eventually};
 
 /// The longest that a start over damaged data may take until it serves or says that it does not.
 const DECISION: Duration = Duration::from_secs(20);
@@ -70,7 +70,7 @@ enum Outcome {
 #[test]
 #[ignore = "long"]
 fn damage_is_healed_or_refused_but_never_served() {
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let base = populated(&mut chance, true);
     let other = populated(&mut chance, false);
     kill_around_a_snapshot(&base, &mut chance);
@@ -112,7 +112,7 @@ fn damage_is_healed_or_refused_but_never_served() {
 }
 
 /// A directory with a chain that is killed at rest. A long one has a log that is about to be cut.
-fn populated(chance: &mut Chance, long: bool) -> Base {
+fn populated(chance: &mut TestRng, long: bool) -> Base {
     let base = Base { dir: TempDir::new().unwrap(), history: History::default() };
     let mut service = start(base.dir.path());
     let site = Site::of(&service);
@@ -135,7 +135,7 @@ fn populated(chance: &mut Chance, long: bool) -> Base {
 }
 
 /// Kills the service when it writes a snapshot, or cuts the log behind it.
-fn kill_around_a_snapshot(base: &Base, chance: &mut Chance) {
+fn kill_around_a_snapshot(base: &Base, chance: &mut TestRng) {
     for round in 0..4 {
         let copy = copy_of(base.dir.path());
         fs::remove_dir_all(copy.path().join("snapshot")).unwrap();
@@ -174,7 +174,7 @@ fn await_change(dir: &Path) {
 }
 
 /// Checks and starts over a damaged directory, and asserts that neither says anything wrong.
-fn judge(dir: &Path, history: &History, chance: &mut Chance, what: &str) -> Outcome {
+fn judge(dir: &Path, history: &History, chance: &mut TestRng, what: &str) -> Outcome {
     let before = contents(dir);
     let (check, report) = check(dir);
     assert_eq!(contents(dir), before, "{what}: the check changed something");
@@ -217,7 +217,7 @@ fn assert_refusal(log: &str, dir: &Path, what: &str) {
     assert!(names && way_out && !line.contains("panicked at"), "{what}: {line}");
 }
 
-fn assert_told_again(service: &Service, history: &History, chance: &mut Chance, what: &str) {
+fn assert_told_again(service: &Service, history: &History, chance: &mut TestRng, what: &str) {
     assert_totals(service, history, what);
     let site = Site::of(service);
     let crowd = Crowd::new(&site, history);
@@ -233,7 +233,7 @@ fn assert_told_again(service: &Service, history: &History, chance: &mut Chance, 
 }
 
 /// Damages a file; `false` if that changes nothing.
-fn damage(dir: &Path, file: &Path, harm: Harm, chance: &mut Chance, other: &Path) -> bool {
+fn damage(dir: &Path, file: &Path, harm: Harm, chance: &mut TestRng, other: &Path) -> bool {
     let path = dir.join(file);
     let before = fs::read(&path).unwrap();
     let length = before.len();

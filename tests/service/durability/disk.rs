@@ -23,7 +23,7 @@ use super::{
     history::History,
     site::Site,
 };
-use crate::support::{Chance, Service, eventually};
+use crate::support::{Service, TestRng, eventually};
 
 /// From the first failed write to the end of the process; a second on an idle machine.
 pub(crate) const LEAVING: Duration = Duration::from_secs(5);
@@ -35,7 +35,7 @@ const SHORT_FILES: &str = r#"trap "" XFSZ; ulimit -f "$0"; exec "$@""#;
 #[test]
 #[ignore = "slow"]
 fn a_disk_that_fills_up_ends_the_service_and_takes_nothing_back() {
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     for kib in [32, 100, 250] {
         let dir = TempDir::new().unwrap();
         let blocks = (2 * kib).to_string();
@@ -55,7 +55,7 @@ fn a_disk_that_fills_up_ends_the_service_and_takes_nothing_back() {
 pub(crate) fn serve_until_it_fails(
     mut service: Service,
     dir: &Path,
-    chance: &mut Chance,
+    chance: &mut TestRng,
     renew: impl FnOnce(&Service) -> Service,
 ) {
     let (site, history) = (Site::of(&service), History::default());
@@ -81,7 +81,7 @@ pub(crate) fn serve_until_it_fails(
         eprintln!("failed after {told} answers: {}", log.lines().last().unwrap_or_default());
         assert!(told >= 20, "too few answers before the disk failed: {told}");
         let service = renew(&service);
-        site.is_up(&service);
+        site.mark_up(&service);
         let enough = history.count() + 50;
         eventually("clients are served again", || (history.count() >= enough).then_some(()));
         renewed = Some(service);

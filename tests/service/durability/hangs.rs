@@ -19,7 +19,7 @@ use super::{
     slow::{FOR_EVER, Syncs, make_library},
 };
 use crate::support::{
-    Chance, Client, Member, Service, chain, eventually, privileged::require, told,
+    Client, Member, Service, TestRng, chain, eventually, privileged::require, told,
 };
 
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "mkfs.ext4", "fsfreeze"];
@@ -50,7 +50,7 @@ fn says_that_it_hangs(service: &Service, frozen: Instant) {
 #[ignore = "needs root, mkfs.ext4"]
 fn a_frozen_disk_that_thaws_in_time_loses_nothing() {
     require(&TOOLS);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let image = TempDir::new().unwrap();
     let mount = Mount::ext4(&image.path().join("image"));
     let service = start_through(&mount.wrapper(&[]), &mount.data()).expect("it starts");

@@ -9,7 +9,7 @@ use super::{
     history::History,
     site::Site,
 };
-use crate::support::{Chance, Service, command, eventually};
+use crate::support::{Service, TestRng, command, eventually};
 
 const KILLS: usize = 50;
 
@@ -22,7 +22,7 @@ const ASKED_AGAIN: usize = 40;
 #[test]
 #[ignore = "long"]
 fn fifty_kills_under_load_take_nothing_back() {
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let dir = TempDir::new().unwrap();
     let mut service = Service::start(dir.path(), &UNHURRIED);
     let (site, history) = (Site::of(&service), History::default());
@@ -34,14 +34,14 @@ fn fifty_kills_under_load_take_nothing_back() {
             eventually("clients are answered", || (history.count() >= enough).then_some(()));
             // Into the middle of something else than an answer.
             thread::sleep(Duration::from_micros(choices.next() % 3000));
-            site.goes_down();
+            site.mark_down();
             service.kill();
             assert_healthy(&service);
             if choices.below(3) == 0 {
                 start_and_kill(dir.path(), Duration::from_micros(choices.next() % 600_000));
             }
             service = service.start_again();
-            site.is_up(&service);
+            site.mark_up(&service);
             let fresh = history.take_fresh();
             fresh.iter().take(ASKED_AGAIN).for_each(|member| crowd.come_back(*member));
             history.release(&fresh);

@@ -12,7 +12,7 @@ use super::{
     mount::{Mount, path, run},
     site::Site,
 };
-use crate::support::{Chance, Client, Member, Service, eventually, privileged::require, told};
+use crate::support::{Client, Member, Service, TestRng, eventually, privileged::require, told};
 
 /// Power cuts that lose nothing.
 const POWER_CUTS: usize = 10;
@@ -31,7 +31,7 @@ int sync_file_range(int fd, long from, long count, unsigned flags) { return 0; }
 #[ignore = "needs root"]
 fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
     require(&["unshare", "nsenter", "mount"]);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     for size in ["1m", "2m"] {
         let mount = Mount::new(&format!("mount -t tmpfs -o size={size} none \"$0\""));
         let wrapper = mount.wrapper(&[]);
@@ -47,7 +47,7 @@ fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
 #[ignore = "needs root, strace"]
 fn a_failing_call_ends_the_service_and_takes_nothing_back() {
     require(&["strace"]);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     // Not among them is sync_file_range: sled alone makes that call, on threads of its own, and may
     // once in a while not pass the failure on. What counts is our fdatasync behind it.
     let faults = [
@@ -75,7 +75,7 @@ fn a_failing_call_ends_the_service_and_takes_nothing_back() {
 #[ignore = "needs root, mkfs.ext4, python3"]
 fn power_cuts_under_load_take_nothing_back() {
     require(&["unshare", "nsenter", "mkfs.ext4", "python3"]);
-    let mut chance = Chance::new();
+    let mut chance = TestRng::new();
     let image = TempDir::new().unwrap();
     let image = image.path().join("image");
     let mount = Mount::ext4(&image);
@@ -97,10 +97,10 @@ fn power_cuts_under_load_take_nothing_back() {
                 Some(status) => assert_disk_failed(status, &service.log(), &mount.data()),
                 None => service.kill(),
             }
-            site.goes_down();
+            site.mark_down();
             mount.restore_power(&image);
             service = start();
-            site.is_up(&service);
+            site.mark_up(&service);
             let fresh = history.take_fresh();
             fresh.iter().take(40).for_each(|member| crowd.come_back(*member));
             history.release(&fresh);

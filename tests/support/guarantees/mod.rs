@@ -12,7 +12,7 @@ pub(super) mod script;
 mod spans;
 
 pub(super) use self::oracle::{Breach, Oracle, Violation};
-use super::Chance;
+use super::TestRng;
 
 /// A duration, or the time since a history began.
 pub(super) type Millis = u64;

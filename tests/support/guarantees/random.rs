@@ -2,7 +2,7 @@
 //! an even mix of everything rarely makes two rare things meet.
 
 use super::{
-    Chance, Millis, SECOND,
+    Millis, SECOND, TestRng,
     script::{Act, Fault, Mode, SERVICE, Script, Step},
 };
 
@@ -36,7 +36,7 @@ const INCIDENTS: [Incident; 15] = [
 ];
 
 struct Author {
-    chance: Chance,
+    chance: TestRng,
     steps: Vec<Step>,
     members: Vec<char>,
     /// Those that have not ended for good.
@@ -47,7 +47,7 @@ struct Author {
 impl Script {
     /// Returns a history of two to eight members at a time.
     pub(crate) fn random(seed: u64) -> Self {
-        let mut chance = Chance::from_seed(seed);
+        let mut chance = TestRng::from_seed(seed);
         let size = chance.pick(&[2, 2, 2, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7, 8]);
         let incidents = Vec::from_iter((0..5).map(|_| chance.pick(&INCIDENTS)));
         let has_poor_lines = chance.percent(40);

@@ -15,7 +15,7 @@ use emnetchain::clock;
 use tokio::{io::unix::AsyncFd, sync::oneshot, time::sleep_until};
 
 use super::{
-    super::Chance,
+    super::TestRng,
     Host,
     capture::{Capture, Packet, Tap},
 };
@@ -65,7 +65,7 @@ struct Lane {
 
 impl Lane {
     /// Returns when a packet leaves the lane, unless it is dropped.
-    fn pass(&mut self, packet: &Packet, now: Instant, rng: &mut Chance) -> Option<Instant> {
+    fn pass(&mut self, packet: &Packet, now: Instant, rng: &mut TestRng) -> Option<Instant> {
         let mut fraction = || rng.next() as f64 / u64::MAX as f64;
         let mut exit = now;
         if let Some((line, empty_at)) = &mut self.bottleneck {
@@ -104,7 +104,7 @@ enum Leg {
 struct State {
     sites: Vec<SiteLine>,
     taps: Vec<Tap>,
-    rng: Chance,
+    rng: TestRng,
 }
 
 impl State {
@@ -142,7 +142,7 @@ impl Lines {
         let state = Arc::new(Mutex::new(State {
             sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
             taps: Vec::new(),
-            rng: Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed)),
+            rng: TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed)),
         }));
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

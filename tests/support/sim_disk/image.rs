@@ -16,7 +16,7 @@ use emnetchain::{
 };
 
 use super::{
-    Chance, Inner, Survives,
+    Inner, Survives, TestRng,
     state::{Kind, fault},
 };
 
@@ -40,7 +40,7 @@ struct Versions {
 type Version = Option<(Stamp, Table<Record>)>;
 
 impl Images {
-    pub(super) fn cut_power(&mut self, survives: Survives, rng: &mut Chance) {
+    pub(super) fn cut_power(&mut self, survives: Survives, rng: &mut TestRng) {
         for image in self.0.values_mut() {
             let kept = match survives {
                 Survives::Nothing => 0,

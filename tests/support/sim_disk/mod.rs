@@ -20,7 +20,7 @@ use emnetchain::storage::Disk;
 use tokio::sync::Notify;
 
 use self::{image::Images, state::Sim};
-pub(crate) use super::chance::Chance;
+pub(crate) use super::chance::TestRng;
 
 /// The faults to inject. Operations that modify the disk are numbered from 1.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,7 +85,7 @@ impl SimDisk {
     /// Creates an empty disk, whose random delays follow from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self::from_sim(Sim {
-            rng: Chance::from_seed(seed),
+            rng: TestRng::from_seed(seed),
             dirs: BTreeSet::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
@@ -162,7 +162,7 @@ impl SimDisk {
     /// Returns a copy with only the synced data, which is sure to survive a power cut.
     pub(crate) fn durable_copy(&self) -> Self {
         let mut sim = self.sim().clone();
-        sim.cut_power(Survives::Nothing, &mut Chance::from_seed(0));
+        sim.cut_power(Survives::Nothing, &mut TestRng::from_seed(0));
         self.begin_again(sim)
     }
 
@@ -177,7 +177,7 @@ impl SimDisk {
 
     /// Returns the disk as it is after a power cut. The old handle is turned off, so the old
     /// process's remaining tasks cannot write.
-    pub(crate) fn after_power_cut(&self, survives: Survives, rng: &mut Chance) -> Self {
+    pub(crate) fn after_power_cut(&self, survives: Survives, rng: &mut TestRng) -> Self {
         let mut after = self.sim().clone();
         after.cut_power(survives, rng);
         let after = self.begin_again(after);

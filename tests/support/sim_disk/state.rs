@@ -9,7 +9,7 @@ use std::{
 
 use emnetchain::storage::fault::DiskFault;
 
-use super::{Chance, Faults, Pace, Survives, image::Images};
+use super::{Faults, Pace, Survives, TestRng, image::Images};
 
 /// A power cut keeps or loses an unsynced write in pieces of this many bytes. That is far less than
 /// a real sector, so that even small writes get torn.
@@ -17,7 +17,7 @@ const SECTOR_BYTES: usize = 16;
 
 #[derive(Clone, Debug)]
 pub(super) struct Sim {
-    pub(super) rng: Chance,
+    pub(super) rng: TestRng,
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) names: BTreeMap<PathBuf, usize>,
     pub(super) durable_names: BTreeMap<PathBuf, usize>,
@@ -73,7 +73,7 @@ impl Change {
     }
 
     /// Applies a random part of the change, as a power cut leaves it.
-    fn apply_some(&self, to: &mut Vec<u8>, rng: &mut Chance) {
+    fn apply_some(&self, to: &mut Vec<u8>, rng: &mut TestRng) {
         match self {
             Self::Write { offset, bytes } => {
                 for (number, sector) in bytes.chunks(SECTOR_BYTES).enumerate() {
@@ -122,7 +122,7 @@ pub(super) enum Kind {
 
 impl Sim {
     /// Simulates a power cut, which discards unsynced changes according to `survives`.
-    pub(super) fn cut_power(&mut self, survives: Survives, rng: &mut Chance) {
+    pub(super) fn cut_power(&mut self, survives: Survives, rng: &mut TestRng) {
         let mut names = self.durable_names.clone();
         for renaming in &self.pending_names {
             match survives {

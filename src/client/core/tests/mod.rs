@@ -41,7 +41,7 @@ use crate::{
         core::link::datagram::auth::LinkKey,
         event::{Event, Neighbour},
     },
-    fuzz::Chance as Seeded,
+    fuzz::TestRng as Seeded,
     wire::{
         Decoder, Dialect, Object,
         link::{BroadcastId, Datagram, HelloBody, LeaveId, LinkPayload, Tag},

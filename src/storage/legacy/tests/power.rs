@@ -5,7 +5,7 @@ use crate::{
     base::runtime,
     storage::{
         legacy::migrate_at_start,
-        sim_disk::{Chance, Faults, Survives},
+        sim_disk::{Faults, Survives, TestRng},
     },
 };
 
@@ -39,7 +39,7 @@ fn losses(faults: Faults) -> Vec<String> {
     assert!(all.len() > 25, "{}", all.len());
     for (at, disk) in (1..).zip(all) {
         for survives in SURVIVES {
-            let disk = disk.after_power_cut(survives, &mut Chance::from_seed(at));
+            let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(at));
             // Up to the commit, version 0.2.0 could still start on it.
             let (now, identity) = (disk.bytes(), Path::new(DIR).join("identity.json"));
             let is_kept = |(path, bytes)| now.get(path) == Some(bytes);
@@ -72,7 +72,7 @@ async fn a_kill_and_then_a_power_cut_lose_nothing() {
         for (cut, disk) in (1..).zip(interrupted(&killed.after_kill(), Faults::default(), migrate))
         {
             let survives = [Survives::Nothing, Survives::Sectors][(kill + cut) as usize % 2];
-            let disk = disk.after_power_cut(survives, &mut Chance::from_seed(100 * kill + cut));
+            let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(100 * kill + cut));
             assert!(is_whole(&disk, DIR, 1, &expected), "killed at {kill}, cut at {cut}");
         }
     }
@@ -88,7 +88,7 @@ async fn a_repeated_last_step_keeps_the_new_log() {
     let (mut stores, vote) =
         (start(&disk, DIR, 1).unwrap(), crate::storage::raft_types::Vote::new(99, 1));
     stores.log.save_vote(&vote).await.unwrap();
-    let disk = disk.after_power_cut(Survives::Nothing, &mut Chance::from_seed(3));
+    let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(3));
     assert_refused(
         crate::storage::legacy::refuse_unfinished(&disk, Path::new(DIR)),
         78,
@@ -105,7 +105,7 @@ async fn an_interrupted_import_is_repeated() {
     let all = interrupted(&before, Faults::default(), |disk| import(disk, "/cluster/1"));
     for (at, disk) in (1..).zip(all) {
         for survives in SURVIVES {
-            let disk = disk.after_power_cut(survives, &mut Chance::from_seed(at));
+            let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(at));
             import(&disk, "/cluster/1").unwrap();
             assert!(is_whole(&disk, "/cluster/1", 1, &expected), "{at}, {survives:?}");
         }

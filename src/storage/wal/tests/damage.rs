@@ -13,7 +13,7 @@ use crate::{
     platform::files::{read_exact_at, write_all_at},
     storage::{
         RealDisk,
-        sim_disk::Chance,
+        sim_disk::TestRng,
         wal::frame::{FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES},
     },
 };
@@ -444,7 +444,7 @@ async fn random_damage_is_refused_or_healed_and_never_silent() {
     let fixtures = [Fixture::new().await, Fixture::sized(FILLED).await];
     let mut verdicts = BTreeMap::new();
     for seed in seeds {
-        let mut rng = Chance::from_seed(seed);
+        let mut rng = TestRng::from_seed(seed);
         let what = format!("replay with EMNETCHAIN_TEST_SEED={seed}");
         let fixture = &fixtures[(seed % 2) as usize];
         let verdict = fixture.judge(&what, |dir| damage_at_random(dir, &mut rng)).await;
@@ -458,7 +458,7 @@ async fn random_damage_is_refused_or_healed_and_never_silent() {
     }
 }
 
-fn damage_at_random(dir: &Path, rng: &mut Chance) {
+fn damage_at_random(dir: &Path, rng: &mut TestRng) {
     let paths: Vec<_> = files(dir).into_keys().collect();
     let path = &paths[usize::try_from(rng.under(paths.len() as u64)).unwrap()];
     let length = size(path);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
-    fuzz::{Chance, Target},
+    fuzz::{Target, TestRng},
     storage::{
         sim_disk::{SimDisk, Survives},
         wal::frame::{FRAME_HEADER_BYTES, SEGMENT_HEADER_BYTES, Seal},
@@ -34,7 +34,7 @@ async fn made() -> (Files, Model) {
     append(&mut store, vec![entry(9, model.end(), 10)]).await.unwrap();
     model.entries.push(entry(9, model.end(), 10));
     drop(store);
-    let disk = disk.after_power_cut(Survives::Everything, &mut Chance::from_seed(1)).share();
+    let disk = disk.after_power_cut(Survives::Everything, &mut TestRng::from_seed(1)).share();
     let names = disk.names(&sim_dir()).unwrap();
     let files = names.into_iter().map(|name| {
         let file = disk.open(&sim_dir().join(&name), crate::storage::Access::Read).unwrap();
@@ -91,7 +91,7 @@ fn seal_state(bytes: &mut [u8]) {
 }
 
 /// Puts an input in the place of one of the files.
-fn replaced(files: &Files, input: &[u8], is_sealed: bool, chance: &mut Chance) -> Files {
+fn replaced(files: &Files, input: &[u8], is_sealed: bool, chance: &mut TestRng) -> Files {
     let mut files = files.clone();
     let first = input.get(44..52).map_or(0, |first| u64::from_le_bytes(first.try_into().unwrap()));
     let own = format!("{first:020}.wal");

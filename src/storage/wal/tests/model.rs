@@ -1,7 +1,7 @@
 //! Random calls, kills and power cuts against a model that is a vector.
 
 use super::*;
-use crate::storage::sim_disk::{Chance, SimDisk, Survives};
+use crate::storage::sim_disk::{SimDisk, Survives, TestRng};
 
 const RUNS: u64 = 40;
 const STEPS: u64 = 60;
@@ -19,7 +19,7 @@ async fn random_calls_kills_and_power_cuts_do_what_the_model_does() {
 }
 
 async fn run(seed: u64) {
-    let mut rng = Chance::from_seed(seed);
+    let mut rng = TestRng::from_seed(seed);
     let mut disk = SimDisk::new(1);
     let mut store = open(disk.share(), &sim_dir(), false).unwrap();
     let mut model = Model::default();
@@ -78,7 +78,7 @@ async fn run(seed: u64) {
     assert_eq!(Model::of_every_way(&mut store).await.unwrap(), model);
 }
 
-fn entries(rng: &mut Chance, term: u64, first: u64) -> Vec<Entry> {
+fn entries(rng: &mut TestRng, term: u64, first: u64) -> Vec<Entry> {
     let size = usize::try_from(rng.under(300)).unwrap();
     (first..first + 1 + rng.under(8)).map(|index| entry(term, index, size)).collect()
 }

@@ -10,7 +10,7 @@ use crate::{
     base::clock,
     storage::{
         disk::Access,
-        sim_disk::{Chance, Faults, SimDisk, Survives},
+        sim_disk::{Faults, SimDisk, Survives, TestRng},
         wal::state::{NEW_STATE_NAME, STATE_NAME, SavedState, StateFile, encode_slot},
     },
 };
@@ -57,7 +57,7 @@ async fn what_is_found_after_a_kill_survives_a_power_cut() {
         let found = Model::of(&mut store).await.unwrap();
         assert!(possible(&acknowledged, cut_short.as_ref()).contains(&found), "{cut_at}");
         drop(store);
-        let disk = disk.after_power_cut(Survives::Nothing, &mut Chance::from_seed(cut_at));
+        let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(cut_at));
         let mut store = open(disk.share(), &sim_dir(), true).unwrap();
         assert_eq!(Model::of(&mut store).await.unwrap(), found, "killed at operation {cut_at}");
     }
@@ -76,7 +76,7 @@ async fn a_second_power_cut_finds_everything_as_well() {
             disk.set_faults(Faults { dead_from: Some(cut_at), ..Faults::default() });
             let _ = run(&disk, &script).await;
             for second_cut_at in 1..16 {
-                let mut rng = Chance::from_seed(cut_at * 100 + second_cut_at);
+                let mut rng = TestRng::from_seed(cut_at * 100 + second_cut_at);
                 let disk = disk.after_power_cut(survives, &mut rng);
                 let mut store = open(disk.share(), &sim_dir(), false).unwrap();
                 let mut model = Model::of(&mut store).await.unwrap();
@@ -152,7 +152,7 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
             disk.set_faults(Faults { dead_from, ..Faults::default() });
             assert!(file.write(&state(2)).is_err());
         }
-        open(&disk.after_power_cut(Survives::Sectors, &mut Chance::from_seed(seed))).is_err()
+        open(&disk.after_power_cut(Survives::Sectors, &mut TestRng::from_seed(seed))).is_err()
     };
     assert!((0..100).all(|seed| !is_refused(false, seed)));
     let count = (0..100).filter(|seed| is_refused(true, *seed)).count();
@@ -216,7 +216,7 @@ async fn canary(lie: Faults) {
 /// Steps that fill several segments, truncate within one and across several, purge within the log
 /// and ahead of it, and vote in between.
 fn script(seed: u64) -> Vec<Step> {
-    let mut rng = Chance::from_seed(seed);
+    let mut rng = TestRng::from_seed(seed);
     let mut steps = vec![Step::Vote(Vote::new(1, 1))];
     let (mut end, mut first) = (0, 0);
     for term in 1..=6 {
@@ -265,7 +265,7 @@ async fn cut_power(
     let disk = SimDisk::new(1);
     disk.set_faults(Faults { dead_from: Some(cut_at), ..faults });
     let (acknowledged, cut_short) = run(&disk, script).await;
-    let disk = disk.after_power_cut(survives, &mut Chance::from_seed(cut_at));
+    let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(cut_at));
 
     let created = acknowledged != Model::default();
     let opened = open(disk.share(), &sim_dir(), created).map_err(|error| error.to_string());

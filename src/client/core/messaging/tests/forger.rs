@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     base::ids::MemberId,
-    fuzz::Chance,
+    fuzz::TestRng,
     wire::{
         entry_stream::EntryStreamFrame,
         multicast::{EntryFrame, LogOffset, MessageKind},
@@ -30,7 +30,7 @@ impl Forger {
     }
 
     /// Returns what it sends in place of a frame of the entry stream.
-    pub(super) fn tamper(&mut self, frame: &[u8], chance: &mut Chance) -> Vec<Vec<u8>> {
+    pub(super) fn tamper(&mut self, frame: &[u8], chance: &mut TestRng) -> Vec<Vec<u8>> {
         self.seen.push(frame.to_vec());
         if chance.between(1, 100) > self.rate {
             return vec![frame.to_vec()];
@@ -58,7 +58,7 @@ impl Forger {
     }
 }
 
-fn alter(entry: &mut EntryFrame, chance: &mut Chance) {
+fn alter(entry: &mut EntryFrame, chance: &mut TestRng) {
     let Some(chunk) = entry.chunk.as_mut().filter(|it| !it.is_received && !it.bytes.is_empty())
     else {
         return;

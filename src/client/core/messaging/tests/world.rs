@@ -31,7 +31,7 @@ use crate::{
         },
         event::LinkPath,
     },
-    fuzz::Chance,
+    fuzz::TestRng,
     wire::{multicast::EntryFrame, presence::PresenceReply},
 };
 
@@ -103,7 +103,7 @@ impl SimNode {
 }
 
 pub(super) struct World {
-    pub(super) chance: Chance,
+    pub(super) chance: TestRng,
     pub(super) tick: u64,
     start: Instant,
     pub(super) limits: LogLimits,
@@ -127,7 +127,7 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64, limits: LogLimits) -> Self {
         Self {
-            chance: Chance::from_seed(seed),
+            chance: TestRng::from_seed(seed),
             tick: 0,
             start: clock::now(),
             limits,
@@ -159,7 +159,7 @@ impl World {
         let (keys, now) =
             (NodeKeys::of_number(self.chance.next()), self.start + TICK * since as u32);
         let certified = self.service.join(since, has_answers.then_some(keys.public), now);
-        let chance = Mutex::new(Chance::from_seed(self.chance.next()));
+        let chance = Mutex::new(TestRng::from_seed(self.chance.next()));
         let rng = Arc::new(move || chance.lock().unwrap().next().into());
         let mut engine = ReliableDelivery::new(keys, self.is_strict, rng, now);
         (engine.transport.logs.limits, engine.transport.logs.planted) = (self.limits, self.planted);

@@ -16,7 +16,7 @@ use super::{
         instance::{Instance, SimulatedRelay},
         received, socket,
     },
-    Chance,
+    TestRng,
     guarantees::{Millis, NEVER, SECOND},
 };
 use crate::{
@@ -96,7 +96,7 @@ pub(crate) struct Line {
     pub(crate) signals_held_until: Millis,
     /// When the uplink will have sent its queue, in microseconds.
     free_at: u64,
-    chance: Chance,
+    chance: TestRng,
 }
 
 /// A process's TCP connection to the service.
@@ -201,7 +201,7 @@ impl Internet {
 
     pub(crate) fn line(&mut self, member: char) -> &mut Line {
         self.lines.entry(member).or_insert_with(|| {
-            let chance = Chance::from_seed(self.seed ^ u64::from(member) << 32);
+            let chance = TestRng::from_seed(self.seed ^ u64::from(member) << 32);
             Line {
                 one_way: 20,
                 kilobits: None,

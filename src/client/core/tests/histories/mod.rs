@@ -31,7 +31,7 @@ use self::{
     simulation::{History, play},
 };
 use super::instance::Instance;
-use crate::fuzz::Chance;
+use crate::fuzz::TestRng;
 
 /// Returns the first violation of each kind, and counts the excuses if asked to.
 fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violation> {

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     super::{close, seeded, settings, socket},
-    Chance,
+    TestRng,
     guarantees::{
         Millis, SECOND,
         record::{Outcome, Record, Seen, Sent},
@@ -58,7 +58,7 @@ impl Program {
         record: &Record,
         origin: Instant,
         grace: Duration,
-        mut chance: Chance,
+        mut chance: TestRng,
     ) -> Self {
         let member = record.lives[life].member as u8;
         let ports = Part::BOTH.map(|part| socket(life, part).port());

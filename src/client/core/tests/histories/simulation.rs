@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use super::{
     super::instance::Instance,
-    Chance,
+    TestRng,
     guarantees::{
         Millis, NEVER, Oracle, SECOND,
         record::Record,
@@ -144,7 +144,7 @@ impl Simulation {
         let seed = name.fold(self.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(byte));
         let grace = self.graces.get(&member).copied().unwrap_or_default();
         let program =
-            Program::start(life, &self.record, self.origin, grace, Chance::from_seed(seed));
+            Program::start(life, &self.record, self.origin, grace, TestRng::from_seed(seed));
         let process = Process { program, inbox: Vec::new(), due_at: 0, stopped_until: 0 };
         self.processes.insert(life, process);
     }

@@ -12,14 +12,14 @@ struct Game {
     /// The delay in milliseconds of each message at each player.
     delays: Vec<u32>,
     expected: usize,
-    chance: Chance,
+    chance: TestRng,
 }
 
 impl Game {
     fn new(players: usize, shape: LineShape, congestion: Congestion) -> Self {
         let options = TransportOptions { congestion, ..TransportOptions::default() };
         let links = (1..players).map(|_| TransportPair::established(shape, options)).collect();
-        Self { links, millis: 0, delays: Vec::new(), expected: 0, chance: Chance::from_seed(1) }
+        Self { links, millis: 0, delays: Vec::new(), expected: 0, chance: TestRng::from_seed(1) }
     }
 
     /// Sends from one end of a link, if there is such a link.

@@ -37,7 +37,7 @@ pub(super) struct TransportPair {
     /// The ends transmit only at this interval, as on a busy machine.
     pub(super) wake_interval: Duration,
     woken_at: Instant,
-    chance: Chance,
+    chance: TestRng,
 }
 
 pub(super) fn key(number: u8) -> IdentityKey {
@@ -52,7 +52,7 @@ impl TransportPair {
             QuicTransport::new(&own[CLIENT], key(2).public(), true, options, [seed; 32], now),
             QuicTransport::new(&own[SERVER], key(1).public(), false, options, [!seed; 32], now),
         ];
-        let (in_transit, chance) = (Default::default(), Chance::from_seed(seed.into()));
+        let (in_transit, chance) = (Default::default(), TestRng::from_seed(seed.into()));
         let busy_until = [now; 2];
         Self {
             ends,

@@ -9,7 +9,7 @@ use self::line::*;
 use super::*;
 use crate::{
     base::clock,
-    fuzz::{Chance, Target},
+    fuzz::{Target, TestRng},
     wire::link::BroadcastId,
 };
 
