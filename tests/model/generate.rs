@@ -1,5 +1,8 @@
-//! Draws sequences of commands from a seed. Few clients, sockets, ids and sources, so that they
-//! collide; the weights decide whether the sequence looks like life or like malice.
+//! Generates random sequences of registry commands from a seed. It uses few clients, sockets,
+//! repair ids and sources, so that they often collide. The [`Weights`] decide whether a sequence
+//! resembles honest or hostile use.
+//!
+//! Clients are numbered from 0. Client `n` has the tail socket `2n` and the head socket `2n + 1`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,9 +21,9 @@ use emnetchain::{
     },
 };
 
-use crate::chance::Chance;
+use crate::chance::TestRng;
 
-/// The only token that there is.
+/// The only chain token that the sequences use.
 const TOKEN: SecretHash = SecretHash([9; 32]);
 
 /// One command, and how it reaches the registry.
@@ -28,15 +31,16 @@ const TOKEN: SecretHash = SecretHash([9; 32]);
 pub(crate) struct Step {
     /// How much log time passes before it.
     pub(crate) wait_ms: u64,
-    /// How far the leader's stamp is behind the registry's time, which then counts.
+    /// How far the leader's timestamp lags behind the registry's time. The registry must then keep
+    /// its own time.
     pub(crate) behind_ms: u64,
-    /// What happens.
+    /// The command to apply.
     pub(crate) command: Command,
-    /// Whether a replica is rebuilt from the image before it.
+    /// Whether the replica is rebuilt from the registry's image before this step.
     pub(crate) rebuild: bool,
 }
 
-/// How likely each kind of step is.
+/// The relative frequency of each kind of step, and the options of a kind of sequence.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Weights {
     connect: u64,
@@ -53,26 +57,28 @@ pub(crate) struct Weights {
     death: u64,
     /// Two neighbours report each other, once or twice.
     flap: u64,
-    /// Of 100 requests, how many mix up sockets, sources, chains and spellings.
+    /// The percentage of requests with an unusual socket, source or chain. The chance of other
+    /// oddities, such as another spelling of a socket, is derived from it.
     mixed: u64,
-    /// Whether the first policy has tight bounds and short times.
+    /// Whether the sequence begins with a policy that has small limits and short timeouts.
     tight: bool,
-    /// Whether the first policy has room for a few of everything.
+    /// Whether the sequence begins with a policy whose tables hold only a few entries each.
     crowd: bool,
-    /// How many clients join before anything else happens.
+    /// The most clients that join before anything else happens. At least four do, unless this is 0.
     joined: u64,
-    /// Whether two of three clients speak protocol 2.
-    keyed: bool,
+    /// Whether most clients speak protocol 2: two in three, or five in six with `outages`.
+    protocol_2: bool,
     /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
-    /// Whether they are raised to version 6 instead.
+    /// Whether the rules are raised to version 6 instead.
     outages: bool,
-    /// Whether they are raised to version 7 or 8 instead, and most clients with `ice` have keys.
+    /// Whether the rules are raised to version 7 or later instead, and most clients with `ice` have
+    /// keys.
     keys: bool,
 }
 
-/// What honest clients and an honest operator do.
-pub(crate) const LIFE: Weights = Weights {
+/// The commands of honest clients and an honest operator.
+pub(crate) const HONEST: Weights = Weights {
     connect: 34,
     reconnect: 20,
     stranger: 5,
@@ -89,14 +95,14 @@ pub(crate) const LIFE: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 0,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
-/// Everything at once.
-pub(crate) const WILD: Weights = Weights {
+/// Every kind of command, often with mismatched sockets, sources and chains.
+pub(crate) const ANYTHING: Weights = Weights {
     connect: 20,
     reconnect: 22,
     stranger: 14,
@@ -113,18 +119,18 @@ pub(crate) const WILD: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 0,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
-/// Bounds are hit and times run out.
+/// Small limits and short timeouts, so that tables fill up and deadlines pass.
 pub(crate) const TIGHT: Weights =
-    Weights { tight: true, mixed: 10, peer: 8, tick: 14, policy: 4, ..WILD };
+    Weights { tight: true, mixed: 10, peer: 8, tick: 14, policy: 4, ..ANYTHING };
 
-/// A longer chain, of which parts are cut off, return and are cut off again: neighbours report each
-/// other, both ends of a run are in one hand, clients keep silent and come back.
+/// A longer chain, whose runs are cut off, return and are cut off again. Neighbours report each
+/// other, one source owns both ends of a run, and clients fall silent and return.
 pub(crate) const RUNS: Weights = Weights {
     connect: 16,
     reconnect: 46,
@@ -142,18 +148,19 @@ pub(crate) const RUNS: Weights = Weights {
     tight: false,
     crowd: false,
     joined: 8,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
-/// Neighbours that lose each other again and again, with others beside them that do.
-pub(crate) const DOUBTS: Weights =
+/// Neighbours that repeatedly report each other, which causes hold-downs (rule 7).
+pub(crate) const HOLD_DOWNS: Weights =
     Weights { reconnect: 24, disconnect: 20, death: 6, flap: 20, mixed: 8, ..RUNS };
 
-/// More clients, strangers and entries than there is room for, from sources of which some are in
-/// one network; parts of the chain are cut off, or silent without a partner.
+/// More clients, unknown sockets and EMNet entries than the tables hold, which causes evictions
+/// (rule 19). Some sources share an IPv6 /48, and some clients are cut off, or silent without a
+/// partner.
 pub(crate) const CROWD: Weights = Weights {
     connect: 34,
     reconnect: 26,
@@ -171,24 +178,39 @@ pub(crate) const CROWD: Weights = Weights {
     tight: false,
     crowd: true,
     joined: 14,
-    keyed: false,
+    protocol_2: false,
     ice: false,
     outages: false,
     keys: false,
 };
 
-/// Clients of protocol 2 beside others: they lose each other, move, and come back with messages of
-/// before.
-pub(crate) const KEYED: Weights =
-    Weights { connect: 30, reconnect: 30, death: 4, mixed: 16, joined: 5, keyed: true, ..RUNS };
+/// Protocol 2 clients among legacy clients. They report each other, change their sockets, and send
+/// stale messages.
+pub(crate) const PROTOCOL_2: Weights = Weights {
+    connect: 30,
+    reconnect: 30,
+    death: 4,
+    mixed: 16,
+    joined: 5,
+    protocol_2: true,
+    ..RUNS
+};
 
-/// Mostly clients of protocol 2, whose links flap and whose sessions end, in a small table.
+/// Mostly protocol 2 clients, whose links flap and whose sessions end, in a small table.
 pub(crate) const CHURN: Weights =
-    Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..KEYED };
+    Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..PROTOCOL_2 };
 
-/// Clients with and without `ice` that signal, report paths, and join while others lose each other.
-pub(crate) const ICE: Weights =
-    Weights { connect: 40, reconnect: 10, disconnect: 8, flap: 24, policy: 4, ice: true, ..KEYED };
+/// Clients with and without `ice` that signal, report paths, and join while neighbours report each
+/// other.
+pub(crate) const ICE: Weights = Weights {
+    connect: 40,
+    reconnect: 10,
+    disconnect: 8,
+    flap: 24,
+    policy: 4,
+    ice: true,
+    ..PROTOCOL_2
+};
 
 /// Instances fail while clients resume, report each other and answer probes, or do not.
 pub(crate) const OUTAGES: Weights =
@@ -197,55 +219,59 @@ pub(crate) const OUTAGES: Weights =
 /// Clients bind keys, replace them and lose them, also in a strict chain.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
-/// Draws the steps of one sequence; it hears the effects, so that it knows which sessions live.
+/// Generates the steps of one sequence. It is shown the registry's effects, so that it knows which
+/// sessions are still open.
 #[derive(Debug)]
 pub(crate) struct Generator {
-    random: Chance,
+    random: TestRng,
     weights: Weights,
+    /// The number of steps that remain.
     left: u64,
-    people: u64,
-    lives: [u64; 2],
+    clients: u64,
+    incarnations: [u64; 2],
     connections: u64,
     open: Vec<SessionId>,
     offered: Vec<SessionId>,
-    /// The sessions of protocol 2, by person.
-    talks: BTreeMap<u64, SessionId>,
-    /// All that there were.
-    talked: BTreeSet<SessionId>,
-    /// The links that they were told of.
+    /// The open protocol 2 session of each client.
+    v2_sessions: BTreeMap<u64, SessionId>,
+    /// Every protocol 2 session so far.
+    all_v2_sessions: BTreeSet<SessionId>,
+    /// The latest link number that each session got for each of its sockets.
     links: BTreeMap<(SessionId, Part), Serial>,
     seq: u64,
     first: bool,
     joining: std::ops::Range<u64>,
-    /// The dead, as numbers of persons.
+    /// The numbers of the clients that have died.
     dead: BTreeSet<u64>,
-    /// The sockets whose loss is reported next.
+    /// The sockets that report their partners next.
     reports: Vec<u64>,
-    /// Draws what rules version 3 adds, so that a seed has the same steps under both versions.
-    extra: Chance,
+    /// A separate generator for what rules version 3 and later add, so that a seed has the same
+    /// basic steps under every version.
+    extra: TestRng,
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
     has_graces: bool,
-    /// Whether a sequence with `ice` stays at the frozen version 4.
+    /// Whether the sequence uses the older of its possible rules versions: 4 with `ice`, or 7 with
+    /// `keys`.
     is_frozen: bool,
-    /// Commands that come next, beside the counted steps.
+    /// Extra commands that come next, and do not count as steps.
     pending: Vec<Command>,
 }
 
 impl Generator {
-    /// The generator of one seed.
+    /// Creates the generator for a seed.
     pub(crate) fn new(seed: u64, weights: Weights) -> Self {
-        let mut random = Chance::from_seed(seed);
+        let mut random = TestRng::from_seed(seed);
         let left = 5 + random.under(6) + if random.percent(10) { random.under(30) } else { 0 };
-        let (left, people) = match weights.joined {
+        let (left, clients) = match weights.joined {
             0 => (left, 2 + random.under(if left > 12 { 5 } else { 3 })),
             joined => {
-                let people = 4 + random.under(joined - 3);
-                (people + left + random.under(8), people)
+                let clients = 4 + random.under(joined - 3);
+                (clients + left + random.under(8), clients)
             }
         };
-        let mut extra = Chance::from_seed(!seed);
+        let mut extra = TestRng::from_seed(!seed);
         let raise_at = match extra.under(4) {
             0 => None,
             1 => Some(extra.under(left)),
@@ -261,24 +287,24 @@ impl Generator {
             random,
             weights,
             left,
-            people,
-            lives: [0; 2],
+            clients,
+            incarnations: [0; 2],
             connections: 0,
             open: Vec::new(),
             offered: Vec::new(),
-            talks: BTreeMap::new(),
-            talked: BTreeSet::new(),
+            v2_sessions: BTreeMap::new(),
+            all_v2_sessions: BTreeSet::new(),
             links: BTreeMap::new(),
             seq: 0,
             first: true,
-            joining: if weights.joined > 0 { 0..people } else { 0..0 },
+            joining: if weights.joined > 0 { 0..clients } else { 0..0 },
             dead: BTreeSet::new(),
             reports: Vec::new(),
         }
     }
 
-    /// Takes note of what sessions were told.
-    pub(crate) fn hear(&mut self, effects: &[Effect]) {
+    /// Updates the open sessions, offers and link numbers from the registry's effects.
+    pub(crate) fn observe(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Tell {
                 session, message: Message::News(News::Partner(partner)), ..
@@ -304,10 +330,10 @@ impl Generator {
     fn forget(&mut self, session: SessionId) {
         self.open.retain(|open| *open != session);
         self.offered.retain(|open| *open != session);
-        self.talks.retain(|_, open| *open != session);
+        self.v2_sessions.retain(|_, open| *open != session);
     }
 
-    /// The next step, until the sequence is long enough.
+    /// Returns the next step, or `None` at the end of the sequence.
     pub(crate) fn step(&mut self) -> Option<Step> {
         if self.raise_at.take_if(|at| *at == self.left).is_some() {
             self.is_raised = true;
@@ -319,8 +345,8 @@ impl Generator {
                 2 => Rules::V10,
                 _ => Rules::V11,
             };
-            let keyed = if self.is_frozen { Rules::V7 } else { latest };
-            let newest = if self.weights.keys { keyed } else { newest };
+            let with_keys = if self.is_frozen { Rules::V7 } else { latest };
+            let newest = if self.weights.keys { with_keys } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.has_graces = rules >= Rules::V11;
             self.pending.push(Command::Raise { rules });
@@ -348,7 +374,8 @@ impl Generator {
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
     }
 
-    /// Adds what only rules version 3 has: ages, probes, and the operator's new commands.
+    /// Adds what rules version 3 introduced: ages of requests, probes, and new operator commands.
+    /// With `keys`, it also adds the events of rules 29 and 39.
     fn extend(&mut self, command: Command) -> Command {
         let extra = &mut self.extra;
         if let Command::SignIn(request) = &command {
@@ -431,8 +458,8 @@ impl Generator {
         if std::mem::take(&mut self.first) && (self.weights.tight || self.weights.crowd) {
             return Command::SetPolicy(self.policy());
         }
-        if let Some(person) = self.joining.next() {
-            return self.join(person);
+        if let Some(client) = self.joining.next() {
+            return self.join(client);
         }
         if let Some(socket) = self.reports.pop() {
             return self.report(socket);
@@ -474,41 +501,44 @@ impl Generator {
         }
     }
 
-    fn speaks_2(&self, person: u64) -> bool {
-        self.weights.keyed && if self.weights.outages { person % 6 != 4 } else { person % 3 != 1 }
+    fn speaks_2(&self, client: u64) -> bool {
+        self.weights.protocol_2
+            && if self.weights.outages { client % 6 != 4 } else { client % 3 != 1 }
     }
 
-    /// CONNECT by protocol 2; now and then with other sockets, of before, or for another client.
-    fn sign_in(&mut self, person: u64) -> Command {
-        // Now and then over a connection that is there, even if it is another client's.
-        let any = self.random.under(self.people);
-        let talks = self.talks.get(if self.random.percent(70) { &person } else { &any }).copied();
-        let session = talks.filter(|_| self.random.percent(20));
+    /// Returns a protocol 2 CONNECT. Sometimes it has other sockets, a stale `seq`, or another
+    /// client's secret.
+    fn sign_in(&mut self, client: u64) -> Command {
+        // Sometimes reuse an open session, even that of another client.
+        let any = self.random.under(self.clients);
+        let v2_sessions =
+            self.v2_sessions.get(if self.random.percent(70) { &client } else { &any }).copied();
+        let session = v2_sessions.filter(|_| self.random.percent(20));
         if self.random.percent(1) {
-            return self.terms();
+            return self.join_policy();
         }
         let session = session.unwrap_or_else(|| self.session());
         let token = self.random.percent(70).then_some(TOKEN);
-        let (mut head, mut tail, mut source) = (person * 2 + 1, person * 2, self.source_of(person));
-        let (mut secret, mut chain, mut key) = (person, "", "");
+        let (mut head, mut tail, mut source) = (client * 2 + 1, client * 2, self.source_of(client));
+        let (mut secret, mut chain, mut key) = (client, "", "");
         self.seq += 1;
         let mut seq = self.seq;
         if self.random.percent(self.weights.mixed) {
             match self.random.under(7) {
                 0 => head = 20 + self.random.under(4),
-                1 => (head, tail) = (30 + person, 40 + person),
+                1 => (head, tail) = (30 + client, 40 + client),
                 2 => seq = self.random.under(self.seq + 1),
                 3 => source = self.any_source(),
-                4 => secret = self.random.under(self.people),
+                4 => secret = self.random.under(self.clients),
                 5 => key = "k",
                 _ => chain = "blue",
             }
         }
         let mut hash = [u8::try_from(secret / 2).expect("few"); 32];
         hash[7] = u8::try_from(secret).expect("few");
-        self.talks.retain(|_, open| *open != session);
-        self.talks.insert(person, session);
-        self.talked.insert(session);
+        self.v2_sessions.retain(|_, open| *open != session);
+        self.v2_sessions.insert(client, session);
+        self.all_v2_sessions.insert(session);
         Command::SignIn(Box::new(SignIn {
             session,
             source: Source::of(source),
@@ -523,8 +553,8 @@ impl Generator {
         }))
     }
 
-    /// Other terms for the second chain; the first one takes all.
-    fn terms(&mut self) -> Command {
+    /// Sets or drops the join policy of the chain "blue". The default chain never has a policy.
+    fn join_policy(&mut self) -> Command {
         let chain = ChainName(Arc::from("blue"));
         if self.random.percent(20) {
             return Command::DropTerms { chain };
@@ -539,9 +569,11 @@ impl Generator {
         }))
     }
 
-    /// LOST, now and then for a link of before, or LEAVE.
-    fn lose(&mut self, person: u64, part: Part) -> Command {
-        let Some(session) = self.talks.get(&person).copied() else { return self.sign_in(person) };
+    /// Returns a LOST, which sometimes names the wrong link, or occasionally a LEAVE.
+    fn lose(&mut self, client: u64, part: Part) -> Command {
+        let Some(session) = self.v2_sessions.get(&client).copied() else {
+            return self.sign_in(client);
+        };
         if self.random.percent(5) {
             return Command::Leave { session };
         }
@@ -551,34 +583,34 @@ impl Generator {
         link.map_or(Command::Tick, |link| Command::Lose { session, part, link })
     }
 
-    fn join(&mut self, person: u64) -> Command {
-        if self.speaks_2(person) {
-            return self.sign_in(person);
+    fn join(&mut self, client: u64) -> Command {
+        if self.speaks_2(client) {
+            return self.sign_in(client);
         }
         Command::Connect {
             session: self.session(),
-            source: Source::of(self.source_of(person)),
+            source: Source::of(self.source_of(client)),
             chain: ChainName::default(),
-            head: HeadAddr(self.socket(person * 2 + 1)),
-            tail: TailAddr(self.socket(person * 2)),
+            head: HeadAddr(self.socket(client * 2 + 1)),
+            tail: TailAddr(self.socket(client * 2)),
         }
     }
 
     fn connect(&mut self) -> Command {
-        let mut person = self.random.under(self.people);
-        if self.weights.ice && self.people < 10 && self.random.percent(50) {
-            (person, self.people) = (self.people, self.people + 1);
+        let mut client = self.random.under(self.clients);
+        if self.weights.ice && self.clients < 10 && self.random.percent(50) {
+            (client, self.clients) = (self.clients, self.clients + 1);
         }
-        if self.speaks_2(person) {
-            return self.sign_in(person);
+        if self.speaks_2(client) {
+            return self.sign_in(client);
         }
         let session = self.session();
-        let (mut head, mut tail) = (person * 2 + 1, person * 2);
-        let (mut source, mut chain) = (self.source_of(person), "");
+        let (mut head, mut tail) = (client * 2 + 1, client * 2);
+        let (mut source, mut chain) = (self.source_of(client), "");
         if self.random.percent(self.weights.mixed) {
             match self.random.under(5) {
-                0 => head = self.random.under(self.people) * 2 + 1,
-                1 => tail = self.random.under(self.people) * 2,
+                0 => head = self.random.under(self.clients) * 2 + 1,
+                1 => tail = self.random.under(self.clients) * 2,
                 2 => std::mem::swap(&mut head, &mut tail),
                 3 => source = self.any_source(),
                 _ => chain = "blue",
@@ -594,30 +626,30 @@ impl Generator {
     }
 
     fn reconnect(&mut self) -> Command {
-        let person = self.random.under(self.people);
+        let client = self.random.under(self.clients);
         let source = match self.random.percent(self.weights.mixed / 2) {
             true => self.any_source(),
-            false => self.source_of(person),
+            false => self.source_of(client),
         };
         let part = self.random.under(2);
-        if self.speaks_2(person) && !self.random.percent(self.weights.mixed / 2) {
-            return self.lose(person, if part == 0 { Part::Tail } else { Part::Head });
+        if self.speaks_2(client) && !self.random.percent(self.weights.mixed / 2) {
+            return self.lose(client, if part == 0 { Part::Tail } else { Part::Head });
         }
-        let socket = self.socket(person * 2 + part);
+        let socket = self.socket(client * 2 + part);
         self.request(source, socket)
     }
 
-    /// A client between two others dies. A run in which that happens again and again has pieces
-    /// that lie apart in the order of joining, which random reports seldom bring about.
+    /// A client dies, and both of its living neighbours report it. Repeated deaths leave a run
+    /// whose clients did not join one after another, which random reports rarely do.
     fn death(&mut self) -> Command {
-        let person = self.random.under(self.people);
+        let client = self.random.under(self.clients);
         let living = |other: &u64| !self.dead.contains(other);
         let (Some(left), Some(right)) =
-            ((0..person).rfind(living), (person + 1..self.people).find(living))
+            ((0..client).rfind(living), (client + 1..self.clients).find(living))
         else {
             return Command::Tick;
         };
-        self.dead.insert(person);
+        self.dead.insert(client);
         self.reports = vec![left * 2 + 1, right * 2];
         if self.random.percent(50) {
             self.reports.reverse();
@@ -626,7 +658,7 @@ impl Generator {
     }
 
     fn flap(&mut self) -> Command {
-        let left = self.random.under(self.people - 1);
+        let left = self.random.under(self.clients - 1);
         let both = [left * 2 + 1, left * 2 + 2];
         self.reports = both.repeat(1 + self.random.under(2) as usize);
         self.reports.pop().map_or(Command::Tick, |socket| self.report(socket))
@@ -659,8 +691,8 @@ impl Generator {
     }
 
     fn half_close(&mut self) -> Command {
-        // In protocol 2 a FIN is the end.
-        match self.any_open().filter(|session| !self.talked.contains(session)) {
+        // Only legacy sessions half-close: in protocol 2, a FIN ends the session.
+        match self.any_open().filter(|session| !self.all_v2_sessions.contains(session)) {
             Some(session) => Command::HalfClose { session },
             None => Command::Tick,
         }
@@ -684,11 +716,11 @@ impl Generator {
 
     fn start(&mut self) -> Command {
         let n = self.random.under(2) as usize;
-        self.lives[n] += 1;
+        self.incarnations[n] += 1;
         let instance = InstanceId(n as u64 + 1);
         self.open.retain(|session| session.instance != instance);
         self.offered.retain(|session| session.instance != instance);
-        Command::Start { instance, incarnation: Incarnation(self.lives[n]) }
+        Command::Start { instance, incarnation: Incarnation(self.incarnations[n]) }
     }
 
     fn peer(&mut self) -> Command {
@@ -706,7 +738,8 @@ impl Generator {
     }
 
     fn policy(&mut self) -> Policy {
-        // With short timeouts, a wait of days renews each session's requests 100,000 times.
+        // Sequences with `ice` also get the default timeouts. With short timeouts, a wait of days
+        // would renew each session's requests 100,000 times.
         let crowd = self.weights.crowd || self.weights.ice;
         let r = &mut self.random;
         if crowd {
@@ -747,7 +780,7 @@ impl Generator {
         self.connections += 1;
         SessionId {
             instance: InstanceId(n as u64 + 1),
-            incarnation: Incarnation(self.lives[n]),
+            incarnation: Incarnation(self.incarnations[n]),
             connection: self.connections,
         }
     }
@@ -756,9 +789,10 @@ impl Generator {
         (!self.open.is_empty()).then(|| self.random.pick(&self.open))
     }
 
-    /// The source of a person: two local ones, which have no bound of their own, and a public one;
-    /// in a crowd a local one, two public ones, and five of one IPv6 /48.
-    fn source_of(&self, person: u64) -> IpAddr {
+    /// Returns a client's source address. Usually there are two private addresses, which have no
+    /// quota, and one public address. With `crowd` there is one private address, two public IPv4
+    /// addresses, and five sources in one IPv6 /48.
+    fn source_of(&self, client: u64) -> IpAddr {
         let few = ["10.0.0.1", "192.0.2.1", "10.0.0.2"];
         let many = [
             "2001:db8::1",
@@ -771,15 +805,15 @@ impl Generator {
             "198.51.100.1",
         ];
         let sources = if self.weights.crowd { &many[..] } else { &few[..] };
-        sources[(person % sources.len() as u64) as usize].parse().expect("an address")
+        sources[(client % sources.len() as u64) as usize].parse().expect("an address")
     }
 
     fn any_source(&mut self) -> IpAddr {
-        let person = self.random.under(if self.weights.crowd { 8 } else { 3 });
-        self.source_of(person)
+        let client = self.random.under(if self.weights.crowd { 8 } else { 3 });
+        self.source_of(client)
     }
 
-    /// A socket; now and then in another spelling.
+    /// Returns the socket with this number, sometimes spelled as an IPv4-mapped IPv6 address.
     fn socket(&mut self, number: u64) -> Socket {
         let (ip, port) = (format!("198.51.100.{}", number / 2), 1000 + number);
         let text = match self.random.percent(self.weights.mixed / 3) {

@@ -1,5 +1,5 @@
-//! A backup may be made at any moment. What is restored from it must keep the invariants, and get
-//! through its deadlines although no client returns.
+//! Restores backups that are taken in the middle of random sequences. A restored registry must keep
+//! its invariants while its deadlines pass, although no client returns.
 
 use emnetchain::{
     ids::{InstanceId, Timestamp},
@@ -11,7 +11,7 @@ use crate::generate::{Generator, Weights};
 /// The steps of a sequence between two backups.
 const BACKUP_EVERY: usize = 10;
 
-/// Those of the generator's sessions.
+/// The instances at which the generator opens sessions.
 const INSTANCES: [InstanceId; 2] = [InstanceId(1), InstanceId(2)];
 
 pub(crate) fn assert_runs_on(seed: u64, weights: Weights) {
@@ -19,7 +19,7 @@ pub(crate) fn assert_runs_on(seed: u64, weights: Weights) {
     for number in 1.. {
         let Some(step) = generator.step() else { return };
         let (at, commands) = (registry.now().plus_ms(step.wait_ms), vec![step.command]);
-        generator.hear(&registry.apply(&Proposal { at, batch: None, commands }).effects);
+        generator.observe(&registry.apply(&Proposal { at, batch: None, commands }).effects);
         if number % BACKUP_EVERY == 0 {
             restore_and_wait(&registry).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
         }

@@ -1,5 +1,6 @@
-//! A second implementation of rules 33 to 38 and 40, for one chain. It takes the member list from
-//! the registry, which the other properties check, and predicts all that the room adds.
+//! A model of rooms: a second implementation of rules 33 to 38 and 40, for one chain. It takes the
+//! member list from the registry, because the main model checks that list. It predicts everything
+//! else: refusals, removals, bans, closing and the room's state.
 
 #![allow(
     clippy::unwrap_used,
@@ -23,7 +24,7 @@ use emnetchain::{
     },
 };
 
-use crate::{chance::Chance, mirror::Mirror};
+use crate::{chance::TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
 
@@ -40,7 +41,7 @@ struct Ban {
     secret: Option<u8>,
     user: Option<u8>,
     until: u64,
-    /// Such a one does not hold against a moderator.
+    /// A host's ban does not apply to a moderator.
     is_by_host: bool,
 }
 
@@ -49,17 +50,18 @@ struct World {
     registry: Registry,
     now: u64,
     counter: u64,
-    /// By secret.
+    /// The room's clients, by their secrets.
     clients: BTreeMap<u8, Client>,
     bans: Vec<Ban>,
-    /// How often the program with each secret has been started again.
+    /// How many times the program with each secret has been restarted.
     runs: [u32; 7],
-    /// The secrets whose present run is refused, as what, and until when.
+    /// The secrets whose current process is refused, with the reason and the end of the refusal.
     dismissed: BTreeMap<u8, (&'static str, u64)>,
-    /// By client, its last successful change of the room, and the result.
+    /// For each client, its last successful change of the room, and the result (rule 40).
     receipts: BTreeMap<u64, (RoomCommand, u64)>,
     /// The user and the id of each replaced client, the oldest first.
     replaced: Vec<(Option<u8>, u64)>,
+    /// Whether the back end has closed the room, so that a host cannot open it.
     is_held: bool,
     mirror: Mirror,
     state: (u64, Vec<u8>),
@@ -85,7 +87,8 @@ impl World {
         self.registry.rules() >= Rules::V10
     }
 
-    /// Returns the secrets of those whose seat a client takes.
+    /// Returns the secrets of the clients that a new client replaces, because they have the same
+    /// user and either side is exclusive (rule 37).
     fn rivals(&self, secret: u8, user: Option<u8>, grants: Grants) -> Vec<u8> {
         let same = self
             .clients
@@ -120,7 +123,7 @@ impl World {
         }
     }
 
-    fn order(&mut self, random: &mut Chance) {
+    fn order(&mut self, random: &mut TestRng) {
         let (user, ban_ms) = (random.under(3) as u8, random.pick(&[0, 5_000, 60_000]));
         let (target, user) = (BanTarget::User(user.to_string().into()), Some(user));
         let (kind, version) = (random.under(5), self.state.0 + random.under(5) / 4);
@@ -166,7 +169,8 @@ impl World {
         members.map(|(rank, account)| (account.client.0, rank.0)).collect()
     }
 
-    /// A client without a token either needs none, or has an invalid one.
+    /// Returns why a CONNECT must be refused, or "" if it must be accepted. A client without a user
+    /// either needs no token, or has an invalid token (`is_invalid`).
     fn expected_refusal(
         &self,
         secret: u8,
@@ -194,7 +198,7 @@ impl World {
         }
     }
 
-    fn request(&mut self, secret: u8, random: &mut Chance) -> SignIn {
+    fn request(&mut self, secret: u8, random: &mut TestRng) -> SignIn {
         if !self.clients.contains_key(&secret) && random.percent(60) {
             self.runs[usize::from(secret)] += 1;
             self.dismissed.remove(&secret);
@@ -220,7 +224,7 @@ impl World {
         }
     }
 
-    fn sign_in(&mut self, secret: u8, random: &mut Chance) {
+    fn sign_in(&mut self, secret: u8, random: &mut TestRng) {
         let request = self.request(secret, random);
         let session = request.session;
         let (kind, size) = (random.under(6) as u8, 2 + random.under(6));
@@ -315,7 +319,7 @@ impl World {
         assert_eq!(self.registry, before);
     }
 
-    fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut Chance) {
+    fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut TestRng) {
         let epoch = self.members()[0].1 + random.under(5) / 4;
         let (version, data) = (self.state.0 + random.under(5) / 4, vec![random.under(256) as u8]);
         let action = RoomAction::SetState { epoch, version, data: StateBytes(data[..].into()) };
@@ -331,7 +335,7 @@ impl World {
         }
     }
 
-    fn remove(&mut self, host: u8, session: SessionId, is_host: bool, random: &mut Chance) {
+    fn remove(&mut self, host: u8, session: SessionId, is_host: bool, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         let Some(target) = self.clients.get(&secret).cloned() else { return };
         let ban_ms = random.pick(&[0, 5_000, 60_000]);
@@ -370,7 +374,7 @@ impl World {
         }
     }
 
-    fn step(&mut self, random: &mut Chance) {
+    fn step(&mut self, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         let Some(Client { id, session: Some(session), .. }) = self.clients.get(&secret).cloned()
         else {
@@ -380,7 +384,8 @@ impl World {
         match random.under(12) {
             0 => self.sign_in(secret, random),
             1 => {
-                // An absence that ends the membership, and is well within the retention.
+                // An absence that is long enough to end the membership, but far shorter than the
+                // retention.
                 self.apply(Command::Disconnect { session });
                 self.clients.get_mut(&secret).unwrap().session = None;
                 self.pass(3_500);
@@ -413,15 +418,15 @@ impl World {
         }
     }
 
-    /// A stranger tries to join while a client is absent.
-    fn step_others(&mut self, absent: u8, random: &mut Chance) {
+    /// Lets a random other client try to connect while a client is absent.
+    fn step_others(&mut self, absent: u8, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         if secret != absent {
             self.sign_in(secret, random);
         }
     }
 
-    fn return_after_absence(&mut self, secret: u8, random: &mut Chance) {
+    fn return_after_absence(&mut self, secret: u8, random: &mut TestRng) {
         while self.clients.get(&secret).is_some_and(|it| it.session.is_none()) {
             self.sign_in(secret, random);
         }
@@ -483,7 +488,7 @@ fn welcome_in(outcome: &ApplyOutcome) -> Option<u64> {
 
 pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
     eprintln!("EMNETCHAIN_TEST_SEED={seed}");
-    let (mut world, mut random) = (World::default(), Chance::from_seed(seed));
+    let (mut world, mut random) = (World::default(), TestRng::from_seed(seed));
     world.apply(Command::Raise { rules });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
     for _ in 0..200 {

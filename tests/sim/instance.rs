@@ -1,5 +1,6 @@
-//! One instance: the real storage and cluster code over a simulated disk and network, what is kept
-//! of it over crashes, and its lives.
+//! One simulated instance: the real storage, cluster and session code on a simulated disk and
+//! network. [`Instance`] lasts for the whole run. Each start, called a *boot*, creates a new
+//! [`Process`].
 
 use std::{
     collections::BTreeMap,
@@ -31,34 +32,35 @@ use tokio::{
 };
 
 use crate::{
+    client_stream::ClientEnd,
     disk::{Disk, ROOT},
     log_store::LogStore,
+    mailbox::{Mailbox, Notice},
     network::Network,
     now_ms,
     oracle::Oracle,
     planted::Planted,
-    post::{Letter, Post},
-    visit::Visit,
     witness::Witness,
 };
 
-/// Entries whose effects may wait for the witness, which takes them one by one.
+/// How many applied entries can queue their effects for the witness, which takes them one entry at
+/// a time.
 const EFFECTS_MAX: usize = 64;
 
-/// The log is cut early, so that an instance that lags is sent a snapshot.
+/// The log is compacted early, so that a lagging instance often needs a snapshot.
 const LOG_BOUNDS: LogBounds = LogBounds { snapshot_after_entries: 60, entries_kept: 20 };
 
-/// What all instances share.
+/// The settings and simulated surroundings that all instances share.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) cluster: ClusterId,
     pub(crate) network: Network,
     pub(crate) oracle: Arc<Oracle>,
-    pub(crate) post: Post,
+    pub(crate) mailbox: Mailbox,
     pub(crate) members: BTreeMap<InstanceId, Member>,
     pub(crate) policy: Policy,
     pub(crate) planted: Planted,
-    /// The newest rules that the program of a new instance knows; `None` for this program's.
+    /// The newest rules version that a new instance supports. `None` means that of this build.
     pub(crate) newest: Option<Rules>,
 }
 
@@ -67,20 +69,20 @@ pub(crate) struct Instance {
     id: InstanceId,
     disk: Arc<Disk>,
     shared: Shared,
-    /// The members that it is started with.
+    /// The initial member list that it is started with.
     pub(crate) list: BTreeMap<InstanceId, Member>,
-    /// The newest rules that its program knows; `None` for this program's.
+    /// The newest rules version that it supports. `None` means that of this build.
     pub(crate) newest: Option<Rules>,
-    /// A part of the words with which it may end by itself, for good.
-    pub(crate) may_end: Option<&'static str>,
-    last_words: Arc<Mutex<Option<String>>>,
+    /// Set by a scenario: the instance may exit for good with an error that contains this text.
+    pub(crate) expected_exit: Option<&'static str>,
+    exit_message: Arc<Mutex<Option<String>>>,
     running: Option<Running>,
-    /// Whether it was seen among the members, and is no more.
+    /// Whether it was a member of the cluster at the last check.
     is_member: bool,
     is_retired: bool,
 }
 
-/// The process of an instance.
+/// The handles by which the simulator controls and observes a running process.
 struct Running {
     witness: Arc<Witness>,
     progress: watch::Receiver<String>,
@@ -94,24 +96,36 @@ impl Instance {
     pub(crate) fn new(id: InstanceId, disk: Arc<Disk>, shared: Shared) -> Self {
         let is_member = shared.members.contains_key(&id);
         let list = shared.members.clone();
-        let (newest, may_end, last_words) = (shared.newest, None, Arc::default());
+        let (newest, expected_exit, exit_message) = (shared.newest, None, Arc::default());
         let (running, is_retired) = (None, false);
-        Self { id, disk, shared, list, newest, may_end, last_words, running, is_member, is_retired }
+        Self {
+            id,
+            disk,
+            shared,
+            list,
+            newest,
+            expected_exit,
+            exit_message,
+            running,
+            is_member,
+            is_retired,
+        }
     }
 
-    /// From its next start on its program knows no newer rules than these.
+    /// Simulates installing another release: from its next start on, the instance supports rules
+    /// versions up to `newest`.
     pub(crate) fn install(&mut self, newest: Option<Rules>) {
         self.newest = newest;
-        self.last_words.lock().unwrap().take();
+        self.exit_message.lock().unwrap().take();
     }
 
-    /// What it said when it ended by itself, for good.
-    pub(crate) fn last_words(&self) -> Option<String> {
-        self.last_words.lock().unwrap().clone()
+    /// Returns the error with which it has exited for good, if it has.
+    pub(crate) fn exit_message(&self) -> Option<String> {
+        self.exit_message.lock().unwrap().clone()
     }
 
-    /// What it says about why it does not serve.
-    pub(crate) fn says(&self) -> String {
+    /// Returns its own explanation of why it does not serve.
+    pub(crate) fn status_text(&self) -> String {
         let Some(running) = &self.running else { return String::new() };
         let trouble = self.cluster().and_then(Cluster::unready_reason).unwrap_or_default();
         format!("{} {trouble}", *running.progress.borrow())
@@ -126,8 +140,8 @@ impl Instance {
         self.is_retired
     }
 
-    /// Takes note of whether it belongs to the cluster. True if it has just left.
-    pub(crate) fn belongs(&mut self, is_member: bool) -> bool {
+    /// Records whether it is a member of the cluster. Returns true if it has just been removed.
+    pub(crate) fn set_member(&mut self, is_member: bool) -> bool {
         let was_member = std::mem::replace(&mut self.is_member, is_member);
         self.is_retired |= was_member && !is_member;
         was_member && !is_member
@@ -135,20 +149,20 @@ impl Instance {
 
     /// Whether clients are served.
     pub(crate) fn is_serving(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.witness.is_open().is_some())
+        self.running.as_ref().is_some_and(|running| running.witness.open_incarnation().is_some())
     }
 
-    /// Raft and what is around it, once it has started.
+    /// Returns its handle on the cluster, once Raft has started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.running.as_ref()?.cluster.get()
     }
 
-    /// Whether it is stopped where it stands.
+    /// Whether its process is paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.process.is_paused())
     }
 
-    /// Stops it where it stands, or lets it go on.
+    /// Pauses or resumes its process, as SIGSTOP and SIGCONT do.
     pub(crate) fn set_paused(&self, paused: bool) {
         let Some(running) = &self.running else { return };
         if paused {
@@ -156,23 +170,23 @@ impl Instance {
         } else {
             running.process.resume();
         }
-        running.witness.pauses(paused);
-        self.shared.oracle.runs(self.id, !paused);
+        running.witness.set_paused(paused);
+        self.shared.oracle.set_running(self.id, !paused);
     }
 
-    /// From now on it takes no more clients, and sends away those that it has, if it runs.
+    /// Makes a running instance refuse new clients, and tell its clients to move elsewhere.
     pub(crate) fn drain(&self) {
         if let Some(running) = &self.running {
             running.phase.send_replace(Phase::Drained);
         }
     }
 
-    /// Damages its registry, in memory.
+    /// Corrupts its registry in memory, so that it diverges from the other replicas.
     pub(crate) fn damage(&self) {
-        self.running.as_ref().expect("it runs").witness.damages();
+        self.running.as_ref().expect("it runs").witness.corrupt_registry();
     }
 
-    /// Has the instance do something on the side, if it has started.
+    /// Runs a task in the instance's process. Does nothing unless Raft has started there.
     pub(crate) fn spawn<F>(&self, work: impl FnOnce(Cluster) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -182,27 +196,26 @@ impl Instance {
         }
     }
 
-    /// Whether the disk works as disks do.
+    /// Whether its disk is healthy.
     pub(crate) fn has_good_disk(&self) -> bool {
         self.disk.is_good()
     }
 
-    /// Its disk.
     pub(crate) fn disk(&self) -> &Arc<Disk> {
         &self.disk
     }
 
     /// Starts the process.
     pub(crate) fn start(&mut self) {
-        let (life, disk) = self.disk.open();
-        self.shared.oracle.starts(self.id, self.newest.unwrap_or(Rules::NEWEST));
+        let (boot, disk) = self.disk.open();
+        self.shared.oracle.on_start(self.id, self.newest.unwrap_or(Rules::NEWEST));
         let (effects, said) = mpsc::channel(EFFECTS_MAX);
         let Shared { oracle, planted, .. } = self.shared.clone();
         let (progress, shown) = watch::channel(String::new());
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let commands = match planted {
             Planted::CommandsLost | Planted::SecretsByPrefix | Planted::SeqsIgnored => {
-                misheard(planted, commands)
+                corrupt_commands(planted, commands)
             }
             _ => commands,
         };
@@ -214,11 +227,11 @@ impl Instance {
         let (phase, phases) = watch::channel(Phase::Serving);
         let reports = commands.clone();
         let doors = Doors::new(commands, Arc::clone(&outbox), options, metrics.clone(), phases);
-        let witness = Witness::new((self.id, life), planted, oracle, outbox, reports, said);
+        let witness = Witness::new((self.id, boot), planted, oracle, outbox, reports, said);
         let process = Process {
             id: self.id,
             shared: self.shared.clone(),
-            life,
+            boot,
             disk: Arc::clone(&self.disk),
             witness: Arc::clone(&witness),
             cluster: Arc::clone(&cluster),
@@ -227,8 +240,8 @@ impl Instance {
             list: self.list.clone(),
             newest: self.newest,
             progress,
-            may_end: self.may_end,
-            last_words: Arc::clone(&self.last_words),
+            expected_exit: self.expected_exit,
+            exit_message: Arc::clone(&self.exit_message),
         };
         let (id, newest, cluster_id) = (self.id, self.newest, self.shared.cluster);
         tokio::spawn(tasks.run(async move {
@@ -246,7 +259,7 @@ impl Instance {
                     None => stores,
                 };
                 let text = |error| format!("S6: a store opens again after a crash: {error}");
-                Box::pin(process.live(stores.map_err(text)?, reporter, queue)).await
+                Box::pin(process.serve_until_error(stores.map_err(text)?, reporter, queue)).await
             };
             let ended: Result<(), String> = tokio::select! {
                 biased;
@@ -255,43 +268,45 @@ impl Instance {
             };
             process.ended(ended);
         }));
-        self.shared.oracle.runs(self.id, true);
+        self.shared.oracle.set_running(self.id, true);
         self.running =
             Some(Running { witness, progress: shown, doors, cluster, phase, process: tasks });
     }
 
-    /// Ends the process at once. What its disk had not synced is lost, or some of it.
+    /// Kills the process at once. Its disk may lose unsynced data.
     pub(crate) fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
-        running.witness.ends();
-        self.shared.network.silence(self.id);
+        running.witness.on_crash();
+        self.shared.network.disconnect(self.id);
         self.disk.crash();
         running.process.kill();
-        self.shared.oracle.runs(self.id, false);
+        self.shared.oracle.set_running(self.id, false);
     }
 
-    /// A client connects; `None` if no instance serves it.
+    /// Accepts a client's connection, and returns the client's end. Returns `None` if the instance
+    /// is down, not serving, or drained.
     pub(crate) fn enter(
         &self,
         protocol: Protocol,
         from: IpAddr,
         number: u64,
         delays: [Duration; 2],
-    ) -> Option<Visit> {
+    ) -> Option<ClientEnd> {
         let running = self.running.as_ref()?;
-        running.witness.is_open()?;
+        running.witness.open_incarnation()?;
         if *running.phase.borrow() >= Phase::Drained {
             return None;
         }
-        let (visit, mut guest) = Visit::begin(number, delays, self.shared.post.clone());
-        guest.knows_ages = self.shared.planted != Planted::AgesUnknown;
-        let session = running.doors.enter(protocol, guest, SocketAddr::new(from, 9));
+        let (stream, mut server_end) =
+            ClientEnd::begin(number, delays, self.shared.mailbox.clone());
+        server_end.knows_ages = self.shared.planted != Planted::AgesUnknown;
+        let session = running.doors.enter(protocol, server_end, SocketAddr::new(from, 9));
         tokio::spawn(running.process.run(session));
-        Some(visit)
+        Some(stream)
     }
 }
 
-/// How long an instance waits for others, and what planted mistakes make of it.
+/// Returns the instance's timeouts, as changed by a planted bug.
 fn patience(planted: Planted) -> Patience {
     let usual = Patience::default();
     match planted {
@@ -302,8 +317,9 @@ fn patience(planted: Planted) -> Patience {
     }
 }
 
-/// Planted mistakes: what sessions ask for reaches the proposer otherwise, or not at all.
-fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
+/// Planted bugs: returns a sender that drops or alters the sessions' commands on their way to the
+/// proposer.
+fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
     let (sender, mut queue) = mpsc::channel::<Queued>(PROPOSER_QUEUE_MAX);
     tokio::spawn(async move {
         let mut count = 0;
@@ -323,11 +339,11 @@ fn misheard(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Qu
     sender
 }
 
-/// What runs.
+/// The state of one boot of an instance, owned by its main task.
 struct Process {
     id: InstanceId,
     shared: Shared,
-    life: u64,
+    boot: u64,
     disk: Arc<Disk>,
     witness: Arc<Witness>,
     cluster: Arc<OnceLock<Cluster>>,
@@ -336,22 +352,23 @@ struct Process {
     list: BTreeMap<InstanceId, Member>,
     newest: Option<Rules>,
     progress: watch::Sender<String>,
-    may_end: Option<&'static str>,
-    last_words: Arc<Mutex<Option<String>>>,
+    expected_exit: Option<&'static str>,
+    exit_message: Arc<Mutex<Option<String>>>,
 }
 
 impl Process {
-    /// It has ended by itself, which only a disk that fails may bring about, or what a play says.
+    /// Handles an exit of the process. That fails the run, unless the instance was crashed, the
+    /// scenario expects the exit, or a disk error was injected.
     fn ended(&self, why: Result<(), String>) {
         let why = why.err().unwrap_or_else(|| "without a reason".to_owned());
         if self.witness.is_over() {
-        } else if self.may_end.is_some_and(|words| why.contains(words)) {
+        } else if self.expected_exit.is_some_and(|words| why.contains(words)) {
             self.shared.oracle.note(format!("{:?} ends for good: {why}", self.id));
-            *self.last_words.lock().unwrap() = Some(why);
-            self.shared.post.send(Letter::Ended(self.id));
+            *self.exit_message.lock().unwrap() = Some(why);
+            self.shared.mailbox.send(Notice::Ended(self.id));
         } else if self.disk.fails() {
             self.shared.oracle.note(format!("{:?} ends: {why}", self.id));
-            self.shared.post.send(Letter::Ended(self.id));
+            self.shared.mailbox.send(Notice::Ended(self.id));
         } else {
             let id = self.id;
             self.shared.oracle.fail(match why.split_once(": ") {
@@ -361,7 +378,7 @@ impl Process {
         }
     }
 
-    /// The rules that its program says it knows.
+    /// Returns the rules versions that the instance claims to support.
     fn rules(&self) -> RulesOptions {
         let newest = self.newest.unwrap_or(Rules::NEWEST);
         match self.shared.planted {
@@ -370,7 +387,8 @@ impl Process {
         }
     }
 
-    async fn live(
+    /// Runs the instance until a fatal error, which it returns.
+    async fn serve_until_error(
         &self,
         stores: Stores,
         faults: fault::FaultReporter,
@@ -388,8 +406,8 @@ impl Process {
         if planted == Planted::GateAlwaysOpen {
             gate.open();
         }
-        let log = LogStore::new(log, self.life, disk, witness).await?;
-        self.witness.sees(view.clone());
+        let log = LogStore::new(log, self.boot, disk, witness).await?;
+        self.witness.set_view(view.clone());
         let pulses = match planted {
             Planted::HangsUnseen => Pulses::default(),
             _ => pulses,
@@ -442,7 +460,7 @@ impl Process {
         tokio::try_join!(serving, keeping, hung, living).map(drop)
     }
 
-    /// The service's own main loop, with the witness in front of the sessions.
+    /// Returns the production main loop, with the witness between it and the client sessions.
     fn main_loop(&self, cluster: &Cluster) -> MainLoop<&Witness> {
         let list = match self.shared.planted {
             Planted::StrangerTaken => &self.shared.members,

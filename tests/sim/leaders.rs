@@ -1,5 +1,5 @@
-//! The leaders, as the entries tell them: the checks of raft's promises about leaders (S14) and of
-//! what leaders say about time.
+//! Checks Raft's safety properties (S14), and the leaders' timestamps (log-time), from the entries
+//! that the instances write.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -15,34 +15,34 @@ use crate::{
     trace::{digest, fold},
 };
 
-/// A leader: its term and its node. openraft orders them like this, and of one term the later
-/// replaces the earlier.
+/// A leader id: its term and its node id. openraft orders leaders by this pair, so within one term
+/// a higher node id can replace a lower node id.
 pub(crate) type Leader = (u64, u64);
 
-/// An entry's place: its leader and its index. It names one entry, and with it all before it.
-pub(crate) type Place = (Leader, u64);
+/// An entry's leader and index. They identify the entry, and thereby all entries before it.
+pub(crate) type Position = (Leader, u64);
 
-/// A life of an instance as its disk counts it.
-pub(crate) type Life = (InstanceId, u64);
+/// One process of an instance: the instance's id, and the number of crashes before its start.
+pub(crate) type Boot = (InstanceId, u64);
 
-/// How far log time may run ahead of the time for which its stamper ran: two looks at the clock,
-/// one before and one after a pause.
+/// How far log time may run ahead of the leader's running time, at first and again for each pause.
+/// This covers two readings of the clock, one before and one after the pause.
 const AHEAD_MAX_MS: u64 = 600;
 
-/// The place of an entry.
-pub(crate) fn place(id: LogId) -> Place {
+/// Returns the position of an entry.
+pub(crate) fn position(id: LogId) -> Position {
     let leader = id.committed_leader_id();
     ((leader.term, leader.node_id), id.index)
 }
 
-/// An entry that was written somewhere.
+/// An entry that some instance has written to its log.
 struct Written {
-    /// Of it and of all before it.
+    /// The digest of this entry and all entries before it.
     digest: u64,
-    before: Option<Place>,
+    before: Option<Position>,
 }
 
-/// The time for which an instance ran.
+/// The total time for which an instance has run, without pauses and downtime.
 #[derive(Default)]
 struct Running {
     ran_ms: u64,
@@ -55,90 +55,91 @@ impl Running {
     }
 }
 
-/// What one leader has stamped.
-struct Stamper {
-    /// Log time when it began.
+/// The baseline against which one leader's timestamps are checked.
+struct ClockBaseline {
+    /// The log time before its first proposal.
     began_at_ms: u64,
-    /// For how long it had run then.
+    /// The running time of its instance when it wrote its first entry.
     ran_ms: u64,
     pauses: u64,
 }
 
-/// Knows every entry that was ever written.
+/// Remembers every entry that any instance has written, and who led when.
 #[derive(Default)]
 pub(crate) struct Leaders {
-    written: BTreeMap<Place, Written>,
-    lives: BTreeMap<Leader, Life>,
-    /// The highest leader that anything was heard of.
+    written: BTreeMap<Position, Written>,
+    boots: BTreeMap<Leader, Boot>,
+    /// The highest leader id in any vote or entry so far.
     highest: Leader,
-    /// The committed entries by index, each with the highest leader when it was first applied.
-    committed: Vec<(Leader, Place)>,
+    /// The committed entries by index, each with the value of `highest` when it was first applied.
+    committed: Vec<(Leader, Position)>,
     running: BTreeMap<InstanceId, Running>,
     pauses: BTreeMap<InstanceId, u64>,
-    /// For how long a leader's instance had run when it first wrote.
+    /// For each leader, the running time of its instance when it wrote its first entry.
     first_wrote: BTreeMap<Leader, u64>,
-    stampers: BTreeMap<Leader, Stamper>,
+    baselines: BTreeMap<Leader, ClockBaseline>,
 }
 
 impl Leaders {
-    /// An instance runs from now on, or does not.
-    pub(crate) fn runs(&mut self, who: InstanceId, runs: bool) {
+    /// Records that an instance starts or stops running.
+    pub(crate) fn set_running(&mut self, who: InstanceId, runs: bool) {
         let running = self.running.entry(who).or_default();
         running.ran_ms = running.ms();
         running.since_ms = runs.then(now_ms);
         *self.pauses.entry(who).or_default() += 1;
     }
 
-    /// Nothing is left of what was ever written.
+    /// Forgets all entries, because the cluster is bootstrapped anew. Running times are kept.
     pub(crate) fn forget(&mut self) {
         let (running, pauses) = (take(&mut self.running), take(&mut self.pauses));
         *self = Self { running, pauses, ..Self::default() };
     }
 
-    /// An instance has voted.
-    pub(crate) fn votes(&mut self, vote: Leader) {
+    /// Records the leader id in a vote.
+    pub(crate) fn on_vote(&mut self, vote: Leader) {
         self.highest = self.highest.max(vote);
     }
 
-    /// An entry goes into an instance's log. True if it is the first of its leader.
-    pub(crate) fn writes(
+    /// Checks an entry that an instance appends to its log. Returns true if it is the first entry
+    /// of a new leader.
+    pub(crate) fn on_write(
         &mut self,
-        life: Life,
+        boot: Boot,
         before: Option<LogId>,
         entry: &Entry,
     ) -> Result<bool, String> {
-        let (before, at) = (before.map(place), place(entry.log_id));
+        let (before, at) = (before.map(position), position(entry.log_id));
         let chain = before.and_then(|before| self.written.get(&before));
         let chain = fold(chain.map_or(0, |chain| chain.digest), digest(entry));
         if let Some(known) = self.written.get(&at) {
             let same = known.digest == chain;
-            return if same { Ok(false) } else { Err(format!("S14: logs match: {life:?} {at:?}")) };
+            return if same { Ok(false) } else { Err(format!("S14: logs match: {boot:?} {at:?}")) };
         }
         let (leader, _) = at;
         if before.is_some_and(|(earlier, _)| earlier > leader) {
-            return Err(format!("S14: leaders go up in a log: {life:?} {before:?} {at:?}"));
+            return Err(format!("S14: leaders go up in a log: {boot:?} {before:?} {at:?}"));
         }
         self.written.insert(at, Written { digest: chain, before });
         if leader.0 == 0 {
-            return Ok(false); // every founder writes the first entry
+            return Ok(false); // every initial member writes the bootstrap entry
         }
-        let is_new = !self.lives.contains_key(&leader);
-        let known = *self.lives.entry(leader).or_insert(life);
-        if known != life || life.0.0 != leader.1 {
-            return Err(format!("S14: one life leads: {known:?} and {life:?} as {leader:?}"));
+        let is_new = !self.boots.contains_key(&leader);
+        let known = *self.boots.entry(leader).or_insert(boot);
+        if known != boot || boot.0.0 != leader.1 {
+            return Err(format!("S14: one life leads: {known:?} and {boot:?} as {leader:?}"));
         }
         if is_new {
-            self.is_complete(leader, before)?;
+            self.check_completeness(leader, before)?;
             self.highest = self.highest.max(leader);
-            let ran = self.running.get(&life.0).map_or(0, Running::ms);
+            let ran = self.running.get(&boot.0).map_or(0, Running::ms);
             self.first_wrote.insert(leader, ran);
         }
         Ok(is_new)
     }
 
-    /// Leader completeness (raft, figure 3): all that was committed before this leader was heard
-    /// of is in its log, which ends in `last`.
-    fn is_complete(&self, leader: Leader, last: Option<Place>) -> Result<(), String> {
+    /// Checks leader completeness (the Raft paper, figure 3): the leader's log, which ends at
+    /// `last`, must contain every entry that was committed before this leader id first appeared.
+    fn check_completeness(&self, leader: Leader, last: Option<Position>) -> Result<(), String> {
         let before = self.committed.partition_point(|(highest, _)| *highest < leader);
         let Some((_, wanted)) = before.checked_sub(1).map(|last| self.committed[last]) else {
             return Ok(());
@@ -153,30 +154,31 @@ impl Leaders {
         Err(format!("S14: a leader holds what was committed: {leader:?} {last:?} lacks {wanted:?}"))
     }
 
-    /// An entry is applied for the first time.
-    pub(crate) fn commits(&mut self, id: LogId) {
-        self.committed.push((self.highest, place(id)));
+    /// Records that an entry is applied for the first time, and so is committed.
+    pub(crate) fn on_commit(&mut self, id: LogId) {
+        self.committed.push((self.highest, position(id)));
     }
 
-    /// The proposal of an entry is about to be applied to the registry.
-    pub(crate) fn stamps(
+    /// Checks the timestamp of a proposal that is about to be applied: log time must not have
+    /// advanced by more than the leader's running time.
+    pub(crate) fn check_timestamp(
         &mut self,
         id: LogId,
         proposal: &Proposal,
         registry: &Registry,
     ) -> Result<(), String> {
-        let (leader, index) = place(id);
+        let (leader, index) = position(id);
         let who = InstanceId(leader.1);
         let pauses = self.pauses.get(&who).copied().unwrap_or_default();
         let ran = self.running.get(&who).map_or(0, Running::ms);
         let first = self.first_wrote.get(&leader).copied().unwrap_or_default();
-        let stamper = self.stampers.entry(leader).or_insert_with(|| Stamper {
+        let baseline = self.baselines.entry(leader).or_insert_with(|| ClockBaseline {
             began_at_ms: registry.now().0,
             ran_ms: first,
             pauses,
         });
-        let most = stamper.began_at_ms + ran.saturating_sub(stamper.ran_ms);
-        let most = most + AHEAD_MAX_MS * (1 + pauses - stamper.pauses);
+        let most = baseline.began_at_ms + ran.saturating_sub(baseline.ran_ms);
+        let most = most + AHEAD_MAX_MS * (1 + pauses - baseline.pauses);
         if proposal.at.0 <= most.min(now_ms()) {
             return Ok(());
         }
@@ -189,24 +191,24 @@ impl Leaders {
     }
 }
 
-/// The check that one life leads under one leader id can fail: when an instance goes on in its old
-/// term after a crash, and when another one writes in its name.
+/// Tests the check that only one process leads under a leader id. It must fail if an instance
+/// continues its old term after a crash, and if another instance writes under the leader's id.
 #[test]
-fn two_lives_that_lead_under_one_id_are_found() {
+fn two_processes_under_one_leader_id_are_detected() {
     type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
     let id = |term, index| LogId::new(LeaderId::new_committed(term, 1), index);
     let entry = |term, index| Entry { log_id: id(term, index), payload: EntryPayload::Blank };
     let [first, again, other] =
-        [(1, 1), (1, 2), (2, 1)].map(|(instance, life)| (InstanceId(instance), life));
+        [(1, 1), (1, 2), (2, 1)].map(|(instance, boot)| (InstanceId(instance), boot));
     for wrong in [again, other] {
         let mut leaders = Leaders::default();
-        assert_eq!(leaders.writes(first, None, &entry(1, 1)), Ok(true), "it begins to lead");
-        assert_eq!(leaders.writes(first, Some(id(1, 1)), &entry(1, 2)), Ok(false));
-        assert_eq!(leaders.writes(other, None, &entry(1, 1)), Ok(false), "a copy");
-        let found = leaders.writes(wrong, Some(id(1, 2)), &entry(1, 3)).unwrap_err();
+        assert_eq!(leaders.on_write(first, None, &entry(1, 1)), Ok(true), "it begins to lead");
+        assert_eq!(leaders.on_write(first, Some(id(1, 1)), &entry(1, 2)), Ok(false));
+        assert_eq!(leaders.on_write(other, None, &entry(1, 1)), Ok(false), "a copy");
+        let found = leaders.on_write(wrong, Some(id(1, 2)), &entry(1, 3)).unwrap_err();
         assert!(found.starts_with("S14: one life leads"), "{found}");
         let mut leaders = Leaders::default();
-        assert_eq!(leaders.writes(first, None, &entry(1, 1)), Ok(true));
-        assert_eq!(leaders.writes(again, Some(id(1, 1)), &entry(2, 2)), Ok(true), "a new term");
+        assert_eq!(leaders.on_write(first, None, &entry(1, 1)), Ok(true));
+        assert_eq!(leaders.on_write(again, Some(id(1, 1)), &entry(2, 2)), Ok(true), "a new term");
     }
 }

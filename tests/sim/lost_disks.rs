@@ -1,10 +1,12 @@
-//! Every way in which three members can lose their disks around the founding of their cluster: at
-//! which moment, which disks, which members stay down at first, and in which order they start.
+//! Enumerates how three members can lose their disks around bootstrap: at which moment, which
+//! disks, which members stay down at first, and in which order they restart.
 //!
-//! There are never two histories, and no majority forgets what was acknowledged; the oracle sees
-//! to that. Beyond it, where fewer than two disks are lost the cluster comes back, and where it
-//! does not, each instance that runs says by name what it waits for. One whose disk was lost ends
-//! once a member knows better.
+//! The oracle checks that the cluster never has two histories, and that no quorum forgets
+//! acknowledged data. This module checks the rest:
+//!
+//! - If fewer than two disks are lost, the cluster recovers.
+//! - While it cannot recover, each running instance names the members that it waits for.
+//! - An instance whose disk was lost exits as soon as another member detects the loss.
 
 use std::{
     collections::BTreeSet,
@@ -16,47 +18,48 @@ use std::{
 use emnetchain::ids::InstanceId;
 
 use crate::{
-    chance::Chance,
-    founding::Loss,
+    bootstrap::Loss,
+    chance::TestRng,
     given_budget,
     run::{Outcome, run_case},
     world::{Event, World},
 };
 
-/// How long those that can serve may take.
+/// How long instances may take to serve, to name missing members, or to exit.
 const SERVES_MAX: Duration = Duration::from_secs(12);
 
-/// For how long those that cannot are looked at.
-const WAITS: Duration = Duration::from_secs(3);
+/// How long instances without a quorum run before the check that none of them serves.
+const NO_QUORUM_WAIT: Duration = Duration::from_secs(3);
 
-/// Between two starts.
-const APART: Duration = Duration::from_millis(300);
+/// The delay between the starts of two instances.
+const START_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Answers that clients got before the disks are lost.
-const TOLD_MIN: u64 = 6;
+/// How many answers clients must get before the disks are lost.
+const ANSWERS_MIN: u64 = 6;
 
-/// How many cases are tried when no time is given.
-const CASES_DRAWN: usize = 24;
+/// How many cases are sampled if no time budget is given.
+const CASES_SAMPLED: usize = 24;
 
-/// When everything stops.
+/// The moment at which all instances crash and the disks are lost.
 #[derive(Clone, Copy, Debug)]
 enum Moment {
-    /// Not all have been there.
-    Unfounded,
-    /// This many milliseconds after all have been started.
-    Founding(u64),
-    /// All have founded the cluster and served clients.
-    Founded,
-    /// This one stopped as soon as the founding was in its log, the others have served clients.
+    /// Before bootstrap: at least one member has never started.
+    BeforeBootstrap,
+    /// During bootstrap: this many milliseconds after all members were started.
+    DuringBootstrap(u64),
+    /// After all members have bootstrapped the cluster and served clients.
+    AfterBootstrap,
+    /// This member crashed as soon as all had the bootstrap entry. The other two have served
+    /// clients since.
     Behind(InstanceId),
 }
 
-/// One case.
+/// One combination of moment, lost disks, late members and start order.
 #[derive(Clone, Debug)]
 pub(crate) struct Case {
     moment: Moment,
     lost: BTreeSet<InstanceId>,
-    /// Those that are started last, when the others have been looked at.
+    /// The members that are started only after the other members have been checked.
     down: BTreeSet<InstanceId>,
     order: [InstanceId; 3],
 }
@@ -64,11 +67,11 @@ pub(crate) struct Case {
 const IDS: [InstanceId; 3] = [InstanceId(1), InstanceId(2), InstanceId(3)];
 
 impl Case {
-    /// All there are.
+    /// Returns all 3,840 cases.
     fn all() -> Vec<Self> {
-        let founding = [20, 60, 120, 250, 500].map(Moment::Founding);
-        let moments = [Moment::Unfounded, Moment::Founded].into_iter();
-        let moments = moments.chain(founding).chain(IDS.map(Moment::Behind));
+        let during = [20, 60, 120, 250, 500].map(Moment::DuringBootstrap);
+        let moments = [Moment::BeforeBootstrap, Moment::AfterBootstrap].into_iter();
+        let moments = moments.chain(during).chain(IDS.map(Moment::Behind));
         let subset = |bits: usize| -> BTreeSet<InstanceId> {
             (0..3).filter(|n| bits & (1 << n) != 0).map(|n| IDS[n]).collect()
         };
@@ -87,59 +90,60 @@ impl Case {
         cases
     }
 
-    /// One of them.
-    pub(crate) fn drawn(chance: &mut Chance) -> Self {
-        chance.pick(&Self::all())
+    /// Picks a random case.
+    pub(crate) fn drawn(rng: &mut TestRng) -> Self {
+        rng.pick(&Self::all())
     }
 }
 
-/// Plays a case.
+/// Runs one case.
 pub(crate) async fn play(world: &mut World, case: &Case) {
     world.oracle.note(format!("{case:?}"));
     IDS.into_iter().for_each(|id| world.create_instance(id));
-    live(world, case).await;
+    run_until_loss(world, case).await;
     for id in IDS {
         world.crash(id);
     }
     for id in &case.lost {
-        world.instances[id].disk().lose();
-        world.oracle.loses(*id, Loss::Lost);
+        world.instances[id].disk().wipe();
+        world.oracle.on_disk_lost(*id, Loss::Lost);
     }
     let holders = world.oracle.holders();
     if !holders.is_empty() {
         for id in &case.lost {
-            world.instances.get_mut(id).expect("it is there").may_end = Some("cannot be reused");
+            world.instances.get_mut(id).expect("it is there").expected_exit =
+                Some("cannot be reused");
         }
     }
     for are_down in [false, true] {
         for id in case.order.into_iter().filter(|id| case.down.contains(id) == are_down) {
             world.start(id);
-            world.pass(APART).await;
+            world.run_for(START_INTERVAL).await;
         }
-        settle(world, case, &holders).await;
+        check_running_instances(world, case, &holders).await;
         if world.oracle.failure().is_some() {
             return;
         }
     }
 }
 
-/// What happens before the disks are lost.
-async fn live(world: &mut World, case: &Case) {
+/// Runs the cluster up to the moment at which the disks are lost.
+async fn run_until_loss(world: &mut World, case: &Case) {
     match case.moment {
-        Moment::Unfounded => {
+        Moment::BeforeBootstrap => {
             let last = case.order[2];
             let first = case.order.into_iter().filter(|id| *id != last);
             for id in first.filter(|id| !case.down.contains(id)) {
                 world.start(id);
             }
-            world.pass(Duration::from_secs(1)).await;
+            world.run_for(Duration::from_secs(1)).await;
             return;
         }
-        Moment::Founding(after) => {
+        Moment::DuringBootstrap(after) => {
             case.order.into_iter().for_each(|id| world.start(id));
-            return world.pass(Duration::from_millis(after)).await;
+            return world.run_for(Duration::from_millis(after)).await;
         }
-        Moment::Founded => case.order.into_iter().for_each(|id| world.start(id)),
+        Moment::AfterBootstrap => case.order.into_iter().for_each(|id| world.start(id)),
         Moment::Behind(behind) => {
             case.order.into_iter().for_each(|id| world.start(id));
             let all_hold = |world: &World| world.oracle.holders().len() == IDS.len();
@@ -147,17 +151,17 @@ async fn live(world: &mut World, case: &Case) {
             world.crash(behind);
         }
     }
-    IDS.into_iter().for_each(|id| world.plan(1, 500, Event::Probe(id)));
-    if !world.wait_for(SERVES_MAX, |world| world.told() >= TOLD_MIN).await {
+    IDS.into_iter().for_each(|id| world.schedule(1, 500, Event::Probe(id)));
+    if !world.wait_for(SERVES_MAX, |world| world.answers_sent() >= ANSWERS_MIN).await {
         world.oracle.fail("I7: everything comes right: no client is answered".to_owned());
     }
-    world.forget_plans();
+    world.clear_schedule();
 }
 
-/// Looks at those that are up until they serve, or have said why they do not.
-async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
+/// Checks that the running instances serve if they can, and otherwise report whom they wait for.
+async fn check_running_instances(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
     let is_up = |id: &InstanceId| world.instances[id].is_running();
-    // A crash may have taken the entry that founds: that is known when the logs have been opened.
+    // A crash may have lost the bootstrap entry. That shows only once the log has been reopened.
     let mut holders = holders.clone();
     holders.retain(|id| !(is_up(id) && world.oracle.was_empty(*id)));
     let up: Vec<InstanceId> = IDS.into_iter().filter(is_up).collect();
@@ -165,23 +169,25 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
     let (lost, good): (Vec<_>, Vec<_>) = up.iter().copied().partition(|id| is_lost(id));
     let knows = good.iter().any(|id| holders.contains(id));
     let serve = if holders.is_empty() { good.len() == 3 } else { knows && good.len() > 1 };
-    let have_ended =
-        |world: &World| !knows || lost.iter().all(|id| world.instances[id].last_words().is_some());
+    let have_ended = |world: &World| {
+        !knows || lost.iter().all(|id| world.instances[id].exit_message().is_some())
+    };
     let serves = |world: &World, id: &InstanceId| world.instances[id].is_serving();
     if serve {
         let back = |world: &World| good.iter().all(|id| serves(world, id));
         if !world.wait_for(SERVES_MAX, back).await {
-            let says: Vec<_> = good.iter().map(|id| world.instances[id].says()).collect();
+            let says: Vec<_> = good.iter().map(|id| world.instances[id].status_text()).collect();
             return world.oracle.fail(format!("lost-disk: what was not lost comes back: {says:?}"));
         }
     } else {
-        world.pass(WAITS).await;
-        let named = |world: &World| IDS.iter().all(|id| names(world, *id).is_ok());
+        world.run_for(NO_QUORUM_WAIT).await;
+        let named = |world: &World| IDS.iter().all(|id| names_missing_members(world, *id).is_ok());
         if up.iter().any(|id| serves(world, id)) {
             return world.oracle.fail(format!("lost-disk: without a majority none serves: {up:?}"));
         }
         if !world.wait_for(SERVES_MAX, named).await {
-            let all: Result<(), String> = IDS.iter().try_for_each(|id| names(world, *id));
+            let all: Result<(), String> =
+                IDS.iter().try_for_each(|id| names_missing_members(world, *id));
             let why = all.err().unwrap_or_default();
             return world.oracle.fail(format!("lost-disk: what is waited for is named: {why}"));
         }
@@ -191,13 +197,13 @@ async fn settle(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) 
     }
 }
 
-/// Whether an instance, if it runs, names all the others that do not.
-fn names(world: &World, id: InstanceId) -> Result<(), String> {
+/// Checks that the status of a running instance names every member that is down.
+fn names_missing_members(world: &World, id: InstanceId) -> Result<(), String> {
     let instance = &world.instances[&id];
     if !instance.is_running() {
         return Ok(());
     }
-    let says = instance.says();
+    let says = instance.status_text();
     let away = IDS.into_iter().filter(|other| !world.instances[other].is_running());
     for other in away {
         if !says.contains(&format!("{0} (instance-{0}:1)", other.0)) {
@@ -213,21 +219,20 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
     }
 }
 
-/// Without `EMNETCHAIN_SIM_SECONDS` it draws some cases, by the seed that is given or a new one;
-/// with it, it goes through all of them as far as the time suffices. `EMNETCHAIN_SIM_CASE` plays
-/// one.
+/// Samples cases by `EMNETCHAIN_TEST_SEED`, or by a random seed. With `EMNETCHAIN_SIM_SECONDS`, it
+/// runs all cases in order until that time is up. `EMNETCHAIN_SIM_CASE` selects a single case.
 #[test]
 #[ignore = "long"]
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
     let (begun, budget) = (emnetchain::clock::now(), given_budget());
-    let mut chance = Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed));
+    let mut rng = TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed));
     let mut chosen = cases.clone();
     if let Ok(number) = std::env::var("EMNETCHAIN_SIM_CASE") {
         chosen = vec![cases[number.parse::<usize>().expect("the number of a case")].clone()];
     } else if budget.is_none() {
-        chance.shuffle(&mut chosen);
-        chosen.truncate(CASES_DRAWN);
+        rng.shuffle(&mut chosen);
+        chosen.truncate(CASES_SAMPLED);
     }
     let next = AtomicUsize::new(0);
     let work = || {

@@ -1,16 +1,20 @@
-//! A whole cluster in one thread, from a seed: the real registry, openraft, proposer, keeper and
-//! rpc code of three or five instances over a simulated network and simulated disks, with clients
-//! on all of them, while everything goes wrong that can. An oracle sees every entry that is applied
-//! and every word that is told; afterwards everything must come right by itself.
+//! The deterministic simulator (`proto-docs/internals/simulation.md`). It runs a whole cluster in
+//! one thread, from a seed: three to five instances with the real registry, openraft, cluster and
+//! session code, on a simulated network and simulated disks. Clients use all instances while faults
+//! are injected. An oracle checks every applied entry and every answer, and after the last fault
+//! the cluster must recover by itself.
 //!
-//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed, and with
-//!   `EMNETCHAIN_SIM_SECONDS=60` as many from there on as fit into that time;
-//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs as
-//!   many as fit into an hour, and with `--nocapture` prints its figures.
+//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed. With
+//!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long.
+//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs
+//!   seeds for an hour. With `--nocapture`, it prints statistics.
 //!
-//! The same seed gives the same run with the same program: tasks, timers, chance and blocking work
-//! all are of one thread. Another version of tokio or openraft may make another run of it, and so
-//! would a `select!` of ours that is not `biased`, for tokio throws dice there.
+//! To read the code, start with `run.rs` (one run), `world.rs` (the event loop) and `oracle.rs`
+//! (the safety checks).
+//!
+//! A seed always gives the same run with the same build, because tasks, timers, randomness and
+//! blocking work all belong to one thread. Another version of tokio or openraft may give another
+//! run. A `select!` in our code must be `biased`, or tokio picks its branch at random.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,13 +23,14 @@
     reason = "a test fails by panicking, and says why"
 )]
 
+mod bootstrap;
 #[path = "../support/chance.rs"]
 #[allow(dead_code, unreachable_pub, reason = "other test programs use the rest")]
 mod chance;
+mod client_stream;
 mod clients;
 mod disk;
 mod faults;
-mod founding;
 mod health;
 mod instance;
 mod late;
@@ -33,9 +38,10 @@ mod leaders;
 #[path = "../support/links.rs"]
 #[allow(unreachable_pub, reason = "other test programs use it as well")]
 mod links;
-mod liveness;
 mod log_store;
 mod lost_disks;
+mod mailbox;
+mod manual;
 mod members;
 #[path = "../model/mirror.rs"]
 mod mirror;
@@ -43,22 +49,20 @@ mod mixed;
 mod network;
 mod oracle;
 mod outages;
-mod page;
-mod people;
 mod pipe;
 mod planted;
 mod plays;
-mod post;
+mod protocol_2;
+mod recovery;
 mod restore;
 mod rooms;
 mod run;
+mod sim_client;
 #[path = "../support/sim_disk/mod.rs"]
 mod sim_disk;
-mod talkers;
 #[path = "../model/told/mod.rs"]
 mod told;
 mod trace;
-mod visit;
 mod watcher;
 mod witness;
 mod world;
@@ -72,16 +76,16 @@ use std::{
 
 use tokio::time::Instant;
 
-use chance::Chance;
-use oracle::Figures;
+use chance::TestRng;
+use oracle::Stats;
 use planted::Planted;
-use run::{Outcome, Play, run};
+use run::{Outcome, Scenario, run};
 
-/// The seeds of a default run, and the least of a long one.
+/// How many seeds the test `seeds` runs by default, and the minimum for a run from a random seed.
 const SEEDS_QUICK: u64 = 3;
 const SEEDS_LONG: u64 = 24;
 
-/// The least averages over these seeds, well below the usual ones.
+/// The minimum averages per seed. Usual runs are well above them.
 const CRASHES_PER_SEED: u64 = 1;
 const LINKS_PER_SEED: u64 = 8;
 
@@ -89,12 +93,12 @@ thread_local! {
     static BEGINNING: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Virtual time now.
+/// Returns the current virtual time.
 fn now() -> Instant {
     Instant::from_std(emnetchain::clock::now())
 }
 
-/// Virtual time begins here.
+/// Marks the start of a run, from which [`now_ms`] counts.
 fn begin_time() {
     BEGINNING.set(Some(now()));
 }
@@ -105,7 +109,7 @@ fn now_ms() -> u64 {
     u64::try_from((now() - beginning).as_millis()).expect("runs are short")
 }
 
-/// How long to try seeds, if it is given.
+/// Returns the time budget in `EMNETCHAIN_SIM_SECONDS`, if that is set.
 fn given_budget() -> Option<Duration> {
     let seconds = std::env::var("EMNETCHAIN_SIM_SECONDS").ok()?;
     Some(Duration::from_secs(seconds.parse().expect("a number of seconds")))
@@ -121,11 +125,12 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
     }
 }
 
-/// Fixed seeds, so that the amount of work asserted is the same on every machine and in every run.
+/// Runs the random scenario. By default the seeds are fixed, so that the asserted numbers of
+/// crashes and links are the same on every machine.
 #[test]
 #[ignore = "slow"]
 fn seeds() {
-    match (Chance::given_seed(), given_budget()) {
+    match (TestRng::given_seed(), given_budget()) {
         (Some(seed), None) => drop(run_seeds(seed, 1, Duration::ZERO)),
         (seed, Some(budget)) => explore(seed, budget),
         (None, None) => assert_coverage(&run_seeds(1, SEEDS_QUICK, Duration::ZERO), SEEDS_QUICK),
@@ -135,16 +140,16 @@ fn seeds() {
 #[test]
 #[ignore = "long"]
 fn random_runs() {
-    explore(Chance::given_seed(), Duration::ZERO);
+    explore(TestRng::given_seed(), Duration::ZERO);
 }
 
 fn explore(first: Option<u64>, budget: Duration) {
-    let first = first.unwrap_or_else(Chance::any_seed);
+    let first = first.unwrap_or_else(TestRng::any_seed);
     assert_coverage(&run_seeds(first, SEEDS_LONG, budget), SEEDS_LONG);
 }
 
 /// Fails if the runs did too little for their success to mean anything.
-fn assert_coverage(all: &[Figures], seeds: u64) {
+fn assert_coverage(all: &[Stats], seeds: u64) {
     assert!(all.len() as u64 >= seeds, "only {} seeds", all.len());
     let crashes: u64 = all.iter().map(|it| it.crashes).sum();
     let links: u64 = all.iter().map(|it| it.links).sum();
@@ -153,7 +158,7 @@ fn assert_coverage(all: &[Figures], seeds: u64) {
 }
 
 /// Runs `count` seeds from `first` on, however long that takes, and more while the budget lasts.
-fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
+fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
     let begun = emnetchain::clock::now();
     let next = AtomicU64::new(0);
     let failed = AtomicBool::new(false);
@@ -165,22 +170,22 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
                 break;
             }
             let seed = first.wrapping_add(number);
-            let outcome = run(seed, Play::Wild, Planted::Nothing);
+            let outcome = run(seed, Scenario::Wild, Planted::Nothing);
             failed.fetch_or(outcome.failure.is_some(), Ordering::Relaxed);
             assert_passes(seed, &outcome);
-            all.push(outcome.figures);
+            all.push(outcome.stats);
         }
         all
     };
     let workers = thread::available_parallelism().map_or(1, usize::from);
-    let all: Vec<Figures> = thread::scope(|scope| {
+    let all: Vec<Stats> = thread::scope(|scope| {
         let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
         let finished = workers.into_iter().map(|worker| worker.join());
         finished
-            .flat_map(|figures| figures.unwrap_or_else(|why| std::panic::resume_unwind(why)))
+            .flat_map(|stats| stats.unwrap_or_else(|why| std::panic::resume_unwind(why)))
             .collect()
     });
-    let sum = |of: fn(&Figures) -> u64| all.iter().map(of).sum::<u64>();
+    let sum = |of: fn(&Stats) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
         "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
          {} disk faults, {} elections, {} snapshots, {} entries, {} links, {} messages",
@@ -199,133 +204,134 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Figures> {
     all
 }
 
-/// openraft would let a leader go on in its old term. What its disk lost, others may have, and the
-/// next entries would bear the same numbers.
+/// openraft would let a restarted leader continue its old term. Followers may have entries that the
+/// leader's disk has lost, and its next entries would reuse their log ids.
 #[test]
 #[ignore = "long"]
-fn a_leader_that_comes_back_is_elected_again() {
-    assert_plays(Play::LeaderComesBack, 0..2);
+fn a_restarted_leader_does_not_continue_its_term() {
+    assert_scenario_passes(Scenario::LeaderComesBack, 0..2);
 }
 
-/// Plays some seeds of a play.
-fn assert_plays(play: Play, seeds: std::ops::Range<u64>) {
+/// Runs a scenario with each of these seeds, and asserts that it passes.
+fn assert_scenario_passes(scenario: Scenario, seeds: std::ops::Range<u64>) {
     for seed in seeds {
-        let outcome = run(seed, play, Planted::Nothing);
+        let outcome = run(seed, scenario, Planted::Nothing);
         assert!(outcome.failure.is_none(), "seed {seed}: {}\n{:?}", outcome.trace, outcome.failure);
-        eprintln!("{play:?}, seed {seed}: {:?}", outcome.figures);
+        eprintln!("{scenario:?}, seed {seed}: {:?}", outcome.stats);
     }
 }
 
-/// At 100 ms a sync, no instance of version 0.2.0 was ever elected.
+/// Regression test: with syncs of 100 ms, version 0.2.0 never elected a leader.
 #[test]
 #[ignore = "long"]
 fn slow_disks_elect() {
-    assert_plays(Play::SlowDisks, 0..6);
+    assert_scenario_passes(Scenario::SlowDisks, 0..6);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_leader_on_another_continent_is_replaced_and_the_next_one_stays() {
-    assert_plays(Play::FarApart, 0..2);
+    assert_scenario_passes(Scenario::FarApart, 0..2);
 }
 
 #[test]
 #[ignore = "long"]
 fn an_older_copy_is_refused_before_it_votes() {
-    assert_plays(Play::OlderCopy, 0..4);
+    assert_scenario_passes(Scenario::OlderCopy, 0..4);
 }
 
 #[test]
-fn a_list_that_names_a_stranger_is_refused() {
-    assert_plays(Play::Stranger, 0..2);
+fn a_member_list_with_a_foreign_instance_is_refused() {
+    assert_scenario_passes(Scenario::Stranger, 0..2);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_replica_that_differs_leaves_service() {
-    assert_plays(Play::Damaged, 0..3);
+    assert_scenario_passes(Scenario::Damaged, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_leader_that_no_majority_reaches_is_replaced() {
-    assert_plays(Play::LeaderCutOff, 0..3);
+    assert_scenario_passes(Scenario::LeaderCutOff, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_leader_whose_disk_hangs_makes_way() {
-    assert_plays(Play::LeaderHangs, 0..2);
+fn a_leader_whose_disk_hangs_is_replaced_and_exits() {
+    assert_scenario_passes(Scenario::LeaderHangs, 0..2);
 }
 
 #[test]
-fn the_leadership_goes_to_a_voter_that_is_there() {
-    assert_plays(Play::HandsOver, 0..3);
+fn leadership_is_transferred_only_to_a_live_voter() {
+    assert_scenario_passes(Scenario::HandsOver, 0..3);
 }
 
-/// The older copy itself is noticed only if a member that knows better is up.
+/// A rolled-back disk is detected only if a member that knows its later state is running. Here none
+/// is, so the histories diverge, and the former leader must notice that when it returns.
 #[test]
-fn one_whose_applied_entries_were_replaced_elsewhere_ends() {
-    assert_plays(Play::Forgotten, 0..4);
+fn an_instance_exits_if_its_applied_entries_were_replaced() {
+    assert_scenario_passes(Scenario::Forgotten, 0..4);
 }
 
 #[test]
 #[ignore = "long"]
-fn those_that_were_given_up_serve_again() {
-    assert_plays(Play::GivenUp, 0..2);
+fn followers_that_were_presumed_dead_serve_again() {
+    assert_scenario_passes(Scenario::GivenUp, 0..2);
 }
 
 #[test]
 fn a_member_that_moves_is_reached() {
-    assert_plays(Play::Moves, 0..3);
+    assert_scenario_passes(Scenario::Moves, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
-    assert_plays(Play::LateRequest, 0..6);
+    assert_scenario_passes(Scenario::LateRequest, 0..6);
 }
 
 #[test]
 fn an_outage_changes_no_order_host_or_membership() {
-    let seed = Chance::given_seed().unwrap_or_default();
-    assert_plays(Play::Outages, seed..seed + 1);
+    let seed = TestRng::given_seed().unwrap_or_default();
+    assert_scenario_passes(Scenario::Outages, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
 fn many_outages_change_no_order_host_or_membership() {
-    assert_plays(Play::Outages, 1..12);
+    assert_scenario_passes(Scenario::Outages, 1..12);
 }
 
 #[test]
 #[ignore = "slow"]
 fn the_state_of_a_room_outlasts_leaders_and_hosts() {
-    let seed = Chance::given_seed().unwrap_or_default();
-    assert_plays(Play::Rooms, seed..seed + 1);
+    let seed = TestRng::given_seed().unwrap_or_default();
+    assert_scenario_passes(Scenario::Rooms, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
 fn the_states_of_many_rooms_outlast_leaders_and_hosts() {
-    assert_plays(Play::Rooms, 1..12);
+    assert_scenario_passes(Scenario::Rooms, 1..12);
 }
 
 #[test]
 #[ignore = "long"]
 fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
-    assert_plays(Play::Restore, 0..1);
+    assert_scenario_passes(Scenario::Restore, 0..1);
 }
 
 #[test]
 #[ignore = "long"]
 fn two_versions_run_side_by_side_and_the_rules_are_raised() {
-    assert_plays(Play::Mixed, 0..3);
+    assert_scenario_passes(Scenario::Mixed, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_seed_is_one_run() {
-    let [first, second] = [(); 2].map(|()| run(1, Play::Wild, Planted::Nothing));
+fn the_same_seed_gives_the_same_run() {
+    let [first, second] = [(); 2].map(|()| run(1, Scenario::Wild, Planted::Nothing));
     assert_eq!(first.digest, second.digest, "{}\n{}", first.trace, second.trace);
 }

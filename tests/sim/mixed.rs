@@ -1,5 +1,5 @@
-//! Instances of two versions of the program side by side, while everything goes wrong: before,
-//! during and after the raise of the rules.
+//! The upgrade scenario (U): instances of two releases run side by side under random faults,
+//! before, during and after the rules version is raised.
 
 use std::time::Duration;
 
@@ -7,14 +7,15 @@ use emnetchain::{cluster::change::Change, ids::InstanceId, registry::Rules};
 
 use crate::{faults::Fault, world::World};
 
-/// How long an older program may take to end behind the raise.
+/// How long the upgrade may take without faults, and how long an outdated instance may take to
+/// exit.
 const ENDS_MAX: Duration = Duration::from_secs(25);
 
-/// How often the operator asks for the raise while things go wrong.
+/// How many times the operator requests the upgrade while faults continue.
 const ASKS_MAX: u64 = 15;
 
 impl World {
-    /// Restarts an instance with a program that knows no newer rules than these.
+    /// Restarts an instance with a release that supports rules versions up to `newest`.
     fn install(&mut self, id: InstanceId, newest: Option<Rules>) {
         self.crash(id);
         self.instances.get_mut(&id).expect("it is there").install(newest);
@@ -26,23 +27,23 @@ impl World {
     }
 }
 
-/// Plays it.
+/// Replaces the release of one instance after another, and then raises the rules version.
 pub(crate) async fn play(world: &mut World) {
     let some_time = |world: &mut World, least, most| {
-        let time = world.chance.between(least, most);
+        let time = world.rng.between(least, most);
         Duration::from_millis(time)
     };
     let before = some_time(world, 4_000, 8_000);
-    world.pass(before).await;
+    world.run_for(before).await;
     let mut ids = world.ids();
-    world.chance.shuffle(&mut ids);
+    world.rng.shuffle(&mut ids);
     for id in ids {
-        world.ask_for(Change::Upgrade);
+        world.request_change(Change::Upgrade);
         world.install(id, None);
         let pause = some_time(world, 300, 2_500);
-        world.pass(pause).await;
+        world.run_for(pause).await;
     }
-    // Those that have come meanwhile as well.
+    // Also upgrade the instances that were added meanwhile.
     world.shared.newest = None;
     for id in world.ids() {
         if world.instances[&id].newest.is_some() {
@@ -50,14 +51,14 @@ pub(crate) async fn play(world: &mut World) {
         }
     }
     for _ in 0..ASKS_MAX {
-        world.ask_for(Change::Upgrade);
-        world.pass(Duration::from_secs(1)).await;
+        world.request_change(Change::Upgrade);
+        world.run_for(Duration::from_secs(1)).await;
     }
     if world.rules() < Rules::NEWEST {
-        // Some fault was in the way all the time.
+        // Faults have blocked every attempt.
         world.heal_all();
-        world.pass(Duration::from_secs(5)).await;
-        world.ask_for(Change::Upgrade);
+        world.run_for(Duration::from_secs(5)).await;
+        world.request_change(Change::Upgrade);
         let raised = |world: &World| world.rules() == Rules::NEWEST;
         if !world.wait_for(ENDS_MAX, raised).await {
             return world
@@ -68,18 +69,18 @@ pub(crate) async fn play(world: &mut World) {
     an_older_program_ends(world).await;
 }
 
-/// An older program is started where the newer rules are in force.
+/// Checks that an old release exits when it is started in a cluster that uses newer rules.
 async fn an_older_program_ends(world: &mut World) {
     let members = world.oracle.members().all();
     let members: Vec<_> = members.into_iter().filter(|id| !world.spared.contains(id)).collect();
     let Some(id) = members.first().copied() else { return };
-    world.instances.get_mut(&id).expect("it is there").may_end =
+    world.instances.get_mut(&id).expect("it is there").expected_exit =
         Some("install a newer EMNetChain here");
     world.install(id, Some(Rules::FIRST));
-    let over = |world: &World| world.instances[&id].last_words().is_some();
+    let over = |world: &World| world.instances[&id].exit_message().is_some();
     if !world.wait_for(ENDS_MAX, over).await {
         return world.oracle.fail(format!("U: an older program ends behind a raise: {id:?}"));
     }
     world.install(id, None);
-    world.pass(Duration::from_secs(3)).await;
+    world.run_for(Duration::from_secs(3)).await;
 }

@@ -1,5 +1,6 @@
-//! The network between the instances: every direction of every pair has its delay and can be cut;
-//! connections can be reset. Listeners are registered here, so an instance that is down refuses.
+//! The simulated network between the instances. Each direction between two instances, called a
+//! *route*, has its own delay and can be cut. Connections can be reset, and a connection to an
+//! instance that is down is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,25 +18,25 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     now,
     pipe::{End, Pipe},
     planted::Planted,
 };
 
-/// How long a connection may take to be opened.
+/// The timeout for opening a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
-/// How often a way that is cut is tried again.
+/// The interval at which a connection attempt is retried while its route is cut.
 const TRY_EVERY: Duration = Duration::from_millis(100);
 
-/// A way on which bytes take no longer is a good one.
+/// A route counts as healthy if its delay is at most this long.
 const GOOD_MS: u64 = 30;
 
-/// From one instance to another.
-pub(crate) type Way = (InstanceId, InstanceId);
+/// One direction between two instances: the sender, then the receiver.
+pub(crate) type Route = (InstanceId, InstanceId);
 
-/// A connection that was opened to an instance, and by which one.
+/// An accepted connection, and the instance that opened it.
 pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 
 /// The network; clones share it.
@@ -43,31 +44,31 @@ pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 pub(crate) struct Network(Arc<Mutex<State>>);
 
 struct State {
-    chance: Chance,
-    delays: BTreeMap<Way, (u64, u64)>,
-    cut: BTreeSet<Way>,
+    rng: TestRng,
+    delays: BTreeMap<Route, (u64, u64)>,
+    cut: BTreeSet<Route>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
-    /// Where the instances listen that have moved.
+    /// The new addresses of the instances that have moved.
     addresses: BTreeMap<InstanceId, String>,
     planted: Planted,
-    connections: Vec<(Way, Weak<Pipe>, Weak<Pipe>)>,
+    connections: Vec<(Route, Weak<Pipe>, Weak<Pipe>)>,
 }
 
 impl State {
-    /// How long bytes take on a way, in whole milliseconds as tokio's timers count.
-    fn delay(&mut self, way: Way) -> Duration {
-        let (least, most) = self.delays.get(&way).copied().unwrap_or((1, 3));
-        Duration::from_millis(self.chance.between(least, most))
+    /// Draws a delay for a route, in whole milliseconds, which is the resolution of tokio's timers.
+    fn delay(&mut self, route: Route) -> Duration {
+        let (least, most) = self.delays.get(&route).copied().unwrap_or((1, 3));
+        Duration::from_millis(self.rng.between(least, most))
     }
 
-    /// The pipes of a way in either role, with whether bytes go from the connecting side.
-    fn pipes(&mut self, way: Way) -> Vec<Arc<Pipe>> {
+    /// Returns the pipes that carry bytes along a route, whichever side opened their connection.
+    fn pipes(&mut self, route: Route) -> Vec<Arc<Pipe>> {
         self.connections
             .retain(|(_, there, back)| there.strong_count() > 0 || back.strong_count() > 0);
         let pipes = self.connections.iter().filter_map(|((from, to), there, back)| {
-            if (*from, *to) == way {
+            if (*from, *to) == route {
                 there.upgrade()
-            } else if (*to, *from) == way {
+            } else if (*to, *from) == route {
                 back.upgrade()
             } else {
                 None
@@ -78,12 +79,12 @@ impl State {
 }
 
 impl Network {
-    /// A network whose delays follow from a seed.
-    pub(crate) fn new(chance: Chance, planted: Planted) -> Self {
+    /// Creates a network that draws its delays from `rng`.
+    pub(crate) fn new(rng: TestRng, planted: Planted) -> Self {
         let (delays, cut, listeners) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
         let (addresses, connections) = (BTreeMap::new(), vec![]);
         Self(Arc::new(Mutex::new(State {
-            chance,
+            rng,
             delays,
             cut,
             listeners,
@@ -93,7 +94,7 @@ impl Network {
         })))
     }
 
-    /// An instance listens at another address from its next start on.
+    /// Moves an instance to another address. Connections to any other address of it are refused.
     pub(crate) fn move_to(&self, at: InstanceId, address: &str) {
         self.lock().addresses.insert(at, address.to_owned());
     }
@@ -102,21 +103,21 @@ impl Network {
         self.0.lock().unwrap()
     }
 
-    /// How `from` reaches the others.
+    /// Returns the transport by which the instance `from` connects to other instances.
     pub(crate) fn transport(&self, from: InstanceId) -> Arc<dyn Transport> {
         let first_addresses = Mutex::default();
-        Arc::new(Reach { network: self.clone(), from, first_addresses })
+        Arc::new(SimTransport { network: self.clone(), from, first_addresses })
     }
 
-    /// An instance listens; what listened in its place before does not any more.
+    /// Registers an instance's listener, which replaces its previous listener.
     pub(crate) fn listen(&self, at: InstanceId) -> mpsc::UnboundedReceiver<Incoming> {
         let (sender, incoming) = mpsc::unbounded_channel();
         self.lock().listeners.insert(at, sender);
         incoming
     }
 
-    /// An instance is gone: its connections break and it no longer listens.
-    pub(crate) fn silence(&self, at: InstanceId) {
+    /// Resets all connections of a crashed instance, and removes its listener.
+    pub(crate) fn disconnect(&self, at: InstanceId) {
         let mut state = self.lock();
         state.listeners.remove(&at);
         state.connections.retain(|((from, to), there, back)| {
@@ -128,44 +129,44 @@ impl Network {
     }
 
     /// Breaks every connection between two instances.
-    pub(crate) fn reset(&self, (a, b): Way) {
+    pub(crate) fn reset(&self, (a, b): Route) {
         let mut state = self.lock();
         let pipes = [state.pipes((a, b)), state.pipes((b, a))].concat();
         pipes.iter().for_each(|pipe| pipe.reset());
     }
 
-    /// Cuts a way, or heals it.
-    pub(crate) fn set_cut(&self, way: Way, cut: bool) {
+    /// Cuts a route, or heals it.
+    pub(crate) fn set_cut(&self, route: Route, cut: bool) {
         let mut state = self.lock();
-        let changed = if cut { state.cut.insert(way) } else { state.cut.remove(&way) };
+        let changed = if cut { state.cut.insert(route) } else { state.cut.remove(&route) };
         if changed {
-            state.pipes(way).iter().for_each(|pipe| pipe.set_cut(cut));
+            state.pipes(route).iter().for_each(|pipe| pipe.set_cut(cut));
         }
     }
 
-    /// Whether nothing arrives on a way.
-    pub(crate) fn is_cut(&self, way: Way) -> bool {
-        self.lock().cut.contains(&way)
+    /// Whether a route is cut.
+    pub(crate) fn is_cut(&self, route: Route) -> bool {
+        self.lock().cut.contains(&route)
     }
 
-    /// Whether bytes arrive on a way, and soon.
-    pub(crate) fn is_good(&self, way: Way) -> bool {
+    /// Whether a route is healthy: neither cut nor slow.
+    pub(crate) fn is_good(&self, route: Route) -> bool {
         let state = self.lock();
-        let most = state.delays.get(&way).map_or(0, |(_, most)| *most);
-        !state.cut.contains(&way) && most <= GOOD_MS
+        let most = state.delays.get(&route).map_or(0, |(_, most)| *most);
+        !state.cut.contains(&route) && most <= GOOD_MS
     }
 
-    /// From now on bytes take this number of milliseconds on a way.
-    pub(crate) fn set_delay(&self, way: Way, least: u64, most: u64) {
+    /// Sets the range of a route's delay, in milliseconds.
+    pub(crate) fn set_delay(&self, route: Route, least: u64, most: u64) {
         let mut state = self.lock();
-        state.delays.insert(way, (least, most));
-        for pipe in state.pipes(way) {
-            let delay = state.delay(way);
+        state.delays.insert(route, (least, most));
+        for pipe in state.pipes(route) {
+            let delay = state.delay(route);
             pipe.set_delay(delay);
         }
     }
 
-    async fn connect(self, (from, to): Way, address: String) -> io::Result<End> {
+    async fn connect(self, (from, to): Route, address: String) -> io::Result<End> {
         let deadline = now() + CONNECT_MAX;
         loop {
             let pause = {
@@ -198,15 +199,15 @@ impl Network {
     }
 }
 
-/// How one instance reaches the others.
-struct Reach {
+/// One instance's access to the network.
+struct SimTransport {
     network: Network,
     from: InstanceId,
-    /// Where each of the others was first said to be.
+    /// The first address that was dialled for each member, for [`Planted::OldAddressKept`].
     first_addresses: Mutex<BTreeMap<InstanceId, String>>,
 }
 
-impl Transport for Reach {
+impl Transport for SimTransport {
     fn connect(
         &self,
         target: InstanceId,

@@ -1,4 +1,5 @@
-//! R4 across a restore: all instances are lost, and a new cluster grows from an older backup.
+//! The restore scenario (R4): all instances are lost, and a new cluster is built from an older
+//! backup. The watcher must be told of the restore, and must rebuild the new registry.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -8,22 +9,23 @@ use tempfile::TempDir;
 use crate::{
     disk::ROOT,
     outages::{Node, Room},
-    people::Person,
+    sim_client::SimClient,
     world::World,
 };
 
-/// The probing clients write enough for a snapshot in this time.
+/// The probers write enough entries for a snapshot in this time.
 const SNAPSHOT_MS: u64 = 10_000;
 
-const HEIR: InstanceId = InstanceId(4);
+/// The instance that is restored from the backup.
+const RESTORED: InstanceId = InstanceId(4);
 
 fn member(id: InstanceId) -> Member {
     Member::at(format!("instance-{}:1", id.0))
 }
 
 async fn join(number: usize, room: &mut Room, world: &mut World) {
-    room.nodes.push(Node::new(Person::talker(number)));
-    room.pass(world, SNAPSHOT_MS).await;
+    room.nodes.push(Node::new(SimClient::new_v2(number)));
+    room.run_for_ms(world, SNAPSHOT_MS).await;
 }
 
 fn copy_onto(disk: &dyn storage::Disk, from: &Path, to: &Path) {
@@ -40,18 +42,19 @@ fn copy_onto(disk: &dyn storage::Disk, from: &Path, to: &Path) {
     disk.sync_dir(to).unwrap();
 }
 
-/// The real command works on real files only.
+/// Restores a backup and starts the new instance. The production code restores only to real files,
+/// so the result is copied from a temporary directory onto the simulated disk.
 fn restore(backup: &[u8], world: &mut World) {
     let dir = TempDir::new().unwrap();
     let [file, data] = ["backup", "data"].map(|name| dir.path().join(name));
     fs::write(&file, backup).unwrap();
-    let restored = storage::restore(&file, &data, HEIR, member(HEIR)).unwrap();
+    let restored = storage::restore(&file, &data, RESTORED, member(RESTORED)).unwrap();
     world.shared.cluster = restored.identity.cluster;
-    world.shared.members = BTreeMap::from([(HEIR, member(HEIR))]);
-    world.oracle.restores();
-    world.create_instance(HEIR);
-    copy_onto(&*world.instances[&HEIR].disk().open().1, &data, Path::new(ROOT));
-    world.start(HEIR);
+    world.shared.members = BTreeMap::from([(RESTORED, member(RESTORED))]);
+    world.oracle.on_restore();
+    world.create_instance(RESTORED);
+    copy_onto(&*world.instances[&RESTORED].disk().open().1, &data, Path::new(ROOT));
+    world.start(RESTORED);
 }
 
 pub(crate) async fn play(world: &mut World) {
@@ -62,17 +65,17 @@ pub(crate) async fn play(world: &mut World) {
     join(1, &mut room, world).await;
     join(3, &mut room, world).await;
     let backup = world.instances[&InstanceId(1)].disk().newest_snapshot();
-    // The watcher learns of a member that the backup lacks. It does not return, nor does one that
-    // the backup has.
+    // The watcher learns of a member that the backup lacks (2). Neither that member nor one member
+    // of the backup (3) returns after the restore.
     join(2, &mut room, world).await;
     room.nodes.truncate(1);
     world.ids().into_iter().for_each(|id| _ = world.crash(id));
     restore(&backup, world);
 
-    world.wait_for(Duration::from_secs(10), |world| world.instances[&HEIR].is_serving()).await;
+    world.wait_for(Duration::from_secs(10), |world| world.instances[&RESTORED].is_serving()).await;
     for number in [4, 5] {
         let instance = world.add_instance();
-        world.instances[&HEIR].spawn(|cluster| async move {
+        world.instances[&RESTORED].spawn(|cluster| async move {
             cluster.change(Change::Add { instance, member: member(instance) }).await.unwrap();
         });
         join(number, &mut room, world).await;

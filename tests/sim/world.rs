@@ -1,5 +1,5 @@
-//! Everything outside the instances: clients, their connections, and an agenda of what happens
-//! when.
+//! The simulator's event loop. The [`World`] owns the instances, the network, the clients and a
+//! schedule of future events. Other modules add the methods that handle those events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,21 +11,21 @@ use emnetchain::ids::{Endpoint, InstanceId, Part};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    chance::Chance,
+    chance::TestRng,
     disk::Disk,
     faults::Fault,
     health::Health,
     instance::{Instance, Shared},
     links::Links,
+    mailbox::{Mailbox, Notice},
     now,
     oracle::Oracle,
     outages::Inbox,
-    people::{Ask, Connection, Person},
     planted::Planted,
-    post::{Letter, Post},
+    sim_client::{Connection, Request, SimClient},
 };
 
-/// What happens.
+/// An event that can be scheduled.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A connection of a client breaks.
@@ -33,124 +33,126 @@ pub(crate) enum Event {
     /// The operator changes the members.
     ChangeMembers,
     /// A client dies.
-    Die,
-    /// Something goes wrong between or under the instances.
+    KillClient,
+    /// A random fault hits an instance, a disk or the network.
     Fault,
     /// A client closes its sending side.
     HalfClose(u64),
-    /// What went wrong goes right again.
+    /// A fault ends.
     Heal(Fault),
-    /// A client connects and asks.
-    Knock(usize, Ask),
-    /// A new client comes.
+    /// A client connects, and sends or retries a request.
+    SendRequest(usize, Request),
+    /// A new client arrives.
     Join,
-    /// It is looked whether those that are well serve.
-    Look,
+    /// L3 is checked: a healthy quorum must serve.
+    CheckLiveness,
     /// A client finds its connection gone.
-    Lose(u64),
-    /// A client misses the partner that a socket of it was told.
-    Miss(usize, Part, Endpoint),
-    /// The client that looks after an instance asks something.
+    ConnectionLost(u64),
+    /// A client notices that the partner of one of its sockets does not answer.
+    PartnerLost(usize, Part, Endpoint),
+    /// This instance's prober sends its next request.
     Probe(InstanceId),
-    /// An instance that was removed is stopped.
+    /// Instances that were removed from the cluster may be stopped.
     Retire,
-    /// A client looks whether it still waits for something that no one works on.
-    Review(usize),
-    /// Some are spared for a while.
+    /// A client checks its links, and whether it has waited too long for a repair.
+    CheckLinks(usize),
+    /// A new quorum is chosen to be spared from faults.
     Spare,
-    /// An instance that has sent its clients away stops.
+    /// A drained instance stops.
     Stop(InstanceId),
 }
 
-/// Everything outside the instances.
+/// The whole simulation: the instances, and everything around them.
 pub(crate) struct World {
-    pub(crate) chance: Chance,
+    pub(crate) rng: TestRng,
     pub(crate) oracle: Arc<Oracle>,
     pub(crate) instances: BTreeMap<InstanceId, Instance>,
     pub(crate) network: crate::network::Network,
     pub(crate) health: Health,
-    /// Those that found the cluster.
-    pub(crate) founders: BTreeSet<InstanceId>,
-    /// Those that nothing happens to at present.
+    /// The instances that bootstrap the cluster.
+    pub(crate) initial_members: BTreeSet<InstanceId>,
+    /// The instances that are currently spared from faults.
     pub(crate) spared: BTreeSet<InstanceId>,
-    /// What a new instance is given.
+    /// The settings for new instances.
     pub(crate) shared: Shared,
-    pub(crate) people: Vec<Person>,
-    /// What those of them that speak protocol 2 said and were told.
+    pub(crate) clients: Vec<SimClient>,
+    /// Checks the messages that the protocol 2 clients send and receive.
     pub(crate) links: Links,
-    /// Whether the two sides of a gap may ask with a common id. It pairs them, with anything that
-    /// stands between them by now, so the chain need not become one path then.
+    /// Whether the two sides of a gap may use the same repair id. That pairs them regardless of any
+    /// clients between them by then, so such a run does not require one path in the end.
     pub(crate) has_common_ids: bool,
-    /// Whether faults, deaths and newcomers go on.
-    pub(crate) is_wild: bool,
-    post: Post,
+    /// Whether random faults, deaths of clients and new clients still occur.
+    pub(crate) injects_faults: bool,
+    mailbox: Mailbox,
     pub(crate) connections: BTreeMap<u64, Connection>,
-    /// The connections that a play handles itself.
+    /// The connections that a scenario reads itself.
     pub(crate) inboxes: BTreeMap<u64, Inbox>,
-    agenda: BTreeMap<(Instant, u64), Event>,
+    scheduled: BTreeMap<(Instant, u64), Event>,
+    /// A counter that gives unique numbers to events, connections and requests.
     pub(crate) events: u64,
 }
 
 impl World {
-    /// A world whose founders have just been started, and in which everything goes wrong.
-    pub(crate) fn new(chance: Chance, shared: Shared) -> Self {
-        let mut world = Self::quiet(chance, shared);
-        world.is_wild = true;
-        for id in world.founders.clone() {
+    /// Creates a world whose initial members have just started, with random faults and clients.
+    pub(crate) fn new(rng: TestRng, shared: Shared) -> Self {
+        let mut world = Self::empty(rng, shared);
+        world.injects_faults = true;
+        for id in world.initial_members.clone() {
             world.start_instance(id);
         }
-        let events = [Event::Fault, Event::Die, Event::Join, Event::Break, Event::ChangeMembers];
-        for event in events.into_iter().chain([Event::Retire, Event::Look, Event::Spare]) {
-            world.plan(2_000, 5_000, event);
+        let events =
+            [Event::Fault, Event::KillClient, Event::Join, Event::Break, Event::ChangeMembers];
+        for event in events.into_iter().chain([Event::Retire, Event::CheckLiveness, Event::Spare]) {
+            world.schedule(2_000, 5_000, event);
         }
         world
     }
 
-    /// A world whose founders have just been started, and in which nothing goes wrong.
-    pub(crate) fn calm(chance: Chance, shared: Shared) -> Self {
-        let mut world = Self::quiet(chance, shared);
-        for id in world.founders.clone() {
+    /// Creates a world whose initial members have just started, with only their probers as clients.
+    pub(crate) fn without_faults(rng: TestRng, shared: Shared) -> Self {
+        let mut world = Self::empty(rng, shared);
+        for id in world.initial_members.clone() {
             world.start_instance(id);
         }
         world
     }
 
-    /// A world in which nothing happens by itself, and no instance exists yet.
-    pub(crate) fn quiet(mut chance: Chance, shared: Shared) -> Self {
-        let has_common_ids = chance.percent(40);
-        let founders: BTreeSet<_> = shared.members.keys().copied().collect();
+    /// Creates a world without instances or scheduled events.
+    pub(crate) fn empty(mut rng: TestRng, shared: Shared) -> Self {
+        let has_common_ids = rng.percent(40);
+        let initial_members: BTreeSet<_> = shared.members.keys().copied().collect();
         Self {
-            chance,
+            rng,
             oracle: Arc::clone(&shared.oracle),
             instances: BTreeMap::new(),
             network: shared.network.clone(),
             health: Health::default(),
-            founders,
+            initial_members,
             spared: BTreeSet::new(),
-            people: Vec::new(),
+            clients: Vec::new(),
             links: Links::default(),
             has_common_ids,
-            is_wild: false,
-            post: shared.post.clone(),
+            injects_faults: false,
+            mailbox: shared.mailbox.clone(),
             shared,
             connections: BTreeMap::new(),
             inboxes: BTreeMap::new(),
-            agenda: BTreeMap::new(),
+            scheduled: BTreeMap::new(),
             events: 0,
         }
     }
 
-    /// An instance begins to exist, and is started.
+    /// Creates and starts an instance and its prober.
     fn start_instance(&mut self, id: InstanceId) {
         self.create_instance(id);
         self.start(id);
-        self.plan(500, 1_000, Event::Probe(id));
+        self.schedule(500, 1_000, Event::Probe(id));
     }
 
-    /// An instance exists from now on, with an empty disk.
+    /// Creates an instance with an empty disk, without starting it.
     pub(crate) fn create_instance(&mut self, id: InstanceId) {
-        let disk = Disk::new(self.chance.fork(), self.shared.planted);
-        self.oracle.knows(id, &disk);
+        let disk = Disk::new(self.rng.fork(), self.shared.planted);
+        self.oracle.register_disk(id, &disk);
         self.instances.insert(id, Instance::new(id, disk, self.shared.clone()));
     }
 
@@ -165,17 +167,17 @@ impl World {
         self.instances.get_mut(&id).expect("it is one of them").start();
     }
 
-    /// How many answers clients were given.
-    pub(crate) fn told(&self) -> u64 {
+    /// Returns how many effects, such as answers, the instances have passed to client sessions.
+    pub(crate) fn answers_sent(&self) -> u64 {
         self.oracle.count(|_| {}).told
     }
 
-    /// Nothing happens any more that was planned.
-    pub(crate) fn forget_plans(&mut self) {
-        self.agenda.clear();
+    /// Cancels all scheduled events.
+    pub(crate) fn clear_schedule(&mut self) {
+        self.scheduled.clear();
     }
 
-    /// Another instance, under a number that none ever had.
+    /// Creates and starts an instance with an id that was never used.
     pub(crate) fn add_instance(&mut self) -> InstanceId {
         let last = self.instances.keys().last().expect("there are some");
         let id = InstanceId(last.0 + 1);
@@ -183,47 +185,47 @@ impl World {
         id
     }
 
-    /// Has something happen in this number of milliseconds.
-    pub(crate) fn plan(&mut self, least: u64, most: u64, event: Event) {
-        let at = now() + Duration::from_millis(self.chance.between(least, most));
-        self.plan_at(at, event);
+    /// Schedules an event after a random delay of `least` to `most` milliseconds.
+    pub(crate) fn schedule(&mut self, least: u64, most: u64, event: Event) {
+        let at = now() + Duration::from_millis(self.rng.between(least, most));
+        self.schedule_at(at, event);
     }
 
-    fn plan_at(&mut self, at: Instant, event: Event) {
+    fn schedule_at(&mut self, at: Instant, event: Event) {
         self.events += 1;
-        self.agenda.insert((at, self.events), event);
+        self.scheduled.insert((at, self.events), event);
     }
 
-    /// Lets everything happen until a moment, or until something is wrong.
-    pub(crate) async fn go_on_until(&mut self, end: Instant) {
+    /// Handles notices and scheduled events until the time `end`, or until a check fails.
+    pub(crate) async fn run_until(&mut self, end: Instant) {
         loop {
-            while let Some(letter) = self.post.take() {
-                match letter {
-                    Letter::Ended(instance) => {
+            while let Some(notice) = self.mailbox.take() {
+                match notice {
+                    Notice::Ended(instance) => {
                         self.crash(instance);
-                        self.feel();
-                        if self.instances[&instance].last_words().is_none() {
-                            self.plan(50, 3_000, Event::Heal(Fault::Down(instance)));
+                        self.update_health();
+                        if self.instances[&instance].exit_message().is_none() {
+                            self.schedule(50, 3_000, Event::Heal(Fault::Down(instance)));
                         }
                     }
-                    Letter::Failure => return,
-                    Letter::Heard(number, bytes) => match self.inboxes.get_mut(&number) {
+                    Notice::Failure => return,
+                    Notice::Received(number, bytes) => match self.inboxes.get_mut(&number) {
                         Some(inbox) => inbox.bytes.extend(bytes),
-                        None => self.hear(number, &bytes),
+                        None => self.receive(number, &bytes),
                     },
-                    Letter::Over(number) => match self.inboxes.get_mut(&number) {
+                    Notice::Closed(number) => match self.inboxes.get_mut(&number) {
                         Some(inbox) => inbox.is_closed = true,
-                        None => self.lose(number),
+                        None => self.on_connection_lost(number),
                     },
                 }
             }
-            let next = self.agenda.first_key_value().map(|((at, _), _)| *at);
+            let next = self.scheduled.first_key_value().map(|((at, _), _)| *at);
             let next = next.map_or(end, |at| at.min(end));
             if next <= now() {
-                match self.agenda.pop_first() {
-                    Some(((at, _), event)) if at <= end => self.happen(event),
+                match self.scheduled.pop_first() {
+                    Some(((at, _), event)) if at <= end => self.handle(event),
                     other => {
-                        self.agenda.extend(other);
+                        self.scheduled.extend(other);
                         return;
                     }
                 }
@@ -231,21 +233,25 @@ impl World {
             }
             tokio::select! {
                 biased;
-                () = self.post.wait() => {}
+                () = self.mailbox.wait() => {}
                 () = sleep_until(next) => if next == end { return },
             }
         }
     }
 
-    fn happen(&mut self, event: Event) {
-        let is_dull = matches!(
+    fn handle(&mut self, event: Event) {
+        let is_routine = matches!(
             event,
-            Event::Knock(..) | Event::Look | Event::Probe(_) | Event::Retire | Event::Review(_)
+            Event::SendRequest(..)
+                | Event::CheckLiveness
+                | Event::Probe(_)
+                | Event::Retire
+                | Event::CheckLinks(_)
         );
-        if !is_dull {
+        if !is_routine {
             self.oracle.note(format!("{event:?}"));
         }
-        let may_hurt = matches!(
+        let affects_health = matches!(
             event,
             Event::ChangeMembers
                 | Event::Fault
@@ -255,25 +261,25 @@ impl World {
                 | Event::Stop(_)
         );
         match event {
-            Event::Break => self.break_one(),
+            Event::Break => self.break_connection(),
             Event::ChangeMembers => self.change_members(),
-            Event::Die => self.die(),
+            Event::KillClient => self.kill_client(),
             Event::Fault => self.fault(),
             Event::HalfClose(number) => self.half_close(number),
             Event::Heal(fault) => self.heal(fault),
-            Event::Join => self.join(),
-            Event::Knock(person, ask) => self.knock(person, ask),
-            Event::Look => self.look(),
-            Event::Lose(number) => self.lose(number),
-            Event::Miss(person, part, lost) => self.miss(person, part, lost),
+            Event::Join => self.add_client(),
+            Event::SendRequest(client, request) => self.try_request(client, request),
+            Event::CheckLiveness => self.check_liveness(),
+            Event::ConnectionLost(number) => self.on_connection_lost(number),
+            Event::PartnerLost(client, part, lost) => self.on_partner_lost(client, part, lost),
             Event::Probe(id) => self.probe(id),
             Event::Retire => self.retire(),
-            Event::Review(person) => self.review(person),
+            Event::CheckLinks(client) => self.check_links(client),
             Event::Spare => self.choose_spared(),
             Event::Stop(id) => self.crash_for_a_while(id),
         }
-        if may_hurt {
-            self.feel();
+        if affects_health {
+            self.update_health();
         }
     }
 }

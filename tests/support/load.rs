@@ -15,29 +15,29 @@ use super::{Client, Member, cluster::Cluster, eventually, told};
 /// How long a client waits before it asks another instance.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Where the clients find the instances that run.
+/// The client addresses of one running instance.
 #[derive(Clone, Copy, Debug)]
-struct Doors {
+struct Addresses {
     chain: SocketAddr,
     emnet: SocketAddr,
 }
 
-/// What clients do, and what they were told.
+/// The state that the test shares with the clients' thread.
 #[derive(Debug, Default)]
 struct Shared {
-    doors: Vec<Doors>,
+    addresses: Vec<Addresses>,
     paused: bool,
     stopped: bool,
-    /// Whether the clients do nothing.
+    /// Whether the thread has noticed `paused`, and stopped sending requests.
     idle: bool,
-    /// How many have joined the chain, each linked behind the one before.
+    /// How many clients have joined the chain.
     joined: u16,
-    /// The addresses that were kept, by their numbers.
+    /// The texts that EMNet has stored, by their ids.
     kept: BTreeMap<u64, String>,
 }
 
-/// Clients that join one behind the other, and addresses that are left with EMNet, through whatever
-/// instance answers.
+/// A background thread in which clients join the chain one after another, and store texts with
+/// EMNet. A join is retried at any running instance until it is answered.
 pub struct Load {
     shared: Arc<Mutex<Shared>>,
     thread: Option<JoinHandle<()>>,
@@ -52,31 +52,31 @@ impl Load {
         Self { thread, ..load }
     }
 
-    /// Has the clients go on, through these instances.
+    /// Resumes the load, on the instances that are running now.
     pub fn go_on(&self, cluster: &Cluster) {
         let mut shared = self.shared.lock().unwrap();
-        let doors = cluster.running().into_iter().map(|id| {
+        let addresses = cluster.running().into_iter().map(|id| {
             let service = cluster.at(id);
-            Doors { chain: service.chain(), emnet: service.address("EMNet") }
+            Addresses { chain: service.chain(), emnet: service.address("EMNet") }
         });
-        shared.doors = doors.collect();
+        shared.addresses = addresses.collect();
         shared.paused = false;
     }
 
-    /// Has them stop for a moment; what they asked for is answered then.
+    /// Pauses the load, and waits until no request is in progress.
     fn pause(&self) {
         self.shared.lock().unwrap().paused = true;
         eventually("the clients pause", || self.shared.lock().unwrap().idle.then_some(()));
     }
 
-    /// Waits until this number more have joined.
+    /// Waits until `more` further clients have joined.
     pub fn wait_for(&self, more: u16) {
         let joined = || self.shared.lock().unwrap().joined;
         let goal = joined() + more;
         eventually("clients are served", || (joined() >= goal).then_some(()));
     }
 
-    /// Ends the clients; how many have joined, and which addresses were kept.
+    /// Stops the load. Returns how many clients have joined, and the texts that EMNet has stored.
     pub fn end(mut self) -> (u16, BTreeMap<u64, String>) {
         self.shared.lock().unwrap().stopped = true;
         self.thread.take().unwrap().join().unwrap();
@@ -89,63 +89,64 @@ fn run(shared: &Mutex<Shared>) {
     let mut tip = None;
     for number in 0.. {
         let mut turn = 0;
-        let doors = || loop {
+        let addresses = || loop {
             let mut now = shared.lock().unwrap();
             now.idle = now.paused;
             if now.stopped || !now.paused {
                 turn += 1;
-                return (!now.stopped).then(|| now.doors[turn % now.doors.len()]);
+                return (!now.stopped).then(|| now.addresses[turn % now.addresses.len()]);
             }
             drop(now);
             thread::sleep(Duration::from_millis(5));
         };
-        if join(number, &mut tip, doors).is_none() {
+        if join(number, &mut tip, addresses).is_none() {
             return;
         }
         shared.lock().unwrap().joined = number + 1;
-        let Some(door) = shared.lock().unwrap().doors.first().copied() else { continue };
-        // It may be kept although the answer is lost, so it is asked for once.
+        let Some(instance) = shared.lock().unwrap().addresses.first().copied() else { continue };
+        // No retry: the text may have been stored even if the answer is lost.
         let text = format!("text {number}");
         let ask = format!(r#"{{"msg":"ADD_PEER","IP_Peer":"{text}"}}"#);
-        if let Some((answer, _)) = ask_of(door.emnet, &ask, |told| told.ends_with('\n')) {
+        if let Some((answer, _)) = send_request(instance.emnet, &ask, |told| told.ends_with('\n')) {
             let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
             shared.lock().unwrap().kept.insert(answer["id"].as_u64().unwrap(), text);
         }
     }
 }
 
-/// Joins behind the one before, asking any instance that answers; `None` if all is over. `tip` is
-/// the connection of the one before, which waits to be told of this one.
+/// Joins client `number`, retrying until an instance answers. Returns `None` if the load is stopped
+/// first. `tip` is the connection of the previous client, which waits for this client.
 fn join(
     number: u16,
     tip: &mut Option<TcpStream>,
-    mut door: impl FnMut() -> Option<Doors>,
+    mut instance: impl FnMut() -> Option<Addresses>,
 ) -> Option<()> {
     let member = Member(number);
     let before = number.checked_sub(1).map(Member);
     loop {
-        // The first is told nothing before the second comes.
+        // The first client gets no answer until the second joins.
         let is_told = |heard: &str| before.is_none() || heard.contains('}');
-        match ask_of(door()?.chain, &member.connect(), is_told) {
+        match send_request(instance()?.chain, &member.connect(), is_told) {
             Some((answer, stream)) => {
                 let expected = before.map(|before| told("tail", &before.head()));
                 assert_eq!(answer, expected.unwrap_or_default(), "the neighbour of {number}");
                 *tip = Some(stream);
                 return Some(());
             }
-            // An instance was stopped, perhaps the one where the tip waits: it asks again too.
+            // An instance was stopped. The tip may have been waiting there, so it reconnects too.
             None => {
-                let address = door()?.chain;
+                let address = instance()?.chain;
                 *tip = before
-                    .and_then(|before| ask_of(address, &before.connect(), |_| true))
+                    .and_then(|before| send_request(address, &before.connect(), |_| true))
                     .map(|(_, stream)| stream);
             }
         }
     }
 }
 
-/// Says something, and returns the answer once it is whole; `None` if it does not come.
-fn ask_of(
+/// Sends a request, and returns the complete answer with its connection. Returns `None` after an
+/// error or a timeout.
+fn send_request(
     address: SocketAddr,
     text: &str,
     is_whole: impl Fn(&str) -> bool,
@@ -163,7 +164,7 @@ fn ask_of(
     }
 }
 
-/// Replicas must agree while nothing is written; then the clients go on.
+/// Pauses the load, asserts that the replicas agree, and resumes the load.
 pub fn compare(cluster: &Cluster, load: &Load) {
     cluster.wait_ready();
     load.pause();
@@ -171,7 +172,8 @@ pub fn compare(cluster: &Cluster, load: &Load) {
     load.go_on(cluster);
 }
 
-/// Each client is told the same anywhere, every address is given back, and replicas agree.
+/// Asserts that each client gets the same neighbours again, that EMNet returns every stored text,
+/// and that the replicas agree.
 pub fn assert_nothing_is_lost(cluster: &Cluster, joined: u16, kept: &BTreeMap<u64, String>) {
     cluster.assert_equal_registries();
     for number in 1..joined - 1 {
@@ -184,7 +186,7 @@ pub fn assert_nothing_is_lost(cluster: &Cluster, joined: u16, kept: &BTreeMap<u6
     for (turn, (id, text)) in (0_usize..).zip(kept) {
         let emnet = cluster.at(turn % 3 + 1).address("EMNet");
         let ask = format!(r#"{{"msg":"ASK_IP","id":{id}}}"#);
-        let answer = ask_of(emnet, &ask, |told| told.ends_with('\n'));
+        let answer = send_request(emnet, &ask, |told| told.ends_with('\n'));
         assert!(answer.is_some_and(|(answer, _)| answer.contains(text.as_str())), "{id}: {text}");
     }
     cluster.assert_equal_registries();

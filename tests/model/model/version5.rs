@@ -13,22 +13,22 @@ pub(super) const REPORTED_MS: u64 = 2_000;
 pub(super) const DISCONNECTED_MS: u64 = 3_000;
 pub(super) const FAILOVER_MS: u64 = 30_000;
 
-/// The members of each chain in order: the head of each, and when its membership ends.
+/// The members of each chain in order, each with its head and the deadline of its membership.
 pub(super) type MemberLists = BTreeMap<ChainName, Vec<(Endpoint, Option<Timestamp>)>>;
 
 impl Model {
     fn is_running(&self, name: Name) -> bool {
-        self.listens(name).is_some() && self.probe(name) != ProbeState::Pending
+        self.session_of(name).is_some() && self.probe(name) != ProbeState::Pending
     }
 
-    /// Running clients are members, without a deadline.
+    /// Makes every running client a member, and clears its deadline.
     pub(super) fn update_members(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for name in names {
             if self.rules < Rules::V5 || !self.is_running(name) {
                 continue;
             }
-            self.client_mut(name).keyed.as_mut().expect("it listens").excused = None; // 29
+            self.client_mut(name).v2.as_mut().expect("it listens").excused = None; // 29
             self.away.retain(|it| *it != name); // 41
             match self.members.iter_mut().find(|(member, _)| *member == name) {
                 Some((_, until)) => *until = None,
@@ -40,7 +40,7 @@ impl Model {
         }
     }
 
-    /// A member that is not running has so much time left, at most.
+    /// Gives a member that is not running at most `ms` more, but not less than its excuse.
     pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
         if self.away.contains(&name) {
             return; // 41

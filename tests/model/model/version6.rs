@@ -10,7 +10,8 @@ use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
 /// A session that closes within this time of resuming leaves its client excused (29).
 pub(super) const HANDSHAKE_MS: u64 = 3_000;
 
-/// How far probes spread for each silent client, and how many of those count (30).
+/// How many clients probes spread to for each probed client, and the most probed clients that count
+/// (30).
 const REACH: usize = 32;
 
 /// Probes stop at a client that was active within this time (30).
@@ -21,7 +22,8 @@ impl Model {
         self.rules >= Rules::V6
     }
 
-    /// For the rules about links, a member that is away is none (41).
+    /// Whether a client is a member for the rules about links, where a member that is away does not
+    /// count (41).
     pub(super) fn is_member(&self, name: Name) -> bool {
         self.is_listed(name) && !self.away.contains(&name)
     }
@@ -31,8 +33,8 @@ impl Model {
     }
 
     pub(super) fn excused_until(&self, name: Name) -> Option<Timestamp> {
-        let is_running = self.listens(name).is_some() && self.probe(name) != ProbeState::Pending;
-        self.client(name).keyed.as_ref()?.excused.filter(|_| !is_running)
+        let is_running = self.session_of(name).is_some() && self.probe(name) != ProbeState::Pending;
+        self.client(name).v2.as_ref()?.excused.filter(|_| !is_running)
     }
 
     pub(super) fn is_excused(&self, name: Name) -> bool {
@@ -43,8 +45,8 @@ impl Model {
         if !self.is_v6() || !self.is_member(name) || end <= self.now {
             return;
         }
-        let keyed = self.client_mut(name).keyed.as_mut().expect("it is a member");
-        keyed.excused = keyed.excused.max(Some(end));
+        let v2 = self.client_mut(name).v2.as_mut().expect("it is a member");
+        v2.excused = v2.excused.max(Some(end));
         for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && it.1.is_some()) {
             *until = Some(end).max(*until);
         }
@@ -55,10 +57,10 @@ impl Model {
         self.excuse(name, self.recovery.unwrap_or_default());
     }
 
-    /// The leader does not hear an instance (29).
+    /// Excuses the probed clients of an instance that the leader finds unresponsive (29).
     pub(super) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
-            let is_there = self.listens(name).is_some_and(|it| it.instance == instance);
+            let is_there = self.session_of(name).is_some_and(|it| it.instance == instance);
             if is_there && self.probe(name) == ProbeState::Pending {
                 self.excuse(name, self.now.plus_ms(2_000));
             }
@@ -77,15 +79,15 @@ impl Model {
         }
     }
 
-    /// Whether a link that began at this time has seen a recovery.
+    /// Whether a link that began at this time began before the end of the latest recovery (29).
     pub(super) fn is_disrupted(&self, since: Timestamp) -> bool {
         Some(since) < self.recovery
     }
 
-    /// The ends of excuses and of memberships.
+    /// Returns the deadlines of all excuses and memberships.
     pub(super) fn member_deadlines(&self) -> Vec<(Timestamp, Due)> {
         let ends = self.members.iter().flat_map(|(name, until)| {
-            let account = self.client(*name).keyed.as_ref().expect("it is a member").account;
+            let account = self.client(*name).v2.as_ref().expect("it is a member").account;
             [self.excused_until(*name), *until].map(|end| Some((end?, Due::Forget(account))))
         });
         ends.flatten().collect()
@@ -93,7 +95,7 @@ impl Model {
 
     pub(super) fn owner_of(&self, account: Name) -> Option<Name> {
         let mut all = self.clients.iter();
-        Some(all.find(|it| it.keyed.as_ref().is_some_and(|it| it.account == account))?.name)
+        Some(all.find(|it| it.v2.as_ref().is_some_and(|it| it.account == account))?.name)
     }
 
     pub(super) fn member_is_due(&mut self, name: Name) {
@@ -103,16 +105,16 @@ impl Model {
         if self.rules >= Rules::V8 && self.is_excused(name) && self.is_disrupted(self.now) {
             return self.excuse(name, self.recovery.unwrap_or_default());
         }
-        if self.client_mut(name).keyed.as_mut().and_then(|it| it.excused.take()).is_none() {
+        if self.client_mut(name).v2.as_mut().and_then(|it| it.excused.take()).is_none() {
             self.go_away_or_leave(name);
-            self.end_doubts(name);
+            self.end_hold_downs(name);
             let pasts = self.client(name).pasts;
             let is_unused =
                 |part: &Part| self.is_open(name, *part) && pasts[at(*part)] == Past::New;
             if self.is_v6()
-                && self.listens(name).is_none()
+                && self.session_of(name).is_none()
                 && PARTS.iter().all(is_unused)
-                && !self.is_somebody(name)
+                && !self.has_keys(name)
             {
                 return self.leave(name); // 16
             }
@@ -120,9 +122,10 @@ impl Model {
         self.spread_probes(name);
     }
 
-    /// The links of a client that has turned out to be absent were not short (7).
-    pub(super) fn end_doubts(&mut self, name: Name) {
-        let applies = self.rules >= Rules::V8 && self.client(name).keyed.is_some();
+    /// Ends the hold-downs around a client that has turned out to be absent: its links do not count
+    /// as short (7).
+    pub(super) fn end_hold_downs(&mut self, name: Name) {
+        let applies = self.rules >= Rules::V8 && self.client(name).v2.is_some();
         let explained = (self.rules >= Rules::V11).then_some(super::EXPLAINED_MS);
         for part in PARTS {
             let former = self.clients.iter().map(|it| it.name).find(|other| {
@@ -141,7 +144,8 @@ impl Model {
         }
     }
 
-    /// The clients that links lead to from one side of a client, the nearest first.
+    /// Returns the clients that are reached by following the links from one socket, the nearest
+    /// first.
     pub(super) fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
         let mut all = Vec::new();
         while let Partner::Linked(next, _) = self.client(name).partners[at(part)] {
@@ -167,7 +171,7 @@ impl Model {
             let reach = REACH * (1 + behind.count()).min(REACH);
             for other in self.linked_from(name, part).into_iter().take(reach) {
                 let is_active = self.now.ms_since(self.client(other).refreshed) < ACTIVE_MS;
-                if is_probed(&other) || is_active && self.listens(other).is_some() {
+                if is_probed(&other) || is_active && self.session_of(other).is_some() {
                     break;
                 }
                 disconnected.extend(
@@ -179,11 +183,11 @@ impl Model {
         disconnected.into_iter().for_each(|other| self.begin_probe(other));
         for other in found {
             self.begin_probe(other);
-            self.client_mut(other).keyed.as_mut().expect("it is probed").again = true;
+            self.client_mut(other).v2.as_mut().expect("it is probed").again = true;
         }
     }
 
-    /// When the clients behind the last waiting socket of the path, a head, are cut off (31).
+    /// Returns when the clients behind the path's last waiting socket, a head, are cut off (31).
     pub(super) fn lost_end(&self, name: Name, ask: &Ask) -> Option<Timestamp> {
         let next = self.after(name).filter(|_| self.planted != Planted::LostEndsStay)?;
         let is_gone = self.absent_since(next, Part::Tail).is_some() && !self.is_excused(next);

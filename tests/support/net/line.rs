@@ -15,7 +15,7 @@ use emnetchain::clock;
 use tokio::{io::unix::AsyncFd, sync::oneshot, time::sleep_until};
 
 use super::{
-    super::Chance,
+    super::TestRng,
     Host,
     capture::{Capture, Packet, Tap},
 };
@@ -31,7 +31,7 @@ const ROUTES: &str = "
     done
 ";
 
-/// The most packets that are read before those that are due are written.
+/// The most packets that are read in a row, before the packets that are due are written.
 const READ_BATCH: usize = 64;
 
 /// A line of limited rate behind a drop-tail queue.
@@ -56,7 +56,7 @@ pub struct SiteTraffic {
 /// One direction of a site's line.
 #[derive(Debug, Default)]
 struct Lane {
-    /// With the time at which its queue will be empty.
+    /// The bottleneck, and the time at which its queue will be empty.
     bottleneck: Option<(Bottleneck, Instant)>,
     jitter: Duration,
     /// When the latest packet with jitter leaves. The next packet must not overtake it.
@@ -65,8 +65,8 @@ struct Lane {
 
 impl Lane {
     /// Returns when a packet leaves the lane, unless it is dropped.
-    fn pass(&mut self, packet: &Packet, now: Instant, chance: &mut Chance) -> Option<Instant> {
-        let mut fraction = || chance.next() as f64 / u64::MAX as f64;
+    fn pass(&mut self, packet: &Packet, now: Instant, rng: &mut TestRng) -> Option<Instant> {
+        let mut fraction = || rng.next() as f64 / u64::MAX as f64;
         let mut exit = now;
         if let Some((line, empty_at)) = &mut self.bottleneck {
             if fraction() < line.loss || *empty_at > now + line.queue {
@@ -104,16 +104,16 @@ enum Leg {
 struct State {
     sites: Vec<SiteLine>,
     taps: Vec<Tap>,
-    chance: Chance,
+    rng: TestRng,
 }
 
 impl State {
-    /// Returns until when a new packet waits and where, unless it is dropped.
+    /// Returns until when a new packet waits, and on which leg. Returns `None` if it is dropped.
     fn admit(&mut self, packet: &Packet, now: Instant) -> Option<(Instant, Leg)> {
         self.taps.retain(|tap| tap.record(packet));
         let from = &mut self.sites[usize::from(packet.sites()[0])];
         from.traffic.sent += packet.bytes().len() as u64;
-        let exit = from.uplink.pass(packet, now, &mut self.chance)?;
+        let exit = from.uplink.pass(packet, now, &mut self.rng)?;
         if exit > now {
             return Some((exit, Leg::Uplink));
         }
@@ -123,7 +123,7 @@ impl State {
     /// Returns when a packet that has left its uplink arrives, unless it is dropped.
     fn enter_downlink(&mut self, packet: &Packet, now: Instant) -> Option<Instant> {
         let [from, to] = packet.sites().map(usize::from);
-        let exit = self.sites[to].downlink.pass(packet, now, &mut self.chance)?;
+        let exit = self.sites[to].downlink.pass(packet, now, &mut self.rng)?;
         self.sites[to].traffic.received += packet.bytes().len() as u64;
         Some(exit + self.sites[from].delay + self.sites[to].delay)
     }
@@ -142,13 +142,14 @@ impl Lines {
         let state = Arc::new(Mutex::new(State {
             sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
             taps: Vec::new(),
-            chance: Chance::from_seed(Chance::given_seed().unwrap_or_else(Chance::any_seed)),
+            rng: TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed)),
         }));
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let forwarding = forward(device, Arc::clone(&state), stopped);
         thread::spawn(move || {
-            // A busy machine should not lengthen the line. On Linux this affects one thread.
+            // Raise this thread's priority, so that a busy machine adds no delay. On Linux, `nice`
+            // affects only the calling thread.
             let _ = rustix::process::nice(-15);
             runtime.block_on(forwarding);
         });

@@ -1,5 +1,6 @@
-//! A client's connection to an instance: the stream under the real session code at one end, and the
-//! client's end, whose news go to the world.
+//! A simulated connection from a client to an instance. The real session code uses the
+//! [`ServerEnd`]. The world writes to the [`ClientEnd`], and gets what arrives there through its
+//! mailbox.
 
 use std::{
     future::poll_fn,
@@ -15,21 +16,21 @@ use futures_util::future::BoxFuture;
 use tokio::{io::AsyncReadExt as _, task::AbortHandle, time::Sleep};
 
 use crate::{
+    mailbox::{Mailbox, Notice},
     pipe::{End, Pipe},
-    post::{Letter, Post},
 };
 
 /// The instance's end.
 #[derive(Debug)]
-pub(crate) struct Guest {
+pub(crate) struct ServerEnd {
     incoming: Arc<Pipe>,
     outgoing: Arc<Pipe>,
     arrival: Mutex<Option<Pin<Box<Sleep>>>>,
-    /// False for a planted mistake.
+    /// Whether it reports how long data has waited in the socket. False only for a planted bug.
     pub(crate) knows_ages: bool,
 }
 
-impl ClientStream for Guest {
+impl ClientStream for ServerEnd {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let bytes = self.incoming.take(buffer.len())?;
         let bytes = bytes.ok_or(io::ErrorKind::WouldBlock)?;
@@ -40,7 +41,7 @@ impl ClientStream for Guest {
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.outgoing.write(bytes)?;
         if self.outgoing.is_unread() {
-            // The far kernel has no process to give it to.
+            // The client's process is gone, so its kernel answers with a reset.
             self.outgoing.reset();
             self.incoming.reset();
         }
@@ -76,8 +77,8 @@ impl ClientStream for Guest {
     }
 }
 
-/// The process is gone, or has closed the connection: its kernel says so.
-impl Drop for Guest {
+/// The instance has crashed or closed the connection, and its kernel tells the client.
+impl Drop for ServerEnd {
     fn drop(&mut self) {
         self.outgoing.push(Vec::new());
         self.incoming.reset();
@@ -86,46 +87,52 @@ impl Drop for Guest {
 
 /// The client's end.
 #[derive(Debug)]
-pub(crate) struct Visit {
+pub(crate) struct ClientEnd {
     there: Arc<Pipe>,
     back: Arc<Pipe>,
     listening: AbortHandle,
 }
 
-impl Visit {
-    /// A connection with this number. What the client hears is posted under it.
-    pub(crate) fn begin(number: u64, delays: [Duration; 2], post: Post) -> (Self, Box<Guest>) {
+impl ClientEnd {
+    /// Opens a connection. What arrives at the client goes to `mailbox`, tagged with `number`.
+    pub(crate) fn begin(
+        number: u64,
+        delays: [Duration; 2],
+        mailbox: Mailbox,
+    ) -> (Self, Box<ServerEnd>) {
         let [there, back] = delays.map(|delay| Pipe::new(delay, false));
         let (incoming, outgoing) = (Arc::clone(&there), Arc::clone(&back));
-        let guest = Guest { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };
+        let server_end =
+            ServerEnd { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };
         let end = End::new(&back, &there);
-        let listening = tokio::spawn(listen(end, number, post)).abort_handle();
-        (Self { there, back, listening }, Box::new(guest))
+        let listening = tokio::spawn(listen(end, number, mailbox)).abort_handle();
+        (Self { there, back, listening }, Box::new(server_end))
     }
 
-    /// What the client says from now on takes this time.
+    /// Sets the latency of what the client sends from now on.
     pub(crate) fn slow_down(&self, delay: Duration) {
         self.there.set_delay(delay);
     }
 
-    /// The client says something.
-    pub(crate) fn say(&self, text: String) {
+    /// Sends text to the instance.
+    pub(crate) fn send(&self, text: String) {
         self.there.push(text.into_bytes());
     }
 
-    /// The client closes its sending side, and reads on.
+    /// Closes the client's sending side. The client can still read.
     pub(crate) fn half_close(&self) {
         self.there.push(Vec::new());
     }
 
-    /// The client's process is gone.
+    /// Simulates the exit of the client's process: its kernel sends FIN, and answers further data
+    /// with a reset.
     pub(crate) fn die(&self) {
         self.back.leave_unread();
         self.half_close();
     }
 
-    /// The connection breaks, as the instance sees it.
-    pub(crate) fn breaks_there(&self) {
+    /// Resets the connection at the instance's end, without notifying the client.
+    pub(crate) fn reset_at_server(&self) {
         self.there.reset();
         self.back.leave_unread();
     }
@@ -136,14 +143,14 @@ impl Visit {
     }
 }
 
-async fn listen(mut end: End, number: u64, post: Post) {
+async fn listen(mut end: End, number: u64, mailbox: Mailbox) {
     let mut buffer = [0; 512];
     while let Ok(count) = end.read(&mut buffer).await
         && count > 0
     {
-        post.send(Letter::Heard(number, buffer[..count].to_vec()));
+        mailbox.send(Notice::Received(number, buffer[..count].to_vec()));
     }
-    post.send(Letter::Over(number));
-    // The end stays open: half a connection is one still.
+    mailbox.send(Notice::Closed(number));
+    // Keep `end` alive, because dropping it would also close the client's sending side.
     std::future::pending::<()>().await;
 }
