@@ -130,12 +130,15 @@ impl Oracle<'_> {
     fn is_avoidable(&self, id: MessageId, done: Millis) -> bool {
         let at = self.sent(id).at;
         let was_there = |it: usize| {
-            // Of a member that it has not just heard, a sender first has to ask.
+            // If a sender has not just heard the recipient, it first has to ask the service, which
+            // it cannot do before it has joined.
             let is_heard = self.lives[id.0].seen.iter().any(|(when, seen)| {
                 matches!(seen, Seen::Message { id, .. } if id.0 == it)
                     && at.abs_diff(*when) < TRANSIT
             });
-            let asked_at = at + if is_heard { 0 } else { 20.max(self.record.slow_trip) };
+            let can_ask_at = at.max(self.lives[id.0].joined_at);
+            let trip = 20.max(self.record.slow_trip);
+            let asked_at = if is_heard { at } else { can_ask_at.saturating_add(trip) };
             self.is_leaving(it, done) && asked_at <= self.lives[it].end.start
         };
         let cannot_ask = self.was_absent(id.0, at..at) || self.outages.touches(at..at);
