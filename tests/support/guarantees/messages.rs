@@ -65,8 +65,15 @@ impl Oracle<'_> {
         if at < self.sent(id).at {
             false
         } else if self.sent(id).at < self.lives[reader].start.start {
-            // A message that was kept for a newcomer can be missed like a message that is owed.
-            is_lacked && !self.is_too_old(id, reader) && self.may_lapse(id, reader)
+            // A message that was kept for a newcomer can be missed like a message that is owed. And
+            // if its sender has dropped it, a reader that started just after it cannot tell that it
+            // was not owed.
+            let is_undatable = self.accepts(Excuse::FalseAlarm)
+                && self.lives[reader].start.start <= self.sent(id).at + CLOCK_ERROR
+                && self.came_too_late(id, reader);
+            is_lacked
+                && !self.is_too_old(id, reader)
+                && (self.may_lapse(id, reader) || is_undatable)
         } else {
             is_lacked
                 || self.accepts(Excuse::FalseAlarm)

@@ -101,3 +101,16 @@ fn an_error_may_be_unexpected_only_if_the_sender_could_not_hear_of_its_recipient
     record.lives[2].joined_at = 2100;
     assert!(has_breach(&record, Breach::Unexpected));
 }
+
+/// `e` starts 10 ms after the broadcast, and joins only after the lone sender has dropped it.
+#[test]
+#[ignore = "slow"]
+fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 41995; 0.11 b start; 3.07 b send all 20; 3.08 e no-udp; 3.08 e start; \
+        3.35 e pause 19.7",
+    ))
+    .record;
+    record.lives[1].start = 4100..4100;
+    assert!(has_breach(&record, Breach::FalseGap));
+}
