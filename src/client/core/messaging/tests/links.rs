@@ -55,12 +55,14 @@ pub(super) struct SimLink {
     pub(super) alive_at: u64,
     /// The bytes that the line has carried, in its own time.
     pub(super) carried: usize,
+    /// The bytes of broadcasts that this end has sent although the peer was not owed them.
+    pub(super) unowed_bytes: usize,
 }
 
 impl SimLink {
     pub(super) fn new(link: OpenLink, peer: usize, tick: u64) -> Self {
         let (incoming, outgoing) = Default::default();
-        Self { link, peer, incoming, tick, outgoing, alive_at: tick, carried: 0 }
+        Self { link, peer, incoming, tick, outgoing, alive_at: tick, carried: 0, unowed_bytes: 0 }
     }
 
     fn read<T>(

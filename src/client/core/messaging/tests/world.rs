@@ -536,7 +536,7 @@ impl World {
             return;
         }
         if frame[0] == b'c' && !has_older {
-            self.check_is_wanted(peer, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
+            self.check_is_wanted(node, id, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
         }
         self.nodes[peer].forger.iter_mut().for_each(|forger| forger.overhear(&frame));
         match stream {
@@ -552,8 +552,14 @@ impl World {
         incoming[stream as usize].0.push_back((at, frame));
     }
 
-    /// Checks that a node is sent a chunk only if it is owed the chunk, or has asked for it.
-    fn check_is_wanted(&mut self, node: usize, frame: &EntryFrame) {
+    /// Checks that a node is sent a chunk only if it is owed the chunk, or has asked for it. A
+    /// sender that has no other neighbour may also leave a bounded amount of chunks in its care.
+    fn check_is_wanted(&mut self, sender: usize, id: LinkId, frame: &EntryFrame) {
+        let is_neighbour =
+            |mode: &SideMode| matches!(mode, SideMode::Linked(_) | SideMode::Bridged(_));
+        let has_both_neighbours = self.nodes[sender].modes().iter().all(is_neighbour);
+        let end = self.nodes[sender].links.ends.get_mut(&id).unwrap();
+        let node = end.peer;
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
         // Each link that a request crosses adds half a second.
         let margin = self.nodes.len() as u64 * SECOND / 2;
@@ -561,7 +567,10 @@ impl World {
         let is_judged =
             !self.ledger.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());
         if is_judged && self.tick + margin < self.ledger.nodes[node].started_at + age {
-            self.ledger.violate(format!("node {node} is sent history that it is not owed"));
+            end.unowed_bytes += frame.chunk.as_ref().map_or(0, |it| it.bytes.len());
+            if has_both_neighbours || end.unowed_bytes > self.limits.window_initial {
+                self.ledger.violate(format!("node {node} is sent history that it is not owed"));
+            }
         }
     }
 
