@@ -373,3 +373,23 @@ fn a_node_that_sleeps_while_it_asks_whether_it_is_alone_reports_no_broken_chain(
         assert_eq!(result.unwrap().1, Outcome::Alone, "{fault}");
     }
 }
+
+/// In each history, the only holder of a message links with a newcomer and then fails.
+#[test]
+#[ignore = "slow"]
+fn a_newcomer_keeps_the_stranded_messages_of_its_neighbour() {
+    let crashes = "mode strict; seed 30094; 0 a no-udp; 0 a start; 0.02 b start; 0.27 c start; \
+        0.45 d start; 0.6 e start; 0.83 f start; 0.93 g no-udp; 0.93 g start; 0.97 b send f 20; \
+        2.32 * outage 8.02; 2.54 g send all 20; 7.5 h start; 13.91 * outage 5.06; \
+        25.77 g send all 20; 25.93 g kill";
+    assert!(arrival(crashes, 0, (6, 0)).is_some());
+    let goes_offline = "seed 43407; 0 a no-udp; 0 a uplink 1000; 0 a start; 0.06 b start; \
+        0.28 d start; 5.32 d cut 9.49; 5.36 d send a 20; 8.58 f no-udp; 8.58 f start; \
+        16.24 d send all 150000; 16.65 d cut 13.68";
+    assert!(arrival(goes_offline, 0, (2, 0)).is_some());
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 33491; 0 a trip 0.15; 0 a start; 0 a send all 20; 0.17 b start; \
+        0.21 b send all 20; 0.22 c no-udp; 0.22 c start; 1.7 b suspend 27.51; \
+        1.89 c suspend 5.2; 3.19 a detach; 4.4 d start",
+    ));
+}

@@ -434,7 +434,7 @@ impl NeighbourExchange {
                 self.sendable.remove(id);
                 continue;
             }
-            match self.next_owed(id, log, opposite, view) {
+            match self.next_owed(id, log, opposite, store, view) {
                 // A long addressed message goes first to the side where its recipient probably is,
                 // and is withheld from this side until the receipt comes. That guess can be wrong,
                 // and an absent member can stall the guessed side. So after `withhold_until` the
@@ -496,6 +496,7 @@ impl NeighbourExchange {
         id: MessageLogId,
         log: &SenderLog,
         opposite: &mut Self,
+        store: &MessageStore,
         view: &NodeView,
     ) -> Option<StoredEntry> {
         let cursor = self.cursors.entry(id).or_default();
@@ -503,6 +504,7 @@ impl NeighbourExchange {
             || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
         if cursor.search_at <= view.now || !is_omitted() {
             let since = self.wants_since.unwrap_or(LocalTime::MIN);
+            let since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
             let wanted = Wanted { span: cursor.sent..log.end, since };
             let entry = opposite.find_or_fetch(id, log, wanted, view)?;
             if entry.cause != HoleCause::NotFound {
@@ -520,6 +522,25 @@ impl NeighbourExchange {
         }
         self.retry_by(view.now + TRANSIT_TIME);
         None
+    }
+
+    /// Returns the date of a log's oldest unstable chunk, if this node may hold its only copy
+    /// because this side has no link. A newcomer on the other side is sent such *stranded* chunks
+    /// although it is not owed them, provided that they are too few to delay it for long.
+    ///
+    /// Suppose that A broadcasts while it is offline, returns behind the newcomer N, and fails
+    /// again before N has fetched the broadcast for the older members. Those members would search
+    /// for 15 s, get none of A's later messages meanwhile, and finally miss the broadcast.
+    fn stranded_since(
+        &self,
+        log: &SenderLog,
+        store: &MessageStore,
+        view: &NodeView,
+    ) -> Option<LocalTime> {
+        if self.mode.has_neighbour() || store.unstable_bytes() > view.limits.window_initial {
+            return None;
+        }
+        log.entry_at(log.stable).filter(|entry| entry.chunk.is_some()).map(|entry| entry.sent_at)
     }
 
     /// Returns the next entry of the ranges that the neighbour has requested with a fetch.
