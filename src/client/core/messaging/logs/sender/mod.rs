@@ -169,7 +169,7 @@ impl LogSender {
         if message.is_auxiliary {
             self.outcomes.mark_auxiliary(self.accepted(store).0);
         } else if let Some(to) = message.to {
-            self.outcomes.mark_addressed(self.accepted(store).0, to);
+            self.outcomes.mark_addressed(self.accepted(store).0, to, message.since);
         }
         self.queued_bytes += message.cost();
         self.queue.push_back(message);

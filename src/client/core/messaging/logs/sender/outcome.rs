@@ -99,12 +99,14 @@ pub(crate) struct Outcomes {
     tally: LossTally,
     /// The failures in `tally` that concern addressed messages, counted again by recipient.
     by_recipient: RecipientLosses,
-    /// The recipients of recent addressed messages, because a loss report has only numbers.
-    addressed: BTreeMap<u64, MemberId>,
+    /// The recipient and the time of the call of each recent addressed message, by its number. A
+    /// loss report has only numbers. The date in the log may be later than the call, because a
+    /// message that has waited for a neighbour is dated anew.
+    addressed: BTreeMap<u64, (MemberId, LocalTime)>,
     /// The numbers of recent auxiliary messages that have a receipt.
     received: BTreeSet<u64>,
-    /// The recipient and date of each stable addressed message that has no receipt, by the position
-    /// of its last chunk.
+    /// The recipient and the time of the call of each stable addressed message that has no receipt,
+    /// by the position of its last chunk.
     unmet: BTreeMap<LogOffset, (MemberId, LocalTime)>,
     /// The recipients to ask the service about, each with the position of the unmet message that
     /// raised the question.
@@ -173,8 +175,8 @@ impl Outcomes {
         self.received.contains(&number) || self.missed.end == number + 1
     }
 
-    pub(super) fn mark_addressed(&mut self, number: u64, to: MemberId) {
-        self.addressed.insert(number, to);
+    pub(super) fn mark_addressed(&mut self, number: u64, to: MemberId, called_at: LocalTime) {
+        self.addressed.insert(number, (to, called_at));
         if self.addressed.len() > UNMET_MAX {
             self.addressed.pop_first();
         }
@@ -212,7 +214,7 @@ impl Outcomes {
         for run in [log.missed.start..log.missed.end.min(end), doubt..end] {
             let run = run.start.max(self.missed.end).min(run.end)..run.end;
             self.tally.lost += self.count(run.clone());
-            for (_, to) in self.addressed.range(run.clone()) {
+            for (_, (to, _)) in self.addressed.range(run.clone()) {
                 self.by_recipient.of(*to).lost += 1;
             }
             add_run(&mut self.missed, run);
@@ -220,7 +222,7 @@ impl Outcomes {
         self.counted_lost = self.counted_lost.max(end);
         self.tally.is_unconfirmed |= log.loss.unconfirmed > self.counted_unconfirmed;
         let handed_over = self.counted_unconfirmed.min(log.loss.unconfirmed)..log.loss.unconfirmed;
-        for (_, to) in self.addressed.range(handed_over) {
+        for (_, (to, _)) in self.addressed.range(handed_over) {
             self.by_recipient.of(*to).is_unconfirmed = true;
         }
         self.counted_unconfirmed = log.loss.unconfirmed;
@@ -236,7 +238,7 @@ impl Outcomes {
             self.counted_lost = number + 1;
             self.missed = number..number + 1;
             let count = self.count(number..number + 1);
-            let of_recipient = self.addressed.get(&number).map(|to| self.by_recipient.of(*to));
+            let of_recipient = self.addressed.get(&number).map(|(to, _)| self.by_recipient.of(*to));
             for tally in of_recipient.into_iter().chain([&mut self.tally]) {
                 if was_alone {
                     tally.alone += count;
@@ -255,7 +257,8 @@ impl Outcomes {
         if self.missed.contains(&number) || self.auxiliary.contains(&number) {
             return;
         }
-        self.unmet.insert(position, (to, date));
+        let called_at = self.addressed.get(&number).map_or(date, |(_, called_at)| *called_at);
+        self.unmet.insert(position, (to, called_at));
         if self.unmet.len() > UNMET_MAX
             && let Some((_, (oldest_to, _))) = self.unmet.pop_first()
         {
