@@ -510,12 +510,15 @@ impl NeighbourExchange {
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
             }
-            // Fetching is retried for up to 15 s after the link came up, and the neighbour gets no
-            // later entry of this log meanwhile. So the retries stop sooner if the missing entries
-            // are too old to be owed to a returning member.
-            let owed_until = (entry.sent_at + ABSENCE_MAX + REPAIR_TIME)
-                .clamp(self.since + TRANSIT_TIME, self.since + LINK_DELIVERY_TIMEOUT);
-            if owed_until.max(cursor.served_until) <= view.now {
+            // Fetching is retried for as long as the entries may be owed, because a member that has
+            // them may be absent and return. But the neighbour gets no later entry of this log
+            // meanwhile. So if there is a later entry, the retries end 15 s after the link came up.
+            let mut search_until =
+                (entry.sent_at + ABSENCE_MAX + REPAIR_TIME).max(self.since + TRANSIT_TIME);
+            if entry.span.end < log.end {
+                search_until = search_until.min(self.since + LINK_DELIVERY_TIMEOUT);
+            }
+            if search_until.max(cursor.served_until) <= view.now {
                 return Some(StoredEntry { cause: HoleCause::Evicted, ..entry });
             }
             cursor.search_at = view.now + TRANSIT_TIME;
