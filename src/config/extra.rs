@@ -1,5 +1,5 @@
-//! Keys that have no field in [`Config`], which cannot gain one without breaking programs that
-//! build it. They are flags, variables and TOML keys like the others.
+//! Keys that have no field in [`Config`], because a new field would break programs that
+//! construct it. Like every key, each is a flag, an environment variable and a TOML key.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use crate::{base::limits::ABANDONED_RETENTION, registry::Policy, server::WebOpti
 pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     name: "abandoned_retention",
     section: "Registry",
-    help: "How long a protocol 2 client is kept while it has neither a session nor a live\n\
+    help: "How long the registry keeps a protocol 2 client that has neither a session nor a live\n\
            neighbour. With 0, only client_retention applies. `auto` is 1h, or client_retention\n\
-           if that is set. Requires rules version 3.\n",
+           if that is set. Needs server 0.4.0 on all instances.\n",
     placeholder: Duration::PLACEHOLDER,
     is_switch: false,
     is_list: false,
@@ -29,9 +29,9 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
 pub(super) const MEMBER_LIST_KEY: Key = Key {
     name: "member_list",
     section: "Registry",
-    help: "Whether a node may read the member list and the host of its own chain. With `off` it\n\
-           learns only its neighbours. Give all instances the same value. Requires rules\n\
-           version 5.\n",
+    help: "Whether a node may read who the members and the host of its own chain are. With\n\
+           `off`, a node learns only its neighbours. Give all instances the same value. Needs\n\
+           server 0.4.0 on all instances.\n",
     placeholder: "on|off",
     is_switch: false,
     is_list: false,
@@ -42,9 +42,10 @@ pub(super) const MEMBER_LIST_KEY: Key = Key {
 pub(super) const METRICS_CHAIN_NAMES_KEY: Key = Key {
     name: "metrics_chain_names",
     section: "Registry",
-    help: "Whether /metrics labels the 50 largest chains by name. A name is enough to join an\n\
-           open chain, and every new one creates series in Prometheus. With `off`, all chains\n\
-           are summed as `_other`.\n",
+    help: "Whether /metrics labels the 50 largest chains with their names. With `off`, all\n\
+           chains are summed as `_other`. Turn it off if the names must stay secret (a name is\n\
+           enough to join an open chain), or if they change often (each new name creates new\n\
+           series in Prometheus).\n",
     placeholder: "on|off",
     is_switch: false,
     is_list: false,

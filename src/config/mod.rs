@@ -1,6 +1,11 @@
-//! The configuration of an instance. Each key is declared once, in this file. Its doc comment is
-//! also its `--help` text and its comment in the generated TOML file, and its default is written as
+//! The configuration of an instance. Each key is declared once, with its help text and its
+//! default. `--help` and the generated TOML file both show that text, and the default is written as
 //! an operator would write it.
+//!
+//! The keys that are fields of [`Config`] are declared in `settings!` below, where the doc comment
+//! is the help text. A new field would break programs that construct a `Config`, so the newer keys
+//! are constants in the modules `extra`, `relay`, `rooms` and `web`. [`Config::KEYS`] lists all
+//! keys.
 //!
 //! The key `shutdown_deadline` is set by the flag `--shutdown-deadline`, the environment variable
 //! `EMNETCHAIN_SHUTDOWN_DEADLINE` or the TOML key `shutdown_deadline`, in that order of precedence.
@@ -192,20 +197,24 @@ use Preset::{Default, Required};
 
 settings! {
     "Listeners" {
-        /// Listen address of the chain server, where clients join (CONNECT): `ip:port` or
+        /// Listen address of the chain server, where nodes and web pages join: `ip:port` or
         /// `[ip]:port`. Port 0 picks a free port. For several addresses, separate them with commas
-        /// or repeat the flag. `ip:port=NAME` puts legacy clients, which cannot name a chain, into
-        /// chain NAME.
+        /// or repeat the flag. With `ip:port=NAME`, a client that connects there without naming a
+        /// chain joins the chain NAME. Use that for legacy clients (those written for the first
+        /// EMNetChain protocol), which cannot name a chain.
         chain_addr: ChainAddrs = Required("127.0.0.1:8081");
-        /// Listen address of the repair server (EMDisi), where legacy clients report a lost
-        /// neighbour (RECONNECT).
+        /// Listen address of the repair server, where legacy clients ask for a new neighbour after
+        /// they have lost one (RECONNECT). Current clients (protocol 2) do not use it, but the
+        /// setting is always required. By convention its port is one below the chain server's.
+        /// "dis" is short for EMDisi, this server's name in the legacy protocol.
         dis_addr: SocketAddr = Required("127.0.0.1:8080");
-        /// UDP listen address for STUN and EMUDP, from which clients behind a NAT learn their
-        /// public address. `auto` is port 3478 on the chain server's IP, or a free port if that is
-        /// taken; `off` disables it. For several addresses, separate them with commas or repeat the
-        /// flag.
+        /// UDP listen address of the STUN server, from which clients behind a NAT learn their
+        /// public address. The same port serves the relay, and EMUDP (the legacy alternative to
+        /// STUN). `auto` is port 3478 on the chain server's IP, or a free port if that is taken;
+        /// `off` disables it. For several addresses, separate them with commas or repeat the flag.
         udp_addr: UdpAddrs = Default("auto");
-        /// Listen address of the legacy EMNet server (ADD_PEER, ASK_IP), or `off`.
+        /// Listen address of the legacy EMNet server, or `off`. That server stores a client's
+        /// address under a six-digit id (ADD_PEER), which another client can look up once (ASK_IP).
         emnet_addr: Option<SocketAddr> = Default("off");
         /// HTTP listen address for the status page, /metrics, /livez, /readyz, /status and /api.
         /// `auto` is 127.0.0.1:9180, or a free port if that is taken; `off` disables it.
@@ -213,39 +222,40 @@ settings! {
         /// HTTP endpoints that any machine may read without the admin token. A list of livez,
         /// readyz, metrics and views (the status page, /status and /api), or `none`.
         http_open: Open = Default("livez,readyz,metrics");
-        /// File with the admin token, readable only by its owner. The token is required to change
-        /// the cluster or download a backup, and for remote or proxied requests to endpoints that
-        /// http_open does not list. With `none`, only direct requests from this machine may do
-        /// these things.
+        /// File with the admin token, readable only by its owner. A request needs the token to
+        /// change the cluster or download a backup. A request from another machine or through a
+        /// proxy also needs it for every endpoint that http_open does not list. With `none`, all
+        /// these requests are accepted only directly from this machine.
         @live admin_token_file: Option<PathBuf> = Default("none");
     }
     "Data" {
-        /// Directory for the raft log, the registry and this instance's identity. It is created if
-        /// missing, and locked while the instance runs.
+        /// Directory for the Raft log, the registry (the stored state of all chains) and this
+        /// instance's identity. It is created if missing, and locked while the instance runs.
         data_dir: PathBuf = Default("./emnetchain-data");
         /// Id of this instance in its cluster, recorded in the data directory. Keep it unchanged
-        /// after `cluster replace`, which gives the instance a new raft id.
+        /// after `cluster replace`, although that command gives the instance a new id within Raft.
         node_id: InstanceId = Default("1");
     }
     "Cluster" {
-        /// Listen address for raft traffic from other instances; `off` for a single instance. A
+        /// Listen address for Raft traffic from other instances; `off` for a single instance. A
         /// non-loopback address requires the three raft_tls keys, or insecure_cluster.
         raft_addr: Option<SocketAddr> = Default("off");
-        /// Ids and raft addresses of the initial members: `1=HOST:PORT,2=HOST:PORT`. All members
-        /// need the same list. It is used only while the data directory is empty: listed instances
-        /// bootstrap the cluster; any other instance contacts them and waits for `cluster add`.
+        /// Ids and Raft addresses of the cluster's first instances: `1=HOST:PORT,2=HOST:PORT`. Give
+        /// all instances the same list. It is used only while the data directory is empty. The
+        /// listed instances then bootstrap the cluster; an instance that is not listed contacts
+        /// them and waits for `cluster add`.
         initial_cluster: InitialCluster = Default("none");
         /// Id of the cluster to join, as `EMNetChain cluster status` shows it. `auto` derives it
         /// from initial_cluster. It is recorded in the data directory.
         cluster_id: Option<ClusterId> = Default("auto");
-        /// TLS certificate of this instance for raft traffic (PEM). `EMNetChain cluster certs`
+        /// TLS certificate of this instance for Raft traffic (PEM). `EMNetChain cluster certs`
         /// creates all three raft_tls files.
         raft_tls_cert: Option<PathBuf> = Default("none");
         /// Private key for raft_tls_cert (PEM), readable only by its owner.
         raft_tls_key: Option<PathBuf> = Default("none");
         /// CA certificate of the cluster (PEM). Instances authenticate each other against it.
         raft_tls_ca: Option<PathBuf> = Default("none");
-        /// Allow raft traffic between machines without TLS. Use it only on a trusted network.
+        /// Allow Raft traffic between machines without TLS. Use it only on a trusted network.
         insecure_cluster: bool = Default("false");
     }
     "Logging and shutdown" {
@@ -262,42 +272,49 @@ settings! {
         shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
     }
     "Clients" {
-        /// Chain servers advertised to protocol 2 clients for failover. A list of `HOST[:PORT]`
-        /// (default port: 8081), or `none`. `auto` lists the listeners of all members; set it if
-        /// clients use other addresses, as behind a NAT or with published container ports.
+        /// Addresses of the chain servers that nodes are told to fail over to. A list of
+        /// `HOST[:PORT]` (default port: 8081), or `none`. `auto` lists the listen addresses of all
+        /// instances. Set it if clients must use other addresses, for example when the instances
+        /// are behind a NAT or in containers with published ports. Legacy clients do not get the
+        /// list.
         @live client_servers: HostPorts = Default("auto");
-        /// STUN servers advertised to protocol 2 clients. A list of `HOST[:PORT]` (default port:
-        /// 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and the listeners
-        /// of all members.
+        /// Addresses of the STUN servers that nodes are told to use. A list of `HOST[:PORT]`
+        /// (default port: 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and
+        /// the UDP listen addresses of all instances. Legacy clients do not get the list.
         @live client_reflectors: HostPorts = Default("auto");
-        /// Chains that protocol 2 clients may join. `open` allows any name; `listed` allows only
-        /// the unnamed chain and those created with `EMNetChain chain create`.
+        /// Which chains a node may join. `open` allows any name. `listed` allows only the unnamed
+        /// chain, chains created with `EMNetChain chain create`, the chain that chain_addr names
+        /// for the node's port, and the chain for which the node has a valid access token.
         @live chains: ChainsOpen = Default("open");
         /// TLS certificate chain presented to clients (PEM). With it, the client ports accept TLS
         /// 1.3 as well as plaintext.
         @live client_tls_cert: Option<PathBuf> = Default("none");
         /// Private key for client_tls_cert (PEM), readable only by its owner.
         @live client_tls_key: Option<PathBuf> = Default("none");
-        /// IP addresses that a client may announce for its sockets. `source-ip`: only the one it
-        /// connects from. `any`: any address, which lets a client direct its neighbours' traffic at
-        /// a third party. `auto`: `any` for loopback and private clients, `source-ip` for the rest.
+        /// Which IP addresses a client may announce for its UDP sockets. `source-ip`: only the
+        /// address that it connects from. `any`: any address, which lets a client direct its
+        /// neighbours' traffic at a third party. `auto`: `any` for clients on loopback or a private
+        /// network, and `source-ip` for all other clients.
         @live address_policy: AddressPolicy = Default("auto");
         /// Maximum client connections, over all listeners. An eighth of them, but at most
-        /// silent_connections_max, is reserved for handshakes. So 875 members fit into 1,000, and
-        /// 95,904 into 100,000, less their relay connections over TCP. Further nodes are sent to
-        /// another instance; they displace only the sessions of an address (or /48) that has more
-        /// than its fair share. `auto` is the smallest of 100,000, four fifths of the open-file
-        /// limit, and what remains of that limit after storage, raft and HTTP (at most 264), less
-        /// two for each client listener beyond four.
+        /// silent_connections_max, is reserved for handshakes. So a limit of 1,000 has room for 875
+        /// nodes, and 100,000 for 95,904; each TCP connection to the relay takes the place of a
+        /// node. When the instance is full, it sends a new node to another instance, unless an
+        /// address (or IPv6 /48) has more than its fair share: then the new node displaces one of
+        /// that address's sessions. `auto` is the smallest of three numbers: 100,000; four fifths
+        /// of the open-file limit; and the open-file limit minus a reserve. The reserve is at most
+        /// 264 files for storage, Raft and HTTP, plus two for each client listener beyond the
+        /// fourth.
         @live connections_max: Option<usize> = Default("auto");
-        /// Maximum client connections from one public address (IPv6: one /64). A /48 may have
-        /// sixteen times as many, up to a quarter of connections_max. Applies while more than half
-        /// of connections_max are open. At the limit, each new connection evicts the oldest idle
-        /// one of that address, and new nodes beyond seven eighths of the limit are sent to another
-        /// instance. A member that reconnects is exempt.
+        /// Maximum client connections from one public address (IPv6: one /64). An IPv6 /48 may have
+        /// sixteen times as many, up to a quarter of connections_max. The limit applies only while
+        /// more than half of connections_max are open. At the limit, each new connection evicts
+        /// that address's oldest idle connection. Once an address has reached seven eighths of the
+        /// limit, its new nodes are sent to another instance. A member that reconnects is exempt.
         @live connections_per_address_max: usize = Default("256"), 1..=10_000_000;
-        /// Maximum idle connections, that is, those without a pending request. At the limit, the
-        /// address (or /48) with the most of them loses its oldest one.
+        /// Maximum idle connections, that is, connections without a pending request. At the limit,
+        /// the instance closes the oldest idle connection of the address (or IPv6 /48) that has the
+        /// most.
         @live silent_connections_max: usize = Default("4096"), 1..=10_000_000;
         /// Timeout for a new connection to send its first complete request.
         @live first_message_deadline: Duration =
@@ -311,46 +328,53 @@ settings! {
     "UDP rate limits" {
         /// Maximum UDP responses per second, over all senders. Excess requests are dropped.
         @live udp_answers_max: u32 = Default("20000"), 1..=10_000_000;
-        /// Maximum UDP responses per second to one sender (IPv6: one /64). A /48 gets sixteen times
-        /// as many. Loopback and private senders get twenty times this rate and burst.
+        /// Maximum UDP responses per second to one sender (IPv6: one /64). An IPv6 /48 gets sixteen
+        /// times as many. Senders on loopback or a private network get twenty times this rate, and
+        /// twenty times the burst.
         @live udp_answers_per_address_max: u32 = Default("50"), 1..=10_000_000;
-        /// Maximum burst of UDP responses to one sender. A node needs two to join, and all nodes
-        /// behind one NAT count as one sender.
+        /// Maximum burst of UDP responses to one sender. A node needs two responses to join, and
+        /// all nodes behind one NAT count as one sender.
         @live udp_burst_per_address_max: u32 = Default("500"), 1..=10_000_000;
     }
     "Registry" {
         /// How long the clients of a failed instance have to reconnect and keep their positions in
-        /// the chain. Protocol 2 nodes have two fifths of gather more.
+        /// the chain. Protocol 2 nodes get extra time, two fifths of the setting `gather`: with the
+        /// defaults, 12 s in all.
         @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
-        /// How long a repair waits for unresponsive clients inside a gap before bypassing them.
+        /// How long the repair of a broken chain waits for unresponsive clients inside the gap.
+        /// After this time it bypasses them, and links the clients on either side.
         @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);
         /// How long a request for a neighbour may stay pending.
         @live ask_max: Duration = Default("24h"), seconds(1)..=days(3650);
-        /// How long completed repair ids and EMNet entries are kept. A client that was reported
-        /// lost and has no neighbour is kept for the longer of this and ask_max, but no longer than
-        /// client_retention.
+        /// How long the results of completed legacy repairs, and EMNet entries, are kept. It also
+        /// applies to a client that was reported lost and has no neighbour: that client is kept for
+        /// this time or for ask_max, whichever is longer, but never beyond client_retention.
         @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
         /// How long a client is kept after its last request; 0 means forever. If set, it is also
         /// the default for abandoned_retention.
         @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
         /// Maximum clients in the registry, over all chains. At the limit, each new client evicts
-        /// one.
+        /// an existing client.
         @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;
-        /// Maximum clients from one public address (IPv6: one /64; four times as many per /48).
-        /// Applies while the table is more than half full, and evicts the newest client of that
-        /// address. Capped at an eighth of clients_max.
+        /// Maximum clients from one public address (IPv6: one /64; a /48 may have four times as
+        /// many). The limit applies only while the registry holds more than half of clients_max. A
+        /// further client then evicts a client of the same address: the oldest that has neither a
+        /// session nor a live neighbour, or otherwise a recent arrival. Capped at an eighth of
+        /// clients_max.
         @live clients_per_source_max: u64 = Default("4096"), 1..=1_000_000_000;
-        /// Maximum pending repair ids of sockets that are in no chain. The same number of completed
-        /// repair ids is kept.
+        /// Maximum pending legacy repair requests (RECONNECT) from sockets that belong to no known
+        /// chain. The results of the same number of completed repairs are kept.
         @live repairs_max: u64 = Default("200000"), 1..=1_000_000_000;
-        /// Maximum pending repair ids from one public address. Applies while the table is more than
-        /// half full, and evicts the oldest of that address. Capped at an eighth of repairs_max.
+        /// Maximum pending legacy repair requests from one public address. The limit applies only
+        /// while more than half of repairs_max are pending. A further request then evicts that
+        /// address's oldest request. Capped at an eighth of repairs_max.
         @live repairs_per_source_max: u64 = Default("256"), 1..=1_000_000_000;
-        /// Maximum EMNet entries. It must stay below the million possible ids, so that a free id is
-        /// found quickly.
+        /// Maximum entries of the legacy EMNet server (see emnet_addr). It must stay below the
+        /// million possible ids, so that a free id is found quickly.
         @live peers_max: u64 = Default("200000"), 1..=900_000;
-        /// Maximum EMNet entries from one public address. Applies while the table is more than half
-        /// full, and evicts the oldest of that address. Capped at an eighth of peers_max.
+        /// Maximum EMNet entries from one public address. The limit applies only while more than
+        /// half of peers_max are in use. A further entry then evicts that address's oldest entry.
+        /// Capped at an eighth of peers_max.
         @live peers_per_source_max: u64 = Default("2048"), 1..=900_000;
     }
 }

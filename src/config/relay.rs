@@ -43,10 +43,11 @@ pub(super) const MODE: Key = declare::<RelayMode>(
 pub(super) const ADDRESSES: Key = declare::<Vec<PublicAddress>>(
     "relay_addresses",
     "auto",
-    "Public addresses of this instance's relay, or of the external one: a list of `IP`,\n\
-     `IP:PORT`, `udp://IP:PORT` and `tcp://IP:PORT`, at most four for each transport. A\n\
-     bare IP has the listeners' ports (external: 3478). `auto` lists the host's addresses;\n\
-     set it behind a NAT or a load balancer. Each address must lead to this one instance.\n",
+    "Public addresses of this instance's relay, or of the external TURN server. A list of\n\
+     `IP`, `IP:PORT`, `udp://IP:PORT` and `tcp://IP:PORT`, with at most four addresses for\n\
+     UDP and four for TCP. An IP without a port uses this instance's listening ports, or 3478\n\
+     for an external server. `auto` lists this machine's addresses; set it behind a NAT or a\n\
+     load balancer. Each address must reach this instance and no other.\n",
 );
 
 pub(super) const SECRET_FILE: Key = declare::<Option<PathBuf>>(
@@ -59,8 +60,8 @@ pub(super) const SECRET_FILE: Key = declare::<Option<PathBuf>>(
 pub(super) const CREDENTIAL_TTL: Key = declare::<Duration>(
     "relay_credential_ttl",
     "10min",
-    "How long a relay credential can be used to start an allocation. Established\n\
-     allocations outlive it.\n",
+    "How long a client can use its relay credential to create an allocation (its address on\n\
+     the relay). Existing allocations keep working after the credential has expired.\n",
 );
 
 pub(super) const LINK_RATE: Key = declare::<BitRate>(
@@ -80,7 +81,7 @@ pub(super) const RATE: Key = declare::<BitRate>(
 pub(super) const ALLOCATIONS: Key = declare::<usize>(
     "relay_allocations_max",
     "20000",
-    "Maximum relay allocations on this instance. A relayed link has two.\n",
+    "Maximum relay allocations on this instance. A relayed link uses two, one for each end.\n",
 );
 
 pub(super) const ALLOCATIONS_PER_ADDRESS: Key = declare::<usize>(

@@ -9,10 +9,10 @@ use crate::server::{AccessKeys, KeyFileError, RoomOptions};
 pub(super) const KEYS_FILE: Key = Key {
     name: "access_keys_file",
     section: "Rooms",
-    help: "File with the keys that sign access tokens: HS256 secrets of at least 32 characters,\n\
-           one a line, and Ed25519, P-256 or RSA keys in PEM; at most 8. With a secret in it, it\n\
-           must be readable only by its owner. Give all instances the same keys. Requires\n\
-           rules version 7.\n",
+    help: "File with the keys that verify access tokens. It holds at most 8 keys: HS256 secrets\n\
+           of at least 32 characters, one per line, and Ed25519, P-256 or RSA keys in PEM. If it\n\
+           holds a secret, it must be readable only by its owner. Give all instances the same\n\
+           keys. Needs server 0.4.0 on all instances.\n",
     placeholder: Option::<PathBuf>::PLACEHOLDER,
     is_switch: false,
     is_list: false,
@@ -22,9 +22,9 @@ pub(super) const KEYS_FILE: Key = Key {
 
 pub(super) const TOKENS: Key = Key {
     name: "access_tokens",
-    help: "Whether a newcomer needs an access token. With `required`, that holds for every chain,\n\
-           the default one included, unless the client has the token of the chain's join\n\
-           policy. Legacy clients are then refused.\n",
+    help: "Whether a node needs an access token to join. With `required`, every chain, including\n\
+           the unnamed chain, refuses a new node that has neither an access token nor the\n\
+           chain's shared token (see `chain create`). Legacy clients are then always refused.\n",
     placeholder: "optional|required",
     preset: Preset::Default("optional"),
     ..KEYS_FILE
@@ -32,8 +32,9 @@ pub(super) const TOKENS: Key = Key {
 
 pub(super) const AUDIENCE: Key = Key {
     name: "access_audience",
-    help: "The audience that an access token must name if it has the claim `aud`. With `none`,\n\
-           every such token is refused.\n",
+    help: "The audience that this service expects in the `aud` claim of access tokens. A token\n\
+           that has this claim is refused unless it names the audience. With `none`, every token\n\
+           that has the claim is refused.\n",
     placeholder: "TEXT",
     ..KEYS_FILE
 };
@@ -49,8 +50,9 @@ pub(super) const AUDIENCE_REQUIRED: Key = Key {
 
 pub(super) const STATE: Key = Key {
     name: "room_state",
-    help: "Whether the host of a chain may store a document of up to 16 KiB for its members.\n\
-           Give all instances the same value. Requires rules version 7.\n",
+    help: "Whether the host of a chain may store a room state: a document of up to 16 KiB that\n\
+           the members can read. Give all instances the same value. Needs server 0.4.0 on all\n\
+           instances.\n",
     placeholder: "on|off",
     preset: Preset::Default("on"),
     ..KEYS_FILE

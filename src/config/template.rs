@@ -11,8 +11,11 @@ const HEADER: &str = "\
 # Each key is also a flag and an environment variable: chain_addr is --chain-addr and
 # EMNETCHAIN_CHAIN_ADDR. Flags override the environment, which overrides this file. A line such as
 # `#key = value` shows the default; uncomment it to change it. A time is an integer followed by ms,
-# s, min, h or d. A list is an array or a string with commas, and true and false also mean on and
-# off. Validate the file with `EMNetChain config check --config FILE`.
+# s, min, h or d. A list is an array, or a string with commas. For on and off you can also write
+# true and false. Validate the file with `EMNetChain config check --config FILE`.
+#
+# An instance is a server process, and a node is a client. Protocol 2 is the protocol of the
+# current client libraries; legacy clients are those written for the first EMNetChain protocol.
 ";
 
 pub(super) fn render(raw: &RawConfig) -> String {

@@ -11,8 +11,10 @@ pub(super) const ORIGINS: Key = Key {
     name: "web_origins",
     section: "Browsers",
     help: "Origins of the web pages that may connect to the chain port by WebSocket: a list such\n\
-           as `https://game.example,loopback`. `loopback` is any page on the browser's own\n\
-           machine, `*` any page at all, and `none` admits no page.\n",
+           as `loopback,https://game.example`. `loopback` admits pages that are served from the\n\
+           browser's own machine, `*` admits any page, and `none` admits no page. The list\n\
+           replaces the default, so include `loopback` if pages on localhost should keep\n\
+           working.\n",
     placeholder: "ORIGIN",
     is_switch: false,
     is_list: true,
@@ -22,10 +24,11 @@ pub(super) const ORIGINS: Key = Key {
 
 pub(super) const URLS: Key = Key {
     name: "web_urls",
-    help: "WebSocket URLs advertised to pages, one for each instance and at most 8, such as\n\
-           `wss://host1.example:8081`. Pages need them for failover, and to meet at a relay.\n\
-           `auto` takes those of client_servers; set it with TLS, whose certificate has names,\n\
-           and behind a proxy. Give all instances the same list.\n",
+    help: "WebSocket URLs at which web pages reach the instances, one for each instance and at\n\
+           most 8, such as `wss://host1.example:8081`. Pages need the list to fail over, and to\n\
+           reach the same relay as their neighbour. `auto` derives it from client_servers. Set\n\
+           it if you use TLS, because the URLs must match the names in the certificate, and\n\
+           behind a proxy. Give all instances the same list.\n",
     placeholder: "URL",
     preset: Preset::Default("auto"),
     ..ORIGINS
@@ -34,8 +37,9 @@ pub(super) const URLS: Key = Key {
 pub(super) const PROXIES: Key = Key {
     name: "web_proxies",
     help: "Addresses or networks of the HTTP proxies in front of the chain port, such as\n\
-           `127.0.0.1,10.0.0.0/8`. Their X-Forwarded-For header names a page's address, which\n\
-           the limits then apply to. A local proxy that is not listed is refused.\n",
+           `127.0.0.1,10.0.0.0/8`. The instance takes a page's address from their\n\
+           X-Forwarded-For header, and applies the per-address limits to that address. Requests\n\
+           through an unlisted proxy on loopback or a private network are refused.\n",
     placeholder: "NETWORK",
     preset: Preset::Default("none"),
     ..ORIGINS
