@@ -69,7 +69,11 @@ impl WebOrigin {
 /// Why a valid handshake is refused. Each text fits a close frame's 123 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::server) enum WebRefusal {
-    #[error("the service does not admit this page's origin; add it to --web-origins")]
+    // The flag replaces the default, so without `loopback` it would lock out pages on localhost.
+    #[error(
+        "the service does not admit this page's origin; list it beside the others, as in \
+         --web-origins loopback,ORIGIN"
+    )]
     Origin,
     #[error("the service does not know the proxy at {0}; add it to --web-proxies")]
     Proxy(IpAddr),
