@@ -1,6 +1,11 @@
 //! Binds all the listeners of an instance before any of them serves, and prints their addresses.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{net::TcpListener, time::sleep};
 
@@ -159,19 +164,22 @@ impl Listeners {
         lines.extend(addresses.emnet.map(|address| ("EMNet", address)));
         lines.extend(self.raft_address().map(|address| ("Raft", address)));
         lines.extend(self.http.as_ref().map(|http| ("HTTP", http.address())));
-        Banner { lines, default_stun: self.default_stun.clone() }
+        let chains = addresses.chains.iter().map(|(address, _)| *address).collect();
+        Banner { lines, chains, default_stun: self.default_stun.clone() }
     }
 }
 
-/// The lines on standard output that give the address of each server.
+/// The addresses that an instance announces when it starts.
 pub(super) struct Banner {
+    /// The name and address of each server, for standard output. Scripts rely on these exact
+    /// lines, so the other fields are only logged.
     lines: Vec<(&'static str, SocketAddr)>,
-    /// Only logged, because scripts rely on the exact lines of standard output.
+    chains: Vec<SocketAddr>,
     default_stun: Vec<SocketAddr>,
 }
 
 impl Banner {
-    /// Writes the banner to standard output.
+    /// Writes the banner to standard output, and logs the URLs to join.
     pub(super) fn print(&self, logs: &LogHandle) {
         for address in &self.default_stun {
             match address.port() == STUN_PORT || address.ip().is_loopback() {
@@ -183,10 +191,24 @@ impl Banner {
                 ),
             }
         }
+        for address in &self.chains {
+            tracing::info!("{}", join_hint(*address));
+        }
         for (server, address) in &self.lines {
             logs.say(&format!("{server} Server listening on {address}"));
         }
     }
+}
+
+/// Tells the user how to join the chain server that listens at this address.
+fn join_hint(mut address: SocketAddr) -> String {
+    let mut note = "";
+    if address.ip().is_unspecified() {
+        // `[::]` is dual-stack, so IPv4 loopback reaches either wildcard.
+        address = (Ipv4Addr::LOCALHOST, address.port()).into();
+        note = "; on other machines, replace 127.0.0.1 with this host's name or address";
+    }
+    format!("join at emnet://{address}, or from a web page at ws://{address}{note}")
 }
 
 /// Returns the flag that sets a server's address.
@@ -234,5 +256,19 @@ pub(super) fn server_options(
         datagrams_per_source_burst: config.udp_burst_per_address_max,
         datagrams_in_all: config.udp_answers_max,
         ..defaults
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_to_join_is_never_a_wildcard() {
+        let hint = |address: &str| join_hint(address.parse().unwrap());
+        assert_eq!(hint("[::1]:9"), "join at emnet://[::1]:9, or from a web page at ws://[::1]:9");
+        for wildcard in ["0.0.0.0:9", "[::]:9"] {
+            assert!(hint(wildcard).starts_with(&format!("{}; on other", hint("127.0.0.1:9"))));
+        }
     }
 }
