@@ -31,7 +31,14 @@ pub(super) struct Cli {
 pub(super) enum CliCommand {
     /// Run an instance until SIGTERM or SIGINT (the default)
     #[command(args = flags::server(), after_help = help::MORE_SETTINGS, after_long_help = "")]
-    Serve,
+    Serve {
+        /// Set by `dev` for its instances, so that they cannot outlive it
+        #[arg(long, hide = true)]
+        exit_when_stdin_closes: bool,
+    },
+    /// Run a cluster of three instances on this machine, for development
+    #[command(long_about = help::DEV)]
+    Dev,
     /// Join a chain as a client, to chat or measure round trips
     #[command(long_about = help::NODE, after_long_help = help::NODE_APPENDIX)]
     Node(NodeArgs),
@@ -41,7 +48,7 @@ pub(super) enum CliCommand {
     /// Save the files that are sent in a chain
     #[command(long_about = help::RECEIVE)]
     Receive(ReceiveArgs),
-    /// Check a service from this host, and say what to change
+    /// Check a service from this machine, and suggest fixes
     #[command(long_about = help::DOCTOR)]
     Doctor(DoctorArgs),
     /// Print an access token for a user or a back end
@@ -54,7 +61,7 @@ pub(super) enum CliCommand {
     /// Show what a socket is linked to and why, or what it is waiting for
     #[command(args = flags::client())]
     Explain {
-        /// Head or tail socket of a client
+        /// Address of one of a client's two UDP sockets
         #[arg(value_name = "IP:PORT", value_parser = parse::socket)]
         socket: String,
         #[command(flatten)]
@@ -89,7 +96,7 @@ pub(super) enum CliCommand {
     /// Validate or print the configuration
     #[command(subcommand, arg_required_else_help = false, args = flags::server())]
     Config(ConfigCommand),
-    /// Print a new, unique repair id
+    /// Print a random repair id, for a legacy RECONNECT request
     Id,
     /// Print a shell completion script
     #[command(after_help = help::COMPLETIONS_EXAMPLES)]
@@ -126,7 +133,7 @@ pub(super) struct FormatArgs {
 /// What a client needs for a private chain, or a service with a private CA.
 #[derive(Debug, Args)]
 pub(super) struct AccessArgs {
-    /// File with the token of the chain's join policy
+    /// File with the chain's shared token
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
     pub(super) token_file: Option<PathBuf>,
@@ -153,10 +160,10 @@ pub(super) struct JoinArgs {
     /// Refuse links that would not be encrypted
     #[arg(long)]
     pub(super) require_encryption: bool,
-    /// Refuse messages that are unverified, or addressed and unsealed
+    /// Refuse unverified messages, and unencrypted addressed messages
     #[arg(long)]
     pub(super) strict: bool,
-    /// Link only to the two neighbours; no others learn this address
+    /// Link only to the two neighbours, to hide this IP from the rest
     #[arg(long)]
     pub(super) no_direct_links: bool,
     /// Log to stderr: `info` shows why links fail, `debug` each attempt
@@ -183,7 +190,7 @@ pub(super) struct NodeArgs {
     /// Print the members of the chain and its host as they change
     #[arg(long)]
     pub(super) members: bool,
-    /// Stay a member while silent for this long; at most 30s
+    /// Stay a member while unreachable for this long; at most 30s
     #[arg(long, value_name = "TIME", value_parser = Duration::parse, long_help = help::GRACE)]
     #[arg(allow_negative_numbers = true)]
     pub(super) grace: Option<Duration>,
@@ -213,14 +220,14 @@ pub(super) struct SendArgs {
     #[arg(required = true, value_name = "FILE")]
     #[arg(value_parser = parse::path(), value_hint = ValueHint::AnyPath)]
     pub(super) files: Vec<PathBuf>,
-    /// Name of a single FILE at the receivers [default: its own]
+    /// Name under which receivers save a single FILE
     #[arg(long, value_name = "NAME")]
     pub(super) save_as: Option<OsString>,
     /// Start when this many receivers have answered
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = parse::receivers)]
     #[arg(allow_negative_numbers = true)]
     pub(super) receivers: u64,
-    /// Fail if they have not answered by then [default: no limit]
+    /// Timeout for the receivers to answer [default: no limit]
     #[arg(long, value_name = "TIME", value_parser = Duration::parse, allow_negative_numbers = true)]
     pub(super) wait: Option<Duration>,
     /// Keep the sender's key across runs, for `receive --from`
@@ -239,7 +246,7 @@ pub(super) struct ReceiveArgs {
     /// Exit after the first transfer, with 0 only if all of it was saved
     #[arg(long)]
     pub(super) once: bool,
-    /// Keep both files if a different one has the name
+    /// If a different file has the same name, save under a new name
     #[arg(long)]
     pub(super) keep_both: bool,
     /// Refuse transfers over this size, such as 500MB or 2GiB
@@ -254,10 +261,10 @@ pub(super) struct ReceiveArgs {
 pub(super) struct DoctorArgs {
     /// URL of the service, as for `node`; or the ws:// or wss:// URL of a web page's `join`
     pub(super) url: OsString,
-    /// With a page's URL: its origin, such as `https://game.example`
+    /// Origin of the page to check, such as `https://game.example`
     #[arg(long, value_name = "ORIGIN")]
     pub(super) origin: Option<String>,
-    /// Join the URL's chain, not a temporary one; its members notice
+    /// Join the URL's chain, not a temporary chain; members will see it
     #[arg(long)]
     pub(super) join: bool,
     #[command(flatten)]
@@ -283,10 +290,10 @@ pub(super) enum ChainCommand {
     /// Remove a chain's token and size limit; its clients stay
     #[command(long_about = help::CHAIN_DELETE, args = flags::client())]
     Delete(ChainNameArgs),
-    /// Remove a chain's clients and state, and open it; its join policy and bans stay
+    /// Remove a chain's clients and state, and reopen it; keep its join policy and bans
     #[command(args = flags::client())]
     Drop(ChainNameArgs),
-    /// Remove one member from a chain, and keep it out for a time
+    /// Remove one member from a chain, and ban it for a time
     #[command(args = flags::client())]
     Remove(RemovalArgs),
     /// Print the members, hosts and rooms, and then every change
@@ -312,26 +319,26 @@ pub(super) enum RoomSubcommand {
         /// File with up to 16 KiB; - is standard input
         #[arg(value_parser = parse::path(), value_hint = ValueHint::FilePath)]
         file: PathBuf,
-        /// The version to replace; 0 is no state
+        /// Expected current version; 0 means no state yet
         #[arg(long, value_name = "VERSION", default_value = "0")]
         if_version: u64,
     },
-    /// Close a room to newcomers, also while it is empty
+    /// Close a room to new members, even if it is empty
     #[command(args = flags::client())]
     Close(ChainNameArgs),
-    /// Open a room
+    /// Reopen a closed room
     #[command(args = flags::client())]
     Open(ChainNameArgs),
-    /// Remove and ban a user, present or not, or extend a ban
+    /// Ban a user and remove its nodes, or extend a ban
     #[command(args = flags::client())]
     Ban {
         #[command(flatten)]
         target: BanTargetArgs,
-        /// At most 24h; 0s only removes
+        /// Ban time, at most 24h; 0s removes without a ban
         #[arg(long = "for", value_name = "DURATION", default_value = "10min")]
         #[arg(value_parser = <Duration as Setting>::parse)]
         time: Duration,
-        /// What the user is told
+        /// Reason to show to the user
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
@@ -367,7 +374,7 @@ pub(super) struct BanTargetArgs {
     /// The user, as its access tokens name it
     #[arg(required_unless_present = "member")]
     pub(super) user: Option<String>,
-    /// A member's id instead, such as n17
+    /// Id of a member, such as n17, instead of USER
     #[arg(long, value_name = "ID", value_parser = parse::member_id, conflicts_with = "user")]
     pub(super) member: Option<MemberId>,
 }
@@ -377,23 +384,23 @@ pub(super) struct TokenArgs {
     /// Name of the chain; `default` is the unnamed chain
     #[arg(value_parser = parse::chain_name_or_all)]
     pub(super) name: String,
-    /// The user, whom the other members see
+    /// Name of the user, which the other members see
     #[arg(required_unless_present = "manage")]
     pub(super) user: Option<String>,
-    /// For a back end, without a user; NAME may be '*'
+    /// Print a back end's token, without USER; NAME may be '*'
     #[arg(long, conflicts_with_all = ["user", "size", "moderate", "exclusive"])]
     manage: bool,
-    /// May remove members and close [default: as host]
+    /// May remove members and close the room [default: if host]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
     pub(super) moderate: Option<bool>,
-    /// Replace the user's other nodes in the chain
+    /// On joining, replace the user's other nodes in the chain
     #[arg(long)]
     pub(super) exclusive: bool,
-    /// How long it is valid
+    /// How long the token is valid
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     #[arg(value_parser = <Duration as Setting>::parse)]
     pub(super) valid_for: Duration,
-    /// Number of members at which it admits no newcomer
+    /// Admit the user only while there are fewer than N members
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) size: Option<u64>,
 }
@@ -405,11 +412,11 @@ pub(super) struct RemovalArgs {
     /// Id of the member, such as n17, or its serial from `chain show`
     #[arg(value_name = "ID", value_parser = parse::member_id)]
     pub(super) member: MemberId,
-    /// How long its secret and user stay out; at most 24h
+    /// Ban time for the node and its user; at most 24h
     #[arg(long, value_name = "DURATION", default_value = "10min")]
     #[arg(value_parser = <Duration as Setting>::parse)]
     pub(super) ban: Duration,
-    /// What the member is told
+    /// Reason to show to the member
     #[arg(long, value_name = "TEXT")]
     pub(super) reason: Option<String>,
 }
@@ -438,7 +445,7 @@ pub(super) struct ChainShowArgs {
     /// Name of the chain [default: the unnamed chain]
     #[arg(value_parser = parse::chain_name)]
     pub(super) name: Option<String>,
-    /// List the clients around the one that has this socket
+    /// List the client that has this socket, and the clients near it
     #[arg(long, value_name = "IP:PORT", value_parser = parse::socket)]
     pub(super) at: Option<String>,
     /// Serial number to start at [default: the oldest client]
@@ -470,7 +477,7 @@ pub(super) struct JoinPolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
     #[arg(long_help = help::CHAIN_ENCRYPTION)]
     pub(super) require_encryption: Option<bool>,
-    /// Admit only nodes that sign and seal messages [default: no]
+    /// Admit only nodes that can run in strict mode [default: no]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
     #[arg(long_help = help::CHAIN_STRICT)]
     pub(super) strict: Option<bool>,
@@ -481,13 +488,13 @@ pub(super) enum ClusterCommand {
     /// Show the state of the cluster as one instance sees it
     #[command(args = flags::client())]
     Status(FormatArgs),
-    /// List the members of the cluster
+    /// List the instances of the cluster
     #[command(args = flags::client())]
     Members(FormatArgs),
-    /// Add an instance as a learner, or change a member's address
+    /// Add an instance as a non-voting learner, or change its address
     #[command(args = flags::client())]
     Add {
-        /// Node id and raft address of the instance
+        /// Node id and Raft address of the instance
         #[arg(value_name = "ID=HOST:PORT", value_parser = parse::member)]
         member: (InstanceId, Member),
     },
@@ -498,14 +505,14 @@ pub(super) enum ClusterCommand {
         #[arg(value_parser = parse::instance_id)]
         id: InstanceId,
     },
-    /// Remove a member permanently; its id cannot be reused
+    /// Remove an instance permanently; its id cannot be reused
     #[command(args = flags::client())]
     Remove {
-        /// Node id of the member
+        /// Node id of the instance
         #[arg(value_parser = parse::instance_id)]
         id: InstanceId,
     },
-    /// Replace a member that lost its data, under a new raft id
+    /// Replace an instance that has lost its data
     #[command(long_about = help::REPLACE, args = flags::client())]
     Replace(ReplaceArgs),
     /// Transfer leadership to another voter
@@ -518,7 +525,7 @@ pub(super) enum ClusterCommand {
     /// Take an instance out of service before stopping it
     #[command(args = flags::client())]
     Drain,
-    /// Raise the rules version to the newest that all members support
+    /// Finish an upgrade: use the newest rules version that all instances support
     #[command(args = flags::client())]
     Upgrade,
     /// Create a CA and a certificate for each instance
@@ -532,7 +539,7 @@ pub(super) enum ClusterCommand {
 
 #[derive(Debug, Args)]
 pub(super) struct ReplaceArgs {
-    /// The lost member, and its new raft address if that changes
+    /// Node id of the lost instance, and its Raft address if that changes
     #[arg(value_name = "ID[=HOST:PORT]", value_parser = parse::id_and_address)]
     pub(super) member: (InstanceId, Option<String>),
     /// Time for the replacement to start and catch up

@@ -46,6 +46,23 @@ impl Failure {
         Self { message: message.to_string(), exit: Exit::Disk }
     }
 
+    /// A port is not available.
+    pub(super) fn lacking(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Lacking }
+    }
+
+    /// A directory holds data that the command must not use.
+    pub(super) fn data(message: impl Display) -> Self {
+        Self { message: message.to_string(), exit: Exit::Data }
+    }
+
+    /// An instance that this command started has exited with `code`, which the command passes on.
+    pub(super) fn of_child(code: i32, message: impl Display) -> Self {
+        let known = [Exit::Usage, Exit::Lacking, Exit::Disk, Exit::Data];
+        let exit = known.into_iter().find(|exit| *exit as i32 == code).unwrap_or(Exit::Internal);
+        Self { message: message.to_string(), exit }
+    }
+
     /// Nobody reads the output any more, as after `| head`.
     pub(super) fn unread() -> Self {
         Self { message: String::new(), exit: Exit::Clean }

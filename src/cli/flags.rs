@@ -16,8 +16,8 @@ const CONFIG: &str = "config";
 
 /// The settings that `serve -h` lists, with their one-line help.
 const COMMON: [(&str, &str); 4] = [
-    ("chain_addr", "Address of the chain server (required)"),
-    ("dis_addr", "Address of the repair server (required)"),
+    ("chain_addr", "Address at which nodes join (required)"),
+    ("dis_addr", "Address at which legacy clients repair links (required)"),
     ("http_addr", "Status page and admin API [default: 127.0.0.1:9180]"),
     ("data_dir", "Data directory [default: ./emnetchain-data]"),
 ];
@@ -84,7 +84,7 @@ pub(super) fn import() -> Vec<Arg> {
 
 pub(super) fn token() -> Vec<Arg> {
     vec![
-        described("access_keys_file", "Keys; the first secret or private key signs"),
+        described("access_keys_file", "Key file; its first secret or private key signs"),
         described("access_audience", "Audience to name in the claim `aud`"),
         config_file(),
     ]
@@ -92,7 +92,7 @@ pub(super) fn token() -> Vec<Arg> {
 
 pub(super) fn certs() -> Vec<Arg> {
     vec![
-        described("initial_cluster", "Instances to certify: 1=HOST:PORT,2=HOST:PORT"),
+        described("initial_cluster", "The instances: 1=HOST:PORT,2=HOST:PORT"),
         described("cluster_id", "Id of an existing cluster [default: derived]")
             .long_help(help::CERTS_CLUSTER_ID),
         config_file(),
@@ -175,6 +175,12 @@ fn is_numeric_setting(flag: &OsStr) -> bool {
     let name = flag.to_str().and_then(|flag| flag.strip_prefix("--"));
     let mut numeric = Config::KEYS.iter().filter(|key| ["N", "TIME"].contains(&key.placeholder));
     name.is_some_and(|name| numeric.any(|key| key.flag() == name))
+}
+
+/// Returns the first flag before the subcommand that is a setting or `--config`, without dashes.
+pub(super) fn first_setting(matches: &ArgMatches) -> Option<String> {
+    let mut ids = matches.ids().map(clap::Id::as_str);
+    ids.find(|id| *id == CONFIG || Config::key(id).is_some()).map(|id| id.replace('_', "-"))
 }
 
 /// Adds the settings on the command line to `sources`, whether they stand before or after a

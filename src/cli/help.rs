@@ -5,12 +5,12 @@
 
 /// The top-level `-h`. Written by hand, because one line per command does not fit 24 lines.
 pub(super) const SUMMARY: &str = "\
-A rendezvous server that links peer-to-peer programs into chains
+A persistent, clustered coordination service for peer-to-peer programs
 
 Usage: EMNetChain [OPTIONS] [COMMAND]
 
 Commands:
-  serve                            Run an instance (the default)
+  serve, dev                       Run an instance (default), or a local cluster
   node, send, receive, doctor      Chat, transfer files, check a service
   chain, explain, token            Inspect and manage chains, admit users
   cluster, health                  Inspect and manage a running cluster
@@ -19,23 +19,28 @@ Commands:
   id, completions, man, help       Print a repair id, completions or help
 
 Common options:
-  --chain-addr <ADDR>  Address of the chain server (required)
-  --dis-addr <ADDR>    Address of the repair server (required)
+  --chain-addr <ADDR>  Address at which nodes join (required)
+  --dis-addr <ADDR>    Address at which legacy clients repair links (required)
   --data-dir <DIR>     Data directory [default: ./emnetchain-data]
   --config <FILE>      Configuration file (TOML)
 
-Example:
+Example (or try `EMNetChain dev`, which needs no options):
   EMNetChain --chain-addr 127.0.0.1:8081 --dis-addr 127.0.0.1:8080
 
 See `EMNetChain --help` for all options, `EMNetChain COMMAND -h` for a command.
 ";
 
-pub(super) const ABOUT: &str = "A rendezvous server that links peer-to-peer programs into chains";
+pub(super) const ABOUT: &str =
+    "A persistent, clustered coordination service for peer-to-peer programs";
 
 pub(super) const DESCRIPTION: &str = "\
-EMNetChain is a rendezvous server for peer-to-peer applications. It arranges peers in a chain, sends
-each the UDP addresses of its two neighbours, and repairs the chain when a peer leaves. Links
-survive restarts of the server, which runs alone or as a Raft cluster.";
+EMNetChain is a coordination service for peer-to-peer programs. It arranges the programs that
+join (nodes) in a chain, tells each node the UDP addresses of its two neighbours, and repairs the
+chain when a node leaves. The service is one server process (an instance), or a Raft cluster of
+several. It stores the chains on disk, so they survive a restart.
+
+Legacy clients are programs written for the first EMNetChain protocol. The current client
+libraries use protocol 2. The service accepts both.";
 
 pub(super) const MORE_SETTINGS: &str = "Use `--help` to list all settings.";
 
@@ -53,13 +58,15 @@ const CONFIGURATION: &str = "  \
   Each setting is a flag (--chain-addr), an environment variable
   (EMNETCHAIN_CHAIN_ADDR) and a TOML key (chain_addr), in that order of
   precedence. EMNETCHAIN_CONFIG is the default for --config.
-  A TIME is an integer followed by ms, s, min, h or d; a bare one is seconds.
-  A list has commas, or is a TOML array. true, yes, false and no also mean on
-  and off. An IP without a port has the standard one: 8081 (chain), 8080
-  (repair), 3478 (STUN) or 9180 (HTTP).
+  A TIME is an integer followed by ms, s, min, h or d; without a unit it is
+  seconds. A list is separated by commas, or is a TOML array. You can write true
+  or yes for on, and false or no for off. An IP without a port gets the standard
+  port: 8081 (chain), 8080 (repair), 3478 (STUN) or 9180 (HTTP).
   Without arguments, EMNetChain prompts for the two required addresses.";
 
 const EXAMPLES: &str = "  \
+  EMNetChain dev
+      Run a cluster of three instances on this machine, to try the service.
   EMNetChain -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
       Run one instance, with its data in ./emnetchain-data.
   EMNetChain -dis-addr 0.0.0.0:8080 -chain-addr 0.0.0.0:8081 -udp-addr 0.0.0.0:3478
@@ -69,9 +76,9 @@ const EXAMPLES: &str = "  \
   EMNetChain --config emnetchain.toml
       Write a configuration file, validate it and run with it.
   EMNetChain cluster status
-      Show members, leader and lag. Scripts can read http://127.0.0.1:9180/status.
+      Show the instances and the leader. Scripts can read http://127.0.0.1:9180/status.
   EMNetChain node 127.0.0.1 --stdin
-      Join that instance's chain and chat.
+      Join the unnamed chain of the service on this machine, and chat.
   EMNetChain receive 127.0.0.1/files ./inbox
   EMNetChain send 127.0.0.1/files photos.zip
       Send a file to every receiver in the chain `files`.
@@ -101,14 +108,31 @@ Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";
 
 pub(super) const ADMIN_TOKEN_FILE: &str = "\
-File with the admin token, which is sent in the clear unless by https://. If the
-instance has a token, changes, backups and most requests from other machines need it.
-For the commands about a room and for the watch, that of `token --manage` will do.
+File with the admin token. The token is sent unencrypted unless the address is https://.
+If the instance has a token, it is needed for changes, for backups and for most requests
+from other machines. The room commands and `chain watch` also accept a token from
+`EMNetChain token --manage`.
 Falls back to EMNETCHAIN_ADMIN_TOKEN_FILE, then to the configuration file.";
 
 pub(super) const CERTS_CLUSTER_ID: &str = "\
-Id of an existing cluster, as `cluster status` shows it, to certify additional instances.
+Id of an existing cluster, as `cluster status` shows it, when you create certificates
+for additional instances.
 [default: derived from --initial-cluster]";
+
+pub(super) const DEV: &str = "\
+Run a cluster of three instances on this machine, for development, until Ctrl-C.
+
+It prints the URLs to join, the process id of each instance, and every change of leader. Kill an
+instance to see the cluster recover: the instance is restarted with its data after 3 s. If it keeps
+failing, that delay doubles each time, up to a minute.
+
+Data and logs are kept in ./emnetchain-dev; delete that directory to start afresh. The command takes
+no settings, and ignores EMNETCHAIN_* variables. The instances listen on 127.0.0.1 only:
+
+  instance  chain  repair  STUN (UDP)  HTTP  Raft
+  1         8081   8080    3478        9180  7181
+  2         8083   8082    3479        9181  7182
+  3         8085   8084    3480        9182  7183";
 
 pub(super) const BACKUP: &str = "\
 Save the registry to a new file.
@@ -125,12 +149,13 @@ needs the directories of a majority of the voters. Then run `migrate import` wit
 member, and start the members with their old configuration and certificates.";
 
 pub(super) const REPLACE: &str = "\
-Replace a member that lost its data.
+Replace an instance that has lost its data.
 
-Removes the member, adds a learner under a new raft id (2 becomes 1000002, then 2000002) and
-promotes it once it has caught up. Start the instance with an empty data directory and its old
-configuration and certificate; the cluster assigns the new id. A member that still responds to the
-leader is not replaced. If the command is interrupted, run it again.";
+The command removes the instance from the cluster, adds it again as a non-voting learner under a
+new Raft id (2 becomes 1000002, then 2000002), and promotes it to voter once it has caught up.
+Start the instance with an empty data directory and its old configuration and certificate; the
+cluster assigns the new id. An instance that still responds to the leader is not replaced. If the
+command is interrupted, run it again.";
 
 /// With its options, which each command repeats, the list would not fit a terminal.
 pub(super) const CHAIN_TEMPLATE: &str = "\
@@ -146,39 +171,46 @@ See `EMNetChain chain COMMAND -h` for the options.";
 pub(super) const CHAIN_WATCH: &str = "\
 Print the members, hosts and rooms, and then every change, until interrupted.
 
-When an instance fails, the watch continues at the next without a gap, or says that the list begins
-again. Give --http-addr several addresses with commas between them, or a name that has several.";
+When an instance fails, the watch continues at another instance without missing a change. If that
+is not possible, it says so and prints the full list again. For this failover, give --http-addr
+several addresses separated by commas, or a DNS name that has several addresses.";
 
 pub(super) const CHAIN_DELETE: &str = "\
 Remove a chain's join policy, including its token and size limit. Its clients stay in the chain.
-If the instances run with `--chains open`, anyone can then join. With `--chains listed`, nobody can,
-and its clients are refused when they reconnect.";
+
+If the instances run with `--chains open`, anyone can then join. With `--chains listed`, the
+chain is no longer listed, so new nodes are refused, and so are current nodes when they
+reconnect. Nodes with a valid access token are still admitted.";
 
 pub(super) const CHAIN_TOKEN_FILE: &str = "\
-File with the token that clients must present, readable only by its owner.
-`none` means that no token is required. Current clients stay until they reconnect,
-as after a restart of an instance; those without this token are then refused.";
+File with the shared token that clients must present, readable only by its owner. `none`
+means that no token is required. Clients that are already connected stay until they
+reconnect, for example after an instance restarts. They are then refused unless they
+have this token or a valid access token.";
 
 pub(super) const CHAIN_ENCRYPTION: &str = "\
-Admit only nodes that encrypt their links, which excludes legacy clients and the
-one-file Python client. Current ones stay until they reconnect; `chain drop` removes them
-at once. Needs rules version 4.
+Admit only nodes that encrypt their links. This excludes legacy clients and the one-file
+Python client. Excluded clients that are already connected stay until they reconnect;
+`chain drop` removes all clients at once. Needs server 0.4.0 on all instances.
 [default: no]";
 
 pub(super) const CHAIN_STRICT: &str = "\
-Admit only nodes with keys, and run them in strict mode: they refuse every message that is
-unsigned, or addressed and unsealed. This excludes legacy clients, the one-file Python
-client and nodes before 0.4. Current ones stay as they are until they reconnect;
-`chain drop` removes them at once. Needs rules version 7.
+Admit only nodes that have keys, and run them in strict mode. A strict node refuses
+every message whose sender is not verified, and every addressed message that is not
+encrypted for its recipient. This excludes legacy clients, the one-file Python client
+and nodes older than 0.4. Clients that are already connected are unaffected until they
+reconnect; `chain drop` removes all clients at once. Needs server 0.4.0 on all
+instances.
 [default: no]";
 
 pub(super) const GRACE: &str = "\
-Stay a member, and the host, while this node is silent for this long; at most 30s. Idle
-links to other nodes with a grace use less data. With this option, even 0s, --members
-also prints which members are away and back. Needs server 0.5.0.";
+Keep this node's membership, and its role as host, while it is unreachable for up to
+this long; at most 30s. Idle links between two nodes that both have a grace use less
+data. With this option, even as 0s, --members also prints when a member is away and when
+it is back. Needs server 0.5.0.";
 
 pub(super) const LEGACY: &str = "\
-Admit legacy clients. They cannot present a token, so they join without one.
+Admit legacy clients. They cannot present a token, so `yes` lets them join without it.
 [default: no if there is a token]";
 
 pub(super) const NODE: &str = "\
@@ -191,53 +223,58 @@ Direct links keep working while the service is down.
 With a secret file, a restarted node keeps its identity. It also keeps its position, unless its
 neighbours have closed the gap, which takes about two seconds.
 
-Links are encrypted and lines are signed, except with older clients: see --strict and --details.";
+Links are encrypted and messages are signed, unless the other node is too old for that. --strict
+refuses such messages, and --details shows which messages are verified.";
 
 pub(super) const SEND: &str = "\
-Send files, folders or standard input to every `EMNetChain receive` in a chain. They are uploaded
-once: each node forwards them while it receives them. Symbolic links in folders are skipped.
+Send files, folders or standard input to every `EMNetChain receive` in a chain. The sender does
+not upload a copy for each receiver: every node forwards the data while it receives it. Symbolic
+links in folders are skipped.
 
-The command waits for a receiver, and runs until each one that has answered has verified and saved
-the files, refused one, or gone. A receiver that joins late or is cut off gets what it lacks. After
-an interruption, the same command continues the transfer.
+The command waits for a receiver. It then runs until every receiver that has answered has
+verified and saved the files, refused a file, or left. A receiver that joins late or loses its
+connection gets the parts that it has missed. After an interruption, run the same command to
+resume.
 
-Exits with 0 if all of them have confirmed the files, and otherwise with 69; with 74 if a FILE
-cannot be read.";
+Exits with 0 if all those receivers have confirmed the files, with 74 if a FILE cannot be read,
+and otherwise with 69.";
 
 pub(super) const RECEIVE: &str = "\
 Save the files that `EMNetChain send` offers in a chain, and forward them, until Ctrl-C.
 
-A file gets its name once its SHA-256 digest is verified. It never leaves DIR or replaces a file.
-A name that is hidden or not allowed here is escaped: .env becomes %2Eenv. An incomplete file is
-kept for a week, so that it can be resumed. Any member of the chain can send, so use a chain with a
-token, or name the sender's key with --from.
+A file gets its final name only after its SHA-256 digest is verified. The command never writes
+outside DIR, and never overwrites a file. It escapes a name that would be hidden or invalid on
+this system: .env becomes %2Eenv. An incomplete file is kept for a week, so that its transfer can
+be resumed. Any member of the chain can send, so use a chain with a token, or name the sender's
+key with --from.
 
 With --once, exits with 0 if all files were saved, with 74 if the disk is full or fails, and
 otherwise with 69.";
 
 pub(super) const DOCTOR: &str = "\
-Check a service as a node on this host would use it, and say what to change.
+Check whether a node on this machine can use a service, and suggest a fix for each problem.
 
-It checks DNS, each instance, TLS, STUN, this host's NAT, and the relay over UDP and TCP or TLS.
+It checks DNS, each instance, TLS, STUN, this machine's NAT, and the relay over UDP and TCP or TLS.
 It joins a temporary chain and leaves it again, so the members of other chains notice nothing.
 
 Exits with 69 if a check fails. Warnings do not change the exit code.";
 
 pub(super) const SECRET_FILE: &str = "\
 Keep the node's identity in this file across restarts. The file is created if missing.
-Ctrl-C then detaches from the chain instead of leaving it.";
+Ctrl-C then disconnects without leaving the chain, so that the node can come back.";
 
 pub(super) const NODE_TOKEN_FILE: &str = "\
 File with the chain's shared token, readable only by its owner.
 Use emnets://, or the token is sent in plaintext.";
 
 pub(super) const STDIN: &str = "\
-Broadcast each line of stdin. At EOF, flush and leave the chain: waits up to 15 s for
-the service, and exits with 69 if a line was not delivered.";
+Broadcast each line of stdin. At EOF, wait for the lines to be delivered and leave the
+chain. The command waits up to 15 s for the service, and exits with 69 if a line was not
+delivered.";
 
 pub(super) const DETAILS: &str = "\
 Also print this node's key, the key of each sender and member, each change of the path
-to a member, and the count of frames with a wrong signature or seal.";
+to a member, and the count of frames with an invalid signature or encryption.";
 
 pub(super) const PASS: &str = "\
 Every second, send a probe to both ends of the chain and back, and print the round-trip
@@ -246,8 +283,9 @@ time. The other nodes must forward it, as `EMNetChain node` does.";
 pub(super) const NODE_APPENDIX: &str = "\
 URL:
   emnet://HOST[:PORT][/CHAIN][?udp=[HOST]:PORT]
-      PORT is the chain server's (--chain-addr), by default 8081. `udp` is the
-      STUN server, by default at port 3478.
+      PORT is the port of the service's --chain-addr, by default 8081. Without
+      CHAIN, the node joins the unnamed chain. `udp` is the address of the STUN
+      server, by default port 3478 of HOST.
   emnets://HOST
       The same over TLS, on the same port.
   emnet+seed://HOST

@@ -131,8 +131,8 @@ mod tests {
             }
             let (_, rest) = page.split_once(&format!(".SS \"{path}\"\n")).expect(&path);
             let text = rest.split("\n.S").next().unwrap();
-            let own =
-                command.get_arguments().filter(|arg| Config::key(arg.get_id().as_str()).is_none());
+            let shown = command.get_arguments().filter(|arg| !arg.is_hide_set());
+            let own = shown.filter(|arg| Config::key(arg.get_id().as_str()).is_none());
             for flag in own.filter_map(|arg| arg.get_long()).filter(|flag| *flag != "config") {
                 assert!(text.contains(&format!("--{flag}")), "{path}: {flag}");
             }

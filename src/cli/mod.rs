@@ -10,6 +10,7 @@ mod args;
 mod backup;
 mod cluster;
 mod compat;
+mod dev;
 mod doctor;
 mod endpoint;
 mod failure;
@@ -113,14 +114,26 @@ fn parse_arguments(
 }
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
-    let command = cli.command.unwrap_or(CliCommand::Serve);
+    let command = cli.command.unwrap_or(CliCommand::Serve { exit_when_stdin_closes: false });
     let mut sources = sources(&command, matches)?;
     match command {
-        CliCommand::Serve => {
+        CliCommand::Serve { exit_when_stdin_closes } => {
+            if exit_when_stdin_closes {
+                dev::exit_when_stdin_closes()?;
+            }
             if std::env::args_os().len() <= 1 {
                 prompt_for_addresses(&mut sources)?;
             }
             return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
+        }
+        CliCommand::Dev => {
+            // clap accepts the settings of an instance before any command.
+            if let Some(flag) = flags::first_setting(matches) {
+                return Err(Failure::usage(format!(
+                    "dev takes no settings; leave out --{flag}, or use `EMNetChain serve`"
+                )));
+            }
+            dev::run()?;
         }
         CliCommand::Node(args) => return node::run(&args).map(Task::Nothing),
         CliCommand::Send(args) => return transfer::send::run(&args).map(Task::Nothing),

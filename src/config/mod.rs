@@ -14,6 +14,7 @@
 
 mod cluster;
 mod compat;
+mod dev;
 mod error;
 mod extra;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use std::{
 
 pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
+pub(crate) use dev::DevConfig;
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub(crate) use raw::key;

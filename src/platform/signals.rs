@@ -5,6 +5,9 @@
 
 use std::io;
 
+/// The shell command that kills a process at once, when it is followed by the process id.
+pub(crate) const KILL_COMMAND: &str = if cfg!(windows) { "taskkill /F /PID" } else { "kill -9" };
+
 /// The request that a signal makes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Signal {

@@ -11,6 +11,8 @@ mod support;
 mod chains;
 mod changes;
 mod deaths;
+#[cfg(target_os = "linux")]
+mod dev;
 mod differing;
 mod disks;
 mod founding;

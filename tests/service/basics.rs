@@ -95,6 +95,28 @@ fn a_stalled_reader_of_the_banner_holds_up_nothing() {
 }
 
 #[test]
+fn a_start_logs_the_urls_to_join() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let chain = service.chain();
+    service.expect_log(&format!("join at emnet://{chain}, or from a web page at ws://{chain}\n"));
+}
+
+/// `EMNetChain dev` relies on this to leave no instance behind.
+#[test]
+fn an_instance_of_dev_exits_when_its_input_closes() {
+    let dir = TempDir::new().unwrap();
+    let arguments = ["serve", "--exit-when-stdin-closes"].map(str::to_owned);
+    let mut command = crate::support::command(&[], dir.path(), &arguments);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = crate::support::process::ChildGuard(command.spawn().unwrap());
+    let mut banner = BufReader::new(child.stdout.take().unwrap()).lines();
+    assert!(banner.any(|line| line.unwrap().starts_with("HTTP Server listening")));
+    child.stdin = None;
+    assert!(eventually("it exits", || child.try_wait().unwrap()).success());
+}
+
+#[test]
 fn the_figures_agree_with_what_happened() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);

@@ -237,6 +237,10 @@ fn a_bad_command_line_is_refused_with_one_line() {
     }
     assert_refused(&["frobnicate"], "unknown command frobnicate; see EMNetChain --help");
     assert_refused(&["config"], "config needs a subcommand: check, print");
+    assert_refused(
+        &["--data-dir", "elsewhere", "dev"],
+        "dev takes no settings; leave out --data-dir, or use `EMNetChain serve`",
+    );
     assert_refused(&["id", "extra"], "unknown argument extra; see EMNetChain --help");
     assert_refused(
         &["-chain-addr", "127.0.0.1:7", "-dis-addr", "127.0.0.1:7"],

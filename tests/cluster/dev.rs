@@ -1,0 +1,183 @@
+//! `EMNetChain dev` with real processes. Its ports are fixed, so each test has its own network
+//! namespace.
+
+use std::{
+    fs,
+    net::{TcpListener, UdpSocket},
+    path::PathBuf,
+    process::Command,
+};
+
+use tempfile::TempDir;
+
+use crate::support::{
+    eventually,
+    net::{Access, Net},
+    process::Process,
+};
+
+/// A machine with an empty working directory.
+struct Laptop {
+    net: Net,
+    dir: TempDir,
+}
+
+impl Laptop {
+    fn new() -> Self {
+        let mut net = Net::new();
+        net.add(1, Access::Server);
+        Self { net, dir: TempDir::new().unwrap() }
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = self.net.host(1).command("env");
+        command.arg("-C").arg(self.dir.path()).arg(env!("CARGO_BIN_EXE_EMNetChain"));
+        command.args(arguments);
+        command
+    }
+
+    fn run(&self, arguments: &[&str]) -> Process {
+        Process::start(&arguments.join(" "), &mut self.command(arguments))
+    }
+
+    fn start_cluster(&self) -> Process {
+        let dev = self.run(&["dev"]);
+        dev.expect("Press Ctrl-C");
+        dev
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+}
+
+/// Returns the instance and the process id of each line that names both and contains `text`.
+fn announced(dev: &Process, text: &str) -> Vec<(u64, u32)> {
+    let parse = |line: &str| {
+        let id = line.strip_prefix("instance ")?.split(' ').next()?.parse().ok()?;
+        Some((id, line.split_once("(pid ")?.1.split_once(')')?.0.parse().ok()?))
+    };
+    dev.output().lines().filter(|line| line.contains(text)).filter_map(parse).collect()
+}
+
+fn pid_of(dev: &Process, instance: u64) -> u32 {
+    announced(dev, "started").into_iter().rfind(|(id, _)| *id == instance).unwrap().1
+}
+
+fn leader(dev: &Process) -> (u64, u32) {
+    announced(dev, "is the leader").pop().unwrap()
+}
+
+fn signal(name: &str, pid: u32) {
+    assert!(Command::new("kill").args(["-s", name, &pid.to_string()]).status().unwrap().success());
+}
+
+/// An orphan that has exited stays a zombie in a container whose first process does not reap.
+fn is_any_instance_running(dev: &Process) -> bool {
+    announced(dev, "started").iter().any(|(_, pid)| {
+        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+    })
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
+    let laptop = Laptop::new();
+    let dev = laptop.start_cluster();
+    for url in ["emnet://127.0.0.1\n", "ws://127.0.0.1:8081\n", "http://127.0.0.1:9180/\n"] {
+        dev.expect(url);
+    }
+    laptop.run(&["doctor", "ws://127.0.0.1:8081", "--origin", "http://localhost"]).expect_exit(0);
+    let [ada, bob] = ["ada", "bob"].map(|name| {
+        laptop.run(&["node", "emnet://127.0.0.1", "--stdin", "--members", "--name", name])
+    });
+    ada.expect("linked with bob");
+
+    let (first, _) = leader(&dev);
+    for victim in [first, first % 3 + 1, (first + 1) % 3 + 1] {
+        signal("KILL", pid_of(&dev, victim));
+        dev.expect(&format!("instance {victim} exited (signal: 9 (SIGKILL)); restarting it in 3"));
+        eventually("another instance leads", || (leader(&dev).0 != victim).then_some(()));
+        ada.type_line(&format!("without {victim}"));
+        bob.expect(&format!("ada: without {victim}"));
+        dev.expect(&format!("instance {victim} is ready"));
+    }
+
+    let (id, pid) = leader(&dev);
+    assert_eq!(pid, pid_of(&dev, id));
+    let _carol = laptop.run(&["node", "emnet://127.0.0.1", "--stdin", "--name", "carol"]);
+    for node in [ada, bob] {
+        node.expect("(carol) is a member");
+        assert!(!node.output().contains("has left"));
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn no_instance_outlives_the_command_and_the_data_does() {
+    let laptop = Laptop::new();
+    for name in ["KILL", "INT", "TERM"] {
+        let mut dev = laptop.start_cluster();
+        if name == "KILL" {
+            laptop.run(&["chain", "create", "kept"]).expect_exit(0);
+            dev.signal(name);
+            eventually("the instances exit", || (!is_any_instance_running(&dev)).then_some(()));
+            continue;
+        }
+        laptop.run(&["chain", "list"]).expect("kept");
+        signal("STOP", pid_of(&dev, 2));
+        dev.signal(name);
+        dev.expect_exit(0);
+        assert!(!is_any_instance_running(&dev));
+        assert!(dev.output().ends_with("The cluster has stopped.\n"));
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn the_settings_and_the_data_of_a_normal_instance_are_left_alone() {
+    let laptop = Laptop::new();
+    let mut command = laptop.command(&["dev"]);
+    command.envs([
+        ("EMNETCHAIN_CONFIG", "missing.toml"),
+        ("EMNETCHAIN_DATA_DIR", "real-data"),
+        ("EMNETCHAIN_HTTP_ADDR", "off"),
+        ("EMNETCHAIN_ADMIN_TOKEN_FILE", "missing.token"),
+        ("EMNETCHAIN_GATHER", "nonsense"),
+    ]);
+    let dev = Process::spawn(&mut command);
+    dev.expect("The cluster is ready");
+    let created = fs::read_dir(&laptop.dir).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(Vec::from_iter(created), ["emnetchain-dev"]);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn taken_ports_are_named_before_anything_starts() {
+    let laptop = Laptop::new();
+    let host = laptop.net.host(1);
+    let _tcp = host.within(|| TcpListener::bind("127.0.0.1:8083")).unwrap();
+    let _udp = host.within(|| UdpSocket::bind("127.0.0.1:3480")).unwrap();
+    let mut dev = laptop.run(&["dev"]);
+    dev.expect_exit(71);
+    dev.expect("TCP port 8083, UDP port 3480 are in use");
+    assert!(!laptop.path("emnetchain-dev").exists());
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn an_instance_that_keeps_failing_is_restarted_ever_later_and_prevents_the_next_start() {
+    let laptop = Laptop::new();
+    let mut dev = laptop.start_cluster();
+    signal("KILL", pid_of(&dev, 3));
+    fs::write(laptop.path("emnetchain-dev/instance-3/identity.json"), "damaged").unwrap();
+    dev.expect("instance 3 exited (exit status: 78); restarting it in 6 s\n  ./emnetchain-dev/");
+    dev.terminate();
+    dev.expect_exit(0);
+
+    let mut dev = laptop.run(&["dev"]);
+    dev.expect_exit(78);
+    dev.expect("instance 3 failed to start");
+    dev.expect("identity.json");
+    assert!(!is_any_instance_running(&dev));
+}
