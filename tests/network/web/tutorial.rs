@@ -38,7 +38,7 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
     symlink(wheel_python().ancestors().nth(2).unwrap(), dir.join("venv")).unwrap();
     let mut net = Net::new();
     let host = net.add(1, Access::Home);
-    let [_, install, ..] = blocks::<8>(&page("proto-docs/tutorial.md"), "shell");
+    let [_, install, ..] = blocks::<6>(&page("proto-docs/tutorial.md"), "shell");
     let rest = install.strip_prefix(BUILDS).expect("the test knows the builds");
     Terminal::shell(host, &dir, rest).succeed();
     follow_after_install(host, &dir);
@@ -46,9 +46,9 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
 
 /// Follows the page in a directory in which the clients are installed.
 pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
-    require(&["curl", "awk"]);
+    require(&["curl"]);
     let tutorial = page("proto-docs/tutorial.md");
-    let [_, _, run, run_bot, serve, cluster, kill_leader, stop] = blocks(&tutorial, "shell");
+    let [_, _, run, run_bot, serve, kill_leader] = blocks(&tutorial, "shell");
     let [[program], [html], [all_instances]] =
         ["python", "html", "js"].map(|language| blocks::<1>(&tutorial, language));
     let url = tutorial.split_once("Open <").unwrap().1.split_once('>').unwrap().0;
@@ -58,43 +58,50 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     let _site = open(&serve);
     eventually("the page is served", || (fetch(host, url) == html).then_some(()));
 
-    let service = open(&run);
-    service.expect("HTTP Server listening");
-    let bot = open(&run_bot);
-    bot.expect("Joined(");
-    talk(&enter(&Browser::start(host), url), "hello");
-    for mut terminal in [bot, service] {
-        terminal.signal("INT");
-        terminal.close();
-    }
+    let without_service = Browser::start(host);
+    without_service.open(url).expect(&format!("{SHOWN}.includes('Error: ')"));
+    drop(without_service);
 
-    let mut instances = open(&cluster);
-    instances.expect("ROLE");
-    let one_instance = html.lines().find(|line| line.contains("const service")).unwrap();
-    fs::write(dir.join("index.html"), html.replace(one_instance, &all_instances)).unwrap();
+    // With `exec`, the terminal's exit status is that of the command.
+    let mut service = open(&format!("exec {run}"));
+    service.expect("The cluster is ready");
     let bot = open(&run_bot);
     bot.expect("Joined(");
-    // A new browser has no copy of the first page in its cache.
     let browser = Browser::start(host);
     let tab = enter(&browser, url);
     talk(&tab, "before");
 
+    let kill = |pid: &str| drop(open(&kill_leader.replace("PID", pid)).succeed());
     let leader = eventually("there is a leader", || leader_at(host, 1));
-    open(&kill_leader).succeed();
+    kill(&pid_of(&service, leader));
     talk(&tab, "during");
-    assert_eq!(leader_at(host, leader), None, "the leader still answers");
+    service.expect(&format!("instance {leader} exited"));
     let survivor = leader % 3 + 1;
     eventually("another leads", || leader_at(host, survivor).filter(|new| *new != leader));
+    service.expect(&format!("instance {leader} is ready"));
     talk(&tab, "after");
 
-    talk(&enter(&browser, url), "newcomer");
+    // Instance 1 is frozen instead of killed, because a restart would hide a page that waits.
+    let one_instance = html.lines().find(|line| line.contains("const service")).unwrap();
+    fs::write(dir.join("index.html"), html.replace(one_instance, &all_instances)).unwrap();
+    host.shell(&format!("kill -STOP {}", pid_of(&service, 1)));
+    // The query keeps the browser from using the first page from its cache.
+    let newcomer = enter(&browser, &format!("{url}?all"));
+    talk(&newcomer, "newcomer");
     expect_message(&tab, "newcomer");
     assert_eq!(tab.run(&format!("{SHOWN}.includes('has left')")), false);
     assert!(!bot.output().contains("Left("), "a member has left");
 
-    instances.type_line(stop.trim_end());
-    instances.type_line("wait");
-    instances.succeed();
+    service.signal("INT");
+    assert!(service.close().success());
+}
+
+/// Returns the latest process id that `EMNetChain dev` has printed for an instance.
+fn pid_of(service: &Terminal, instance: u64) -> String {
+    let (output, prefix) = (service.output(), format!("instance {instance} "));
+    let lines = output.lines().rev().filter(|line| line.starts_with(&prefix));
+    let mut pids = lines.filter_map(|line| line.split_once("(pid ")?.1.split_once(')'));
+    pids.next().unwrap().0.to_owned()
 }
 
 /// Opens the page, and waits for the bot's welcome.
@@ -117,7 +124,7 @@ fn expect_message(tab: &Tab<'_>, text: &str) {
 
 /// Returns the leader that an instance names, if it runs and knows one.
 fn leader_at(host: &Host, instance: u64) -> Option<u64> {
-    let status = fetch(host, &format!("http://127.0.0.1:918{instance}/status"));
+    let status = fetch(host, &format!("http://127.0.0.1:{}/status", 9179 + instance));
     status.parse::<Value>().ok()?["leader"].as_u64()
 }
 
