@@ -34,11 +34,11 @@ use crate::{
     wire::v2::{Secret, client::Credentials},
 };
 
-/// Capacity of the channel from the application to the node's task. The task sends what it finds
-/// there together, so this must hold a full batch of packets.
+/// Capacity of the channel from the application to the node's task. The task sends all queued
+/// commands in one batch, so the channel must hold a full batch of packets.
 const COMMANDS_MAX: usize = 96;
 
-/// Unreliable messages that may wait for the node's task. Further ones are dropped.
+/// How many unreliable messages may wait for the node's task. Further messages are dropped.
 const UNRELIABLE_COMMANDS_MAX: usize = 2048;
 
 /// Ends a node's task.
@@ -65,8 +65,23 @@ pub struct ChainBuilder {
 }
 
 impl Node {
-    /// Begins to join the chain at `url`; see [`ServiceUrl`] for its syntax. Set any options, and
-    /// then call [`ChainBuilder::join`] or [`ChainBuilder::join_blocking`].
+    /// Returns a builder for a node that will join the chain at `url`; see [`ServiceUrl`] for the
+    /// syntax. Set any options, and then call [`ChainBuilder::join`] or
+    /// [`ChainBuilder::join_blocking`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::Node;
+    ///
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let url = "emnet://chain.example/blue";
+    /// let node = Node::builder(url).name("ada").watch_members(true).join().await?;
+    /// // `join` returns without waiting for the service. `joined` waits for it.
+    /// let id = node.joined().await?;
+    /// println!("joined as {id}");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn builder(url: &str) -> ChainBuilder {
         ChainBuilder {
             url: url.to_owned(),
@@ -98,27 +113,39 @@ impl ChainBuilder {
         Self { options, ..self }
     }
 
-    /// Names the chain to join, in place of the URL. Use it for a name that comes from a user: the
-    /// join fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, whereas in a URL
-    /// an empty name selects the default chain, and a `?` begins the options. The join also fails
-    /// if the URL names a chain too.
+    /// Sets the name of the chain to join. The URL must then name no chain, or the join fails.
+    ///
+    /// Use this method for a name that comes from a user, because the name is checked: the join
+    /// fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`. Pasted into a URL, an
+    /// empty name would select the default chain, and a `?` would begin the URL's options.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::Node;
+    ///
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let room = std::env::args().nth(1).ok_or("which room?")?;
+    /// let node = Node::builder("emnets://chain.example").room(room).join().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn room(self, room: impl Into<String>) -> Self {
         Self { room: Some(room.into()), ..self }
     }
 
-    /// Sets [`NodeOptions::name`].
+    /// Sets the display name that other members see; see [`NodeOptions::name`].
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.options.name = name.into();
         self
     }
 
-    /// Sets [`NodeOptions::data`].
+    /// Sets the application data that other members see; see [`NodeOptions::data`].
     pub fn data(mut self, data: impl Into<String>) -> Self {
         self.options.data = data.into();
         self
     }
 
-    /// Sets [`NodeOptions::token`].
+    /// Sets the chain's shared token; see [`NodeOptions::token`].
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.options.token = token.into();
         self
@@ -130,57 +157,67 @@ impl ChainBuilder {
         Self { access_token: Secret(trim(token.as_ref()).to_owned()), ..self }
     }
 
-    /// Sets [`NodeOptions::ca`].
+    /// Sets the certificate authorities to trust; see [`NodeOptions::ca`].
     pub fn ca(mut self, path: impl Into<PathBuf>) -> Self {
         self.options.ca = Some(path.into());
         self
     }
 
-    /// Sets [`NodeOptions::secret_file`].
+    /// Keeps the node's identity in a file across restarts; see [`NodeOptions::secret_file`].
     pub fn secret_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.options.secret_file = Some(path.into());
         self
     }
 
-    /// Refuses links that would not be encrypted: those to older clients, and all links if the
-    /// service is too old. Such a neighbour is reported as unreachable. Off by default.
+    /// Refuses links that would not be encrypted: links to older clients, and all links if the
+    /// service is too old. The node reports such a neighbour as unreachable. Off by default.
     pub fn require_encryption(mut self, required: bool) -> Self {
         self.requires_encryption = required;
         self
     }
 
-    /// Refuses every message whose sender is not verified, and every addressed one that a forwarder
-    /// could read. The addressee of such a message gets [`Gap`](super::NodeEvent::Gap), and its
-    /// sender [`Lost`](super::DeliveryError::Lost). It implies [`Self::require_encryption`]. Off by
-    /// default, unless the chain's join policy demands it.
+    /// Refuses every message whose sender is not verified, and every addressed message that a
+    /// forwarding node could read. The recipient of a refused message gets
+    /// [`Gap`](super::NodeEvent::Gap), and its sender gets [`Lost`](super::DeliveryError::Lost).
+    ///
+    /// Strict mode implies [`Self::require_encryption`]. It is off by default, unless the chain's
+    /// join policy demands it.
     pub fn strict(mut self, is_strict: bool) -> Self {
         self.delivery.is_strict = is_strict;
         self
     }
 
-    /// With `false`, the node links only to its two neighbours, so no other member learns its
-    /// address. Its messages then travel along the chain, still signed and sealed: it opens no
-    /// relayed link to another member either. On by default.
+    /// Sets whether the node may link to members other than its two neighbours. On by default.
+    ///
+    /// With `false`, only the neighbours learn the node's address. The node opens no link to any
+    /// other member, not even through the relay, so all its messages travel along the chain. They
+    /// are still signed and sealed.
     pub fn direct_links(self, has_direct_links: bool) -> Self {
         Self { has_direct_links, ..self }
     }
 
-    /// Keeps this node's membership, seat and host role while it is silent for less than `grace`,
-    /// as when a phone changes cell or a tab is frozen. Meanwhile the node is *away*: the chain
-    /// closes around it, and no sender waits for it. Leaving, removal, replacement and a restart
-    /// end the membership at once. Idle links between two nodes with a grace also use far less
-    /// data.
+    /// Sets how long the node may be unreachable without losing its membership, its seat in the
+    /// room and the host role. Use it for a phone that changes cell, or a tab that is frozen.
     ///
-    /// The price is that a crash is reported this much later, and a crashed host is replaced this
-    /// much later. The default is zero. The join fails if `grace` exceeds [`GRACE_MAX`], which is
-    /// 30 s. It needs server 0.5.0; an older service ignores it.
+    /// During that time the node is *away*: its neighbours link to each other, and no sender waits
+    /// for it. The membership still ends at once if the node leaves, restarts, is removed, or is
+    /// replaced by a newer node of its user. As a further benefit, an idle link uses far less data
+    /// if both of its ends have a grace.
+    ///
+    /// The drawback is that a crash looks the same as being away. With a grace of 20 s, a crash is
+    /// reported 20 s later, and a crashed host is replaced 20 s later.
+    ///
+    /// The default is zero. The join fails if `grace` exceeds [`GRACE_MAX`], which is 30 s. This
+    /// option needs server 0.5.0; an older service ignores it.
     pub fn grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
     }
 
-    /// Keeps encrypted links out of a network: its addresses are neither offered to neighbours nor
-    /// used. A program that carries IP packets over the chain must exclude its own network, or a
-    /// link may run through itself. Call it once for each network.
+    /// Keeps encrypted links out of an IP network: the node neither offers nor uses addresses in
+    /// that network. Call it once for each network.
+    ///
+    /// A VPN, which carries IP packets over the chain, must exclude its own network. Otherwise a
+    /// link could be routed through the tunnel that it carries.
     pub fn exclude_network(mut self, network: IpNetwork) -> Self {
         self.excluded.push(network);
         self
@@ -192,18 +229,41 @@ impl ChainBuilder {
         self
     }
 
-    /// States the rate, in bits per second, up to which unreliable messages are sent even if
-    /// congestion control would drop them. Use it for media or a VPN on a lossy line. Heavy loss
-    /// still lowers the rate. The default is 0, with which up to 8 Mbit/s pass while a link has
-    /// neither loss nor a queue. [`Chain::join`](super::Chain::join) sets no limit.
+    /// Exempts this many bits per second of unreliable messages from congestion control. Use it for
+    /// media or a VPN on a lossy line, where congestion control would drop them. Heavy packet loss
+    /// still lowers the rate.
+    ///
+    /// With the default, 0, up to 8 Mbit/s are sent as long as the link shows neither packet loss
+    /// nor queueing. [`Chain::join`](super::Chain::join) exempts all unreliable messages.
     pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
         self.transport.unreliable_rate = bits_per_second;
         self
     }
 
-    /// Subscribes to the chain's members and its host: [`NodeEvent::Joined`], [`NodeEvent::Left`]
-    /// and [`NodeEvent::Host`], or [`NodeEvent::WatchFailed`]. After a reconnect, or while the
-    /// reader is behind, only the net changes are reported. Off by default.
+    /// Subscribes to the chain's members and its host. Off by default.
+    ///
+    /// The node then gets [`NodeEvent::Joined`], [`NodeEvent::Left`] and [`NodeEvent::Host`], or
+    /// [`NodeEvent::WatchFailed`] if the service cannot list members. After a reconnect, or while
+    /// the program is behind with reading events, only the net changes are reported: a member that
+    /// joined and left in between causes no event.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::{Node, NodeEvent};
+    ///
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut node = Node::builder("emnet://chain.example").watch_members(true).join().await?;
+    /// while let Some(event) = node.next().await {
+    ///     match event {
+    ///         NodeEvent::Joined(member) => println!("{} is here as {}", member.name, member.id),
+    ///         NodeEvent::Left(id) => println!("{id} has left"),
+    ///         NodeEvent::Host(host) if Some(host.id) == node.id() => println!("I am the host"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// [`NodeEvent::Joined`]: super::NodeEvent::Joined
     /// [`NodeEvent::Left`]: super::NodeEvent::Left
@@ -213,35 +273,39 @@ impl ChainBuilder {
         Self { watches_members, ..self }
     }
 
-    /// Like [`Self::watch_members`], and adds [`State`](super::NodeEvent::State) and
-    /// [`Updated`](super::NodeEvent::Updated). Off by default.
+    /// Subscribes to the room's state ([`State`](super::NodeEvent::State)) and to changes of member
+    /// data ([`Updated`](super::NodeEvent::Updated)). It implies [`Self::watch_members`]. Off by
+    /// default.
     pub fn watch_room(self, watches_room: bool) -> Self {
         Self { watches_room, ..self }
     }
 
-    /// Like [`Self::watch_members`], and adds [`Away`](super::NodeEvent::Away) and
-    /// [`Back`](super::NodeEvent::Back) for members that have a [grace](Self::grace). Off by
+    /// Adds the events [`Away`](super::NodeEvent::Away) and [`Back`](super::NodeEvent::Back) for
+    /// members that have a [grace](Self::grace). It implies [`Self::watch_members`]. Off by
     /// default.
     pub fn watch_away(self, watches_away: bool) -> Self {
         Self { watches_away, ..self }
     }
 
-    /// Adds the event [`Unreached`](super::NodeEvent::Unreached), which names the addressee of
+    /// Adds the event [`Unreached`](super::NodeEvent::Unreached), which names the recipient of
     /// messages that have not arrived. Off by default.
     pub fn watch_delivery(mut self, is_watching: bool) -> Self {
         self.delivery.is_watching = is_watching;
         self
     }
 
-    /// With `false`, the node only sends and forwards: it gets no messages, and need not read its
-    /// events. A message that is addressed to it is reported to its sender as lost.
+    /// Sets whether the node receives messages. On by default.
+    ///
+    /// With `false`, the node only sends and forwards, so the program need not read its events. A
+    /// message that is addressed to this node is reported to its sender as lost.
     pub fn receive(mut self, is_receiving: bool) -> Self {
         self.delivery.is_receiving = is_receiving;
         self
     }
 
-    /// Sets the unread bytes at which senders have to wait. One message always fits. The default is
-    /// 32 MiB, which holds two of the largest.
+    /// Sets the size of the event queue. Once this many bytes are unread, the members that send to
+    /// this node have to wait. An empty queue accepts a message of any size. The default is 32 MiB,
+    /// which holds two messages of the maximum size.
     pub fn event_queue_bytes(self, event_queue_bytes: usize) -> Self {
         Self { event_queue_bytes, ..self }
     }

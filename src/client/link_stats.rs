@@ -15,7 +15,7 @@ pub struct LinkStats {
     pub round_trip: Duration,
     /// The share of this node's packets that were lost in about the last five seconds, from 0 to 1.
     pub loss: f64,
-    /// The payload bytes of the `send_to` messages in this member's queue. A message counts in full
-    /// until the member has confirmed it, or it has taken the chain instead.
+    /// The payload bytes of the `send_to` messages that are queued for this member. A message
+    /// counts in full until the member has confirmed it, or until it is rerouted along the chain.
     pub queued_bytes: u64,
 }

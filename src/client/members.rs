@@ -9,53 +9,57 @@ use crate::base::{
     room::{Grants, RoomError},
 };
 
-/// How long a query waits for the service. It outlasts the failover from a frozen instance that a
-/// query reveals.
+/// How long a query waits for the service. If the instance has frozen, this is long enough to
+/// notice that and to fail over to another instance.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node that the service lists as a member of the chain. Legacy clients are not members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// Its id, for [`NodeSender::send_to`](super::NodeSender::send_to).
+    /// The member's id, for [`NodeSender::send_to`](super::NodeSender::send_to).
     pub id: MemberId,
-    /// The name that it chose, with control characters replaced. It need not be unique.
+    /// The name that the member chose, with control characters replaced. It need not be unique.
     pub name: String,
-    /// The data that it joined with, or has [set](super::NodeSender::set_data) since.
+    /// The data that the member joined with, or has [set](super::NodeSender::set_data) since.
     pub data: String,
-    /// The key that it signs with, as the service has bound it; `None` for an older client, or
-    /// with an older service.
+    /// The public key that verifies the member's messages, which the service has bound to its id.
+    /// It is `None` if the member's client or the service is too old for keys.
     pub key: Option<MemberKey>,
-    /// The user that its access token names, as the service has verified it. One user may be
+    /// The user named in the member's access token, which the service has verified. One user may be
     /// several members.
     pub user: Option<String>,
-    /// What that token allows or denies it.
+    /// The permissions in the member's access token.
     pub grants: Grants,
-    /// Whether it is silent, and is a member only because of its
+    /// Whether the member is unreachable now, and is still listed only because of its
     /// [grace](super::ChainBuilder::grace).
     pub is_away: bool,
 }
 
-/// The document that the host keeps for its chain.
+/// The room's state: one document that the host writes, the service stores, and all members read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RoomState {
-    /// Rises with each write, by any amount. It is 0 before the first.
+    /// The version, which rises with each write, but not necessarily by 1. It is 0 before the first
+    /// write.
     pub version: u64,
-    /// The bytes; empty before the first write.
+    /// The document. It is empty before the first write.
     pub data: Arc<[u8]>,
 }
 
-/// The member that has been present the longest. All nodes get the same host for one epoch.
+/// The host of a chain: the member that has been present the longest. For a given epoch, all nodes
+/// see the same host.
 ///
-/// Nodes learn of a change at different times, and a host that was cut off learns last. So put the
-/// epoch into the host's messages, and ignore those of a lower one than you have seen.
+/// Nodes learn of a new host at different times, and a host that was cut off learns last. So put
+/// the epoch into the host's messages, and ignore a message whose epoch is lower than the highest
+/// epoch that you have seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Host {
-    /// Its id.
+    /// The host's member id.
     pub id: MemberId,
-    /// Rises with each change of host, by any amount.
+    /// The number of this host's term of office. It rises whenever the host changes, but not
+    /// necessarily by 1.
     pub epoch: u64,
 }
 

@@ -15,41 +15,49 @@ use crate::base::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NodeEvent {
-    /// A message for this node, or for all.
+    /// A broadcast, or a message that is addressed to this node.
     #[non_exhaustive]
     Message {
-        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop.
-        /// **Without `key`, a node that has forwarded the message may have forged it.**
+        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop, as older
+        /// clients and [`Chain`](super::Chain) do, and for a neighbour that has no id. **If `key`
+        /// is `None`, a forwarding node may have forged the message and its sender.**
         from: Option<MemberId>,
-        /// The sender's key, if the message is verified: it is from that member, and unaltered. In
-        /// strict mode every message has one.
+        /// The sender's key, if the message is verified: it comes from that member, and is
+        /// unaltered. In strict mode every message has a key.
         key: Option<MemberKey>,
         /// The payload.
         bytes: Vec<u8>,
         /// Whether it was sent to all members.
         is_broadcast: bool,
-        /// The side on which it arrived, unless this node sent it to itself.
+        /// The side on which the message arrived. If it came by a link that bypasses the chain,
+        /// this is the side on which its sender probably is. It is `None` if this node sent the
+        /// message to itself.
         part: Option<Part>,
     },
-    /// Reliable messages were missed here, because this node was cut off for too long, or did not
-    /// read its events. Later messages of that sender follow.
+    /// This node has missed reliable messages, for example because it was cut off for too long or
+    /// did not read its events. The event comes before the sender's next message.
+    ///
+    /// There is no `Gap` if a sender crashes before its last messages reach anyone, or if all
+    /// members that held the messages leave before this node returns.
     #[non_exhaustive]
     Gap {
-        /// Their sender. `None` stands for hop-by-hop messages and for other events.
+        /// The sender of the missed messages. It is `None` if the node has missed hop-by-hop
+        /// messages, or events other than messages.
         from: Option<MemberId>,
-        /// An upper bound on their number; it includes messages that were meant for others.
+        /// The most messages that may have been missed. The count includes the sender's messages to
+        /// other members.
         messages: u64,
     },
-    /// Messages of this node have passed the whole chain without meeting their addressee. Only with
-    /// [`watch_delivery`](super::ChainBuilder::watch_delivery).
+    /// Addressed messages from this node have travelled the whole chain without finding their
+    /// recipient. Only with [`watch_delivery`](super::ChainBuilder::watch_delivery).
     #[non_exhaustive]
     Unreached {
-        /// The addressee.
+        /// The recipient.
         to: MemberId,
-        /// How many, since the last such event for it.
+        /// The number of messages since the last `Unreached` for this recipient.
         messages: u64,
-        /// Whether it has left, or never was in the chain. Otherwise it is absent, and still gets
-        /// them if it returns within 30 seconds.
+        /// True if the recipient has left, or never was in the chain. If false, the recipient is
+        /// absent, and still gets the messages if it returns within 30 seconds.
         is_final: bool,
     },
     /// A link to a neighbour is established.
@@ -59,46 +67,50 @@ pub enum NodeEvent {
         /// The neighbour.
         peer: Arc<PeerInfo>,
     },
-    /// How a link runs. It follows each [`Self::Up`], and each change of path.
+    /// Describes the link to a neighbour. It follows each [`Self::Up`], and each change of path.
     Link {
         /// This node's side.
         part: Part,
         /// The path, and whether it is encrypted.
         info: LinkInfo,
     },
-    /// A link has ended. The repair is automatic.
+    /// A link to a neighbour has ended. The node repairs the chain by itself.
     Down {
         /// This node's side.
         part: Part,
         /// The reason.
         why: Loss,
     },
-    /// A node has become a member. With [`watch_members`](super::ChainBuilder::watch_members) it
-    /// comes for each existing member first, in order and including this node.
+    /// A node has become a member. Only with [`watch_members`](super::ChainBuilder::watch_members).
+    /// At the start, this event comes once for each existing member, in the order of joining and
+    /// including this node.
     Joined(Member),
-    /// A member has left, crashed or lost the service. It may join again with the same id, and
-    /// that may be this node. Its last messages may still follow.
-    /// [`why_left`](super::NodeSender::why_left) returns the reason.
+    /// A member has left, crashed or lost its connection to the service. The member may be this
+    /// node itself, and it may join again with the same id. Its last messages may arrive after this
+    /// event. [`why_left`](super::NodeSender::why_left) returns the reason.
     Left(MemberId),
-    /// The host is known, or has changed. Its [`Self::Joined`] has come before; the first one
-    /// follows the whole list.
+    /// Names the host, at the start and whenever it changes. The first `Host` event comes after the
+    /// initial [`Self::Joined`] events, and a host's `Joined` always precedes its `Host`.
     Host(Host),
     /// A member's data, user or grants have changed. Only with
-    /// [`watch_room`](super::ChainBuilder::watch_room); quick changes are merged.
+    /// [`watch_room`](super::ChainBuilder::watch_room). Changes in quick succession are merged into
+    /// one event.
     Updated(Member),
-    /// The room's state is known, or has changed. Only with
-    /// [`watch_room`](super::ChainBuilder::watch_room); quick changes are merged. A [`Self::Host`]
-    /// follows all that earlier hosts have written.
+    /// Gives the room's state, at the start and whenever it changes. Only with
+    /// [`watch_room`](super::ChainBuilder::watch_room). Changes in quick succession are merged into
+    /// one event. When the host changes, the state with all writes of the earlier hosts arrives
+    /// before the [`Self::Host`] event.
     State(RoomState),
-    /// The members cannot be watched, because the list is switched off or the service is too old.
-    /// The node keeps trying; if it succeeds, the changes and a [`Self::Host`] follow.
+    /// The members cannot be watched, because the operator has switched the member list off or the
+    /// service is too old. The node keeps trying. If it succeeds, it reports the changes to the
+    /// list, and then a [`Self::Host`].
     WatchFailed(MembersError),
     /// [`Status::id`] or [`Status::trouble`] has changed.
     Status(Status),
     /// The service has rejected this node permanently. This is the last event.
     Refused(Arc<Trouble>),
-    /// A member has fallen silent, and stays a member for its [grace](super::ChainBuilder::grace).
-    /// [`Self::Back`] or [`Self::Left`] follows. Only with
+    /// A member has become unreachable, but stays a member during its
+    /// [grace](super::ChainBuilder::grace). [`Self::Back`] or [`Self::Left`] follows. Only with
     /// [`watch_away`](super::ChainBuilder::watch_away).
     Away(MemberId),
     /// A member that was [away](Self::Away) has returned within its grace.

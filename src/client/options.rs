@@ -12,27 +12,32 @@ use super::{
 };
 use crate::wire::v2::client::Credentials;
 
-/// Maximum encoded size of the credentials. The original implementation reads 1,024 bytes once,
-/// which must hold the whole CONNECT.
+/// Maximum encoded size of the credentials. The original implementation reads a request with a
+/// single read of 1,024 bytes, so the whole CONNECT must fit into that.
 const CREDENTIALS_BYTES_MAX: usize = 800;
 
-/// Options for [`Chain::join_with`](super::Chain::join_with). All are optional, and take effect
-/// only with protocol 2.
+/// Options for [`Chain::join_with`](super::Chain::join_with) and
+/// [`ChainBuilder::options`](super::ChainBuilder::options). All are optional, and take effect only
+/// with protocol 2.
 #[derive(Clone, Default)]
 pub struct NodeOptions {
     /// A display name of at most 32 bytes.
     pub name: String,
-    /// Application data of at most 256 bytes, which the service passes to the neighbours.
+    /// Application data of at most 256 bytes, which the neighbours and the member list show.
     pub data: String,
-    /// The token of the chain's join policy, of at most 128 bytes. `emnet://` sends it in
-    /// plaintext; `emnets://` encrypts it.
+    /// The chain's shared token, of at most 128 bytes, if its join policy requires a token.
+    /// `emnet://` sends it in plaintext; `emnets://` encrypts it.
     pub token: String,
     /// A PEM file of CA certificates to trust instead of the system's. Only valid with `emnets://`.
     pub ca: Option<PathBuf>,
-    /// A file that stores the secret which identifies the node; it is created if missing. With it,
-    /// a restarted program resumes its position in the chain. If two programs share a file, the
-    /// later one takes over. The node's private keys are kept beside it, in a file with `.keys`
-    /// appended to the name; if that fails, they last only as long as the process.
+    /// A file that stores the secret which identifies the node. It is created if missing.
+    ///
+    /// A program that restarts with the same file keeps its id. It also keeps its position in the
+    /// chain, if it returns before its neighbours have linked to each other. If two programs share
+    /// a file, the program that joins later takes over the identity.
+    ///
+    /// The node's private keys are stored beside the file, with `.keys` appended to the name. If
+    /// they cannot be stored, they last only as long as the process.
     pub secret_file: Option<PathBuf>,
 }
 

@@ -23,15 +23,57 @@ use crate::{
 /// A [`Node`] that runs on a thread of its own, for game loops and scripts. Created by
 /// [`ChainBuilder::join_blocking`](crate::client::ChainBuilder::join_blocking).
 ///
-/// A game loop never has to wait: it calls [`Self::try_next`] until that returns `None`, and sends
-/// with the `try_` and unreliable methods of [`Self::sender`].
+/// Call [`Self::leave`] before `main` returns, or the last messages are lost.
 ///
-/// The methods that wait panic inside an async runtime. Call [`Self::leave`] before `main` returns.
+/// # Panics
+/// The blocking methods panic if they are called inside an async runtime.
+///
+/// # Examples
+/// A script iterates over the node, which blocks until each event arrives:
+///
+/// ```no_run
+/// use emnetchain::client::{Node, NodeEvent};
+///
+/// # fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut node = Node::builder("emnet://chain.example/blue").join_blocking()?;
+/// while let Some(event) = node.next() {
+///     if let NodeEvent::Message { from: Some(id), is_broadcast: true, .. } = event {
+///         node.send_to(id, "hello, you")?;
+///         break;
+///     }
+/// }
+/// node.leave()?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A game loop never has to block. It reads with [`Self::try_next`], and sends with the `try_` and
+/// unreliable methods of [`Self::sender`]:
+///
+/// ```no_run
+/// use emnetchain::client::{Node, NodeEvent};
+///
+/// # fn draw_frame() -> bool { false }
+/// # fn run() -> Result<(), Box<dyn std::error::Error>> {
+/// let mut node = Node::builder("emnet://chain.example/blue").join_blocking()?;
+/// while draw_frame() {
+///     while let Some(event) = node.try_next() {
+///         if let NodeEvent::Message { from: Some(id), bytes, .. } = event {
+///             println!("{id} is at {bytes:?}");
+///         }
+///     }
+///     node.sender().broadcast_unreliable([12, 80])?;
+/// }
+/// node.leave()?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct BlockingNode {
     node: Node,
     runtime: Handle,
-    /// Keeps the runtime, whose timers the calls use even after the node has ended.
+    /// Keeps the runtime's thread running, because calls use its timers even after the node has
+    /// ended.
     _alive: oneshot::Sender<()>,
 }
 
@@ -51,18 +93,20 @@ impl BlockingNode {
         Ok(Self { node, runtime: handle, _alive: alive })
     }
 
-    /// Returns the next event if there is one now.
+    /// Returns the next event without waiting, or `None` if no event is queued.
     pub fn try_next(&mut self) -> Option<NodeEvent> {
         self.node.try_next()
     }
 
-    /// Waits for the next event. Returns `None` after `time`, or if the node has stopped
-    /// ([`NodeSender::has_ended`]). Iterate to wait without a timeout.
+    /// Waits up to `time` for the next event. Returns `None` on a timeout, or if the node has
+    /// stopped; [`NodeSender::has_ended`] tells the two apart. To wait without a timeout, use the
+    /// node as an [`Iterator`].
     pub fn next_timeout(&mut self, time: Duration) -> Option<NodeEvent> {
         self.runtime.block_on(async { timeout(time, self.node.next()).await.ok().flatten() })
     }
 
-    /// Returns the handle that has the methods that never wait. Clone it for other threads.
+    /// Returns the node's [`NodeSender`], whose non-async methods never block. Clone it to send
+    /// from other threads.
     pub fn sender(&self) -> &NodeSender {
         &self.node
     }
@@ -82,12 +126,12 @@ impl BlockingNode {
         self.node.link_stats()
     }
 
-    /// Waits up to `time` for a link to a neighbour, and returns whether one is up.
+    /// Waits up to `time` for a link to a neighbour, and returns whether there is such a link.
     pub fn linked(&self, time: Duration) -> bool {
         self.runtime.block_on(async { timeout(time, self.node.linked()).await == Ok(Ok(())) })
     }
 
-    /// See [`NodeSender::members`].
+    /// The blocking form of [`NodeSender::members`].
     ///
     /// # Errors
     /// If the service does not list members or cannot be reached, or the node has stopped.
@@ -95,20 +139,30 @@ impl BlockingNode {
         self.runtime.block_on(self.node.members())
     }
 
-    /// See [`NodeSender::host`]. A loop that must not wait uses [`NodeEvent::Host`] instead.
+    /// The blocking form of [`NodeSender::host`]. A loop that must not block can use
+    /// [`NodeEvent::Host`] instead.
     ///
     /// # Errors
-    /// As [`Self::members`].
+    /// The errors of [`Self::members`].
     pub fn host(&self) -> Result<Host, MembersError> {
         self.runtime.block_on(self.node.host())
     }
 
-    /// Waits for any other call of [`Self::sender`], such as [`NodeSender::set_state`].
+    /// Runs an async method of [`Self::sender`] that has no blocking form here, such as
+    /// [`NodeSender::set_state`], and returns its result.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # fn run(node: emnetchain::client::BlockingNode) -> Result<(), Box<dyn std::error::Error>> {
+    /// node.block_on(node.sender().set_data("ready"))?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn block_on<T>(&self, call: impl Future<Output = T>) -> T {
         self.runtime.block_on(call)
     }
 
-    /// See [`NodeSender::broadcast`].
+    /// The blocking form of [`NodeSender::broadcast`].
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -116,7 +170,7 @@ impl BlockingNode {
         self.runtime.block_on(self.node.broadcast(message))
     }
 
-    /// See [`NodeSender::send_to`].
+    /// The blocking form of [`NodeSender::send_to`].
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -124,7 +178,7 @@ impl BlockingNode {
         self.runtime.block_on(self.node.send_to(to, message))
     }
 
-    /// See [`NodeSender::flush`].
+    /// The blocking form of [`NodeSender::flush`].
     ///
     /// # Errors
     /// If a message is not known to be delivered.
@@ -132,7 +186,7 @@ impl BlockingNode {
         self.runtime.block_on(self.node.flush())
     }
 
-    /// See [`NodeSender::flush_to`].
+    /// The blocking form of [`NodeSender::flush_to`].
     ///
     /// # Errors
     /// If a message to that member is not known to be delivered.
@@ -140,18 +194,18 @@ impl BlockingNode {
         self.runtime.block_on(self.node.flush_to(to))
     }
 
-    /// See [`Node::leave`].
+    /// The blocking form of [`Node::leave`].
     ///
     /// # Errors
-    /// As [`Self::flush`].
+    /// The errors of [`Self::flush`].
     pub fn leave(self) -> Result<(), DeliveryError> {
         self.runtime.block_on(self.node.leave())
     }
 
-    /// See [`Node::detach`].
+    /// The blocking form of [`Node::detach`].
     ///
     /// # Errors
-    /// As [`Self::flush`].
+    /// The errors of [`Self::flush`].
     pub fn detach(self) -> Result<(), DeliveryError> {
         self.runtime.block_on(self.node.detach())
     }

@@ -23,49 +23,53 @@ impl SendError {
     }
 }
 
-/// Why a flush cannot confirm that all messages since the last flush were delivered. If there are
-/// several reasons, it is the first of `Lost`, `NotConfirmed`, `NotReceived` and `Alone`, and
-/// `messages` counts them all. A count is an estimate if several nodes have missed different ones.
+/// Why a flush cannot confirm that all messages since the previous flush were delivered.
+///
+/// If several errors apply, the flush returns the first of `Lost`, `NotConfirmed`, `NotReceived`
+/// and `Alone`, and its `messages` counts the messages of all four kinds. The count is an estimate
+/// if several nodes have missed different messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeliveryError {
-    /// An addressee has missed messages: it was away for too long, did not read them, or takes no
-    /// such message.
+    /// A recipient has missed messages. It was unreachable for too long, did not read its events,
+    /// or refuses such messages, as in strict mode.
     #[error("messages that have not reached every addressee: {messages}")]
     #[non_exhaustive]
     Lost {
-        /// How many.
+        /// The number of messages.
         messages: u64,
     },
-    /// Messages for one member will not reach it: it has left, or never was in the chain.
+    /// Messages to one member cannot be delivered, because that member has left or never was in the
+    /// chain. A retry cannot succeed.
     #[error("messages whose addressee is not in the chain: {messages}")]
     #[non_exhaustive]
     NotReceived {
-        /// How many.
+        /// The number of messages.
         messages: u64,
         /// See [`Self::is_expected`].
         is_expected: bool,
     },
-    /// There was no other node.
+    /// The messages were dropped, because there was no other node in the chain.
     #[error("messages that were dropped because the node was alone: {messages}")]
     #[non_exhaustive]
     Alone {
-        /// How many.
+        /// The number of messages.
         messages: u64,
     },
-    /// No loss is known, but the chain has an older client, beyond which messages travel hop by hop
-    /// and are not confirmed.
+    /// No loss is known, but the chain contains an older client. Beyond that client, messages
+    /// travel hop by hop and nobody confirms them.
     #[error("delivery is unconfirmed beyond an older client in the chain")]
     Unconfirmed,
-    /// The node's runtime was shut down, so the fate of its messages is unknown.
+    /// The node's runtime was shut down, so it is unknown whether its messages arrived.
     #[error("the node's runtime was shut down")]
     Aborted,
-    /// Messages have not arrived, and still may: their addressee is absent or beyond an older
-    /// client, or a gap in the chain has stayed open. Sending them again may double them.
+    /// Messages are not confirmed, but may have arrived or may still arrive. Their recipient is
+    /// absent or is beyond an older client, or the chain is broken and has not been repaired. If
+    /// you send the messages again, the recipient may get them twice.
     #[error("messages that are unconfirmed, and may still arrive: {messages}")]
     #[non_exhaustive]
     NotConfirmed {
-        /// How many.
+        /// The number of messages.
         messages: u64,
         /// See [`Self::is_expected`].
         is_expected: bool,
@@ -73,9 +77,13 @@ pub enum DeliveryError {
 }
 
 impl DeliveryError {
-    /// Returns whether no member that the program could count on has missed a message: the node was
-    /// alone, an older client confirms nothing, or each addressee had just left or the program had
-    /// read its [`Left`](crate::client::NodeEvent::Left). A program that ends may ignore it.
+    /// Returns whether this error is normal for a program that is ending, which may then ignore it.
+    /// For example, all players say goodbye and quit at the same time.
+    ///
+    /// It is always true for `Alone` and `Unconfirmed`, and never for `Lost` or `Aborted`. For
+    /// `NotReceived` and `NotConfirmed`, it is true if every recipient concerned had either only
+    /// just left, or was known to be gone because the program had read its
+    /// [`Left`](crate::client::NodeEvent::Left).
     pub fn is_expected(self) -> bool {
         match self {
             Self::NotReceived { is_expected, .. } | Self::NotConfirmed { is_expected, .. } => {
@@ -86,7 +94,8 @@ impl DeliveryError {
         }
     }
 
-    /// `departed` are the members that the program knows to be gone.
+    /// Turns a tally of losses into the result of a flush. `departed` holds the members that the
+    /// program knows to be gone.
     pub(in crate::client) fn check(
         tally: &LossTally,
         departed: &BTreeSet<MemberId>,

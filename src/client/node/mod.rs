@@ -20,14 +20,14 @@ pub use self::{blocking::BlockingNode, error::DeliveryError, sender::NodeSender}
 use super::{core::CloseMode, driver::events::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
-/// A node in a chain: a [`Stream`] of events, with all methods of [`NodeSender`]. It is made by
-/// [`Self::builder`].
+/// A node in a chain, created with [`Self::builder`]. It is a [`Stream`] of events, and has all
+/// methods of [`NodeSender`].
 ///
-/// Keep reading events. A node that leaves 32 MiB unread slows the senders, and after 8 seconds
-/// without a read it misses messages ([`NodeEvent::Gap`]).
+/// Keep reading the events. Once 32 MiB are unread, the members that send to this node have to
+/// wait. If the program then reads nothing for 8 seconds, it misses messages ([`NodeEvent::Gap`]).
 ///
-/// Dropping it leaves the chain in the background, but the node ends with its runtime. So call
-/// [`Self::leave`] before `main` returns, or the last messages are lost.
+/// A node that is dropped leaves the chain in the background, but that task ends with the tokio
+/// runtime. So call [`Self::leave`] before `main` returns, or the last messages are lost.
 #[derive(Debug)]
 pub struct Node {
     pub(super) sender: NodeSender,
@@ -37,42 +37,97 @@ pub struct Node {
 
 impl Node {
     /// Waits for the next event. Returns `None` once the node has stopped. This method is cancel
-    /// safe.
+    /// safe, so it can be used in `tokio::select!`.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::{NodeEvent, Status};
+    ///
+    /// # async fn run(mut node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// while let Some(event) = node.next().await {
+    ///     match event {
+    ///         NodeEvent::Message { from: Some(id), bytes, .. } => {
+    ///             println!("{id}: {:?}", String::from_utf8_lossy(&bytes));
+    ///         }
+    ///         NodeEvent::Gap { messages, .. } => eprintln!("missed up to {messages} messages"),
+    ///         // The node keeps retrying, but the user should know why nothing happens.
+    ///         NodeEvent::Status(Status { trouble: Some(trouble), .. }) => eprintln!("{trouble}"),
+    ///         NodeEvent::Refused(trouble) => return Err(trouble.to_string().into()),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn next(&mut self) -> Option<NodeEvent> {
         poll_fn(|context| self.events.poll_next(context)).await
     }
 
-    /// Returns the next event if there is one now.
+    /// Returns the next event without waiting, or `None` if no event is queued.
     pub fn try_next(&mut self) -> Option<NodeEvent> {
         self.events.try_next()
     }
 
     /// Returns a handle for sending from other tasks and threads.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(mut node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let sender = node.sender();
+    /// tokio::spawn(async move {
+    ///     while sender.broadcast("tick").await.is_ok() {
+    ///         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    ///     }
+    /// });
+    /// while let Some(event) = node.next().await {
+    ///     println!("{event:?}");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn sender(&self) -> NodeSender {
         self.sender.clone()
     }
 
-    /// Flushes, and leaves the chain. The service links the neighbours to each other at once, and
-    /// forgets this node. Unread events are discarded.
+    /// Flushes the sent messages, and leaves the chain. The service forgets this node, and links
+    /// its neighbours to each other at once. Unread events are discarded.
     ///
     /// # Errors
-    /// As [`NodeSender::flush`]. The node has left all the same.
+    /// The errors of [`NodeSender::flush`]. The node has left even if this call fails.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// node.broadcast("goodbye").await?;
+    /// match node.leave().await {
+    ///     // An expected error means, for example, that all other members had left already.
+    ///     Err(error) if !error.is_expected() => eprintln!("not everything arrived: {error}"),
+    ///     _ => {}
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn leave(self) -> Result<(), DeliveryError> {
         self.end(CloseMode::Leave).await
     }
 
-    /// Flushes, and disconnects without leaving: a program that joins with the same
-    /// [`secret_file`](super::ChainBuilder::secret_file) resumes with this node's id.
+    /// Flushes the sent messages, and disconnects without leaving. A program that later joins with
+    /// the same [`secret_file`](super::ChainBuilder::secret_file) gets this node's id. To the other
+    /// members, detaching looks like a crash.
     ///
     /// # Errors
-    /// As [`NodeSender::flush`].
+    /// The errors of [`NodeSender::flush`].
     pub async fn detach(self) -> Result<(), DeliveryError> {
         self.end(CloseMode::Detach).await
     }
 
-    /// Starts to leave or detach, flushing for at most `linger`. [`Self::next`] then returns the
-    /// remaining events and `None`, and [`NodeSender::flush`] reports what was not delivered. Only
-    /// the first call has an effect.
+    /// Starts to leave or detach, and returns at once. The node flushes for at most `linger`.
+    /// [`Self::next`] then returns the remaining events followed by `None`, and
+    /// [`NodeSender::flush`] reports any messages that were not delivered. Only the first call has
+    /// an effect.
     pub fn close(&mut self, mode: CloseMode, linger: Duration) {
         if let Some(close) = self.close.take() {
             // A refused node has ended already.
@@ -81,7 +136,8 @@ impl Node {
     }
 
     async fn end(mut self, mode: CloseMode) -> Result<(), DeliveryError> {
-        // Unlike the linger, a flush lasts as long as it makes progress.
+        // Flush before closing: `close` gives up after a fixed time, whereas a flush continues for
+        // as long as it makes progress.
         let sender = self.sender();
         let departed = sender.shared().reader.departed();
         let mut settled = pin!(sender.settle());

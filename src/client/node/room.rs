@@ -17,16 +17,22 @@ use crate::{
     wire::v2::Secret,
 };
 
-/// The largest number that JSON carries exactly. No epoch or version reaches it.
+/// The largest integer that JSON carries exactly. No epoch or version reaches it.
 const NUMBER_MAX: u64 = (1 << 53) - 1;
 
-/// A change returns once a majority of the service has stored it. Changes are made in order, ten a
-/// second, where each 2 KiB of state counts as one. They wait up to 15 seconds for the service, and
-/// survive a failover. One that is cancelled may still take effect.
+/// Calls about the *room*: a chain together with its state, its bans and whether it is closed.
+///
+/// A call that changes the room returns once a quorum of the service's instances has stored the
+/// change. A node sends its changes in order, at up to ten a second; each 2 KiB of state counts as
+/// one change. A call waits up to 15 seconds for the service, and is retried after a failover. A
+/// call that is cancelled may still take effect.
 impl NodeSender {
-    /// Replaces the access token, for the next time that the node connects. A member needs a valid
-    /// one only after an absence of ten minutes, by default. It then reports a
-    /// [`Trouble`](crate::client::Trouble::is_about_access_token), and keeps trying.
+    /// Replaces the access token that the node presents when it next connects to the service.
+    ///
+    /// A member can reconnect with an expired token, unless it has been absent for ten minutes (by
+    /// default). In that case the node reports a
+    /// [`Trouble`](crate::client::Trouble::is_about_access_token), and keeps retrying until this
+    /// method gives it a valid token.
     ///
     /// # Errors
     /// If the node has stopped.
@@ -35,31 +41,76 @@ impl NodeSender {
         self.queries.send(MemberQuery::AccessToken(token)).await.map_err(|_| RoomError::Ended)
     }
 
-    /// Replaces this node's [`Member::data`](crate::client::Member::data) by up to 256 bytes. The
-    /// node keeps its membership and its links.
+    /// Replaces this node's [`Member::data`](crate::client::Member::data), which holds up to 256
+    /// bytes. The node keeps its membership and its links.
     ///
     /// # Errors
-    /// If the data is too large, or the service too old or out of reach. In the last case the
-    /// error is [`RoomError::Unconfirmed`], and the node sets the data when it is back.
+    /// If the data is too large, or the service is too old or unreachable. An unreachable service
+    /// gives [`RoomError::Unconfirmed`], and the node sets the data when the service is back.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// node.set_data(r#"{"team": "red", "ready": true}"#).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn set_data(&self, data: impl Into<String>) -> Result<(), RoomError> {
         self.change(RoomAction::SetData(data.into())).await.map(drop)
     }
 
-    /// Returns the room's state. A node that watches answers from its own copy, which has its own
-    /// writes and may be a tenth of a second behind those of others.
+    /// Returns the room's state.
+    ///
+    /// With [`watch_room`](crate::client::ChainBuilder::watch_room), this is the node's local copy.
+    /// The copy includes this node's own writes, and may lag a tenth of a second behind the writes
+    /// of other nodes.
     ///
     /// # Errors
     /// If the service keeps no state or cannot be reached, or the node has stopped.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let state = node.state().await?;
+    /// println!("version {}: {:?}", state.version, String::from_utf8_lossy(&state.data));
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn state(&self) -> Result<RoomState, RoomError> {
         self.query(MemberQueryKind::State).await?.state
     }
 
-    /// Replaces the room's state by up to 16 KiB, and returns its new version. `epoch` is this
-    /// node's as the [`Host`](crate::client::Host), and `version` that of the state it has read.
+    /// Replaces the room's state, which holds up to 16 KiB, and returns the new version. Only the
+    /// host may call it.
+    ///
+    /// Pass the `epoch` in which this node is the [`Host`](crate::client::Host), and the `version`
+    /// of the state that it last read. The service checks both, so neither a replaced host nor a
+    /// stale write can overwrite a newer state.
     ///
     /// # Errors
-    /// [`RoomError::NotHost`] if the epoch is over, [`RoomError::Conflict`] if the version is not
-    /// the current one, and as [`RoomError`] says.
+    /// [`RoomError::NotHost`] if this node is not the host in that epoch, and
+    /// [`RoomError::Conflict`] if the state has another version by now. [`RoomError`] lists the
+    /// other errors.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::RoomError;
+    ///
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let host = node.host().await?;
+    /// let state = node.state().await?;
+    /// match node.set_state(host.epoch, state.version, "round 2").await {
+    ///     Ok(version) => println!("stored as version {version}"),
+    ///     Err(RoomError::NotHost) => println!("another member is the host"),
+    ///     Err(RoomError::Conflict) => println!("the state has changed: read it again"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn set_state(
         &self,
         epoch: u64,
@@ -71,13 +122,29 @@ impl NodeSender {
         self.change(RoomAction::SetState { epoch, version, data }).await
     }
 
-    /// As the host or a moderator, removes another member and all others of its user. It is
-    /// [`Refused`](crate::client::NodeEvent::Refused) with the `reason`, of up to 128 bytes, and
-    /// every node refuses its messages. Its secret and its user cannot return during the `ban`, of
-    /// up to 24 hours. **Without access tokens, a new secret evades the ban.**
+    /// Removes another member, and all other members with the same user. Only the host or a
+    /// moderator may call it.
+    ///
+    /// The removed member gets [`Refused`](crate::client::NodeEvent::Refused) with the `reason`, of
+    /// up to 128 bytes, and every node discards its messages. During the `ban`, of up to 24 hours,
+    /// neither its secret nor its user can join again. **Without access tokens there are no users,
+    /// so the member can evade the ban with a new secret.**
     ///
     /// # Errors
-    /// [`RoomError::NotHost`], [`RoomError::NoSuchMember`], and as [`RoomError`] says.
+    /// [`RoomError::NotHost`] if this node is neither the host nor a moderator, and
+    /// [`RoomError::NoSuchMember`] if no other member has that id. [`RoomError`] lists the other
+    /// errors.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// # async fn run(node: emnetchain::client::Node, id: emnetchain::client::MemberId)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// node.remove_member(id, "idle for too long", Duration::from_secs(600)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn remove_member(
         &self,
         member: MemberId,
@@ -89,11 +156,25 @@ impl NodeSender {
         self.change(RoomAction::Remove(order)).await.map(drop)
     }
 
-    /// As the host or a moderator, closes the room to newcomers, or opens it. Members may still
-    /// return. A room without any member is open, unless the back end has closed it.
+    /// Closes the room to newcomers, or reopens it. Only the host or a moderator may call it.
+    ///
+    /// Existing members can still reconnect to a closed room. A room reopens when it has no members
+    /// left, unless the application's back end closed it.
     ///
     /// # Errors
-    /// [`RoomError::NotHost`], and as [`RoomError`] says.
+    /// [`RoomError::NotHost`] if this node is neither the host nor a moderator. [`RoomError`] lists
+    /// the other errors.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// if node.members().await?.len() >= 4 {
+    ///     node.set_closed(true).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn set_closed(&self, is_closed: bool) -> Result<(), RoomError> {
         self.change(RoomAction::SetClosed(is_closed)).await.map(drop)
     }

@@ -30,12 +30,18 @@ use crate::{
     },
 };
 
-/// Sends for a [`Node`](super::Node), from any task or thread. It does not keep the node alive.
+/// A handle that sends messages and makes requests for a [`Node`](super::Node), from any task or
+/// thread. It can be cloned, and does not keep the node alive.
 ///
-/// A member is owed the reliable messages sent since it started, until it leaves, is removed, or
-/// has been absent for 30 seconds. It gets each once, in its sender's order. Otherwise
-/// [`Self::flush`] fails, and the member gets [`Gap`](crate::client::NodeEvent::Gap) before that
-/// sender's next message.
+/// # Delivery
+/// A member gets each reliable message once, in the order in which the sender sent them. There is
+/// no order between different senders. This promise covers the messages that are sent after the
+/// member's node was created, until the member leaves, is removed, or has been unreachable for 30
+/// seconds.
+///
+/// If a member misses a message, the sender's [`Self::flush`] fails once the sender learns of the
+/// loss, and the member gets [`Gap`](crate::client::NodeEvent::Gap) before that sender's next
+/// message. That event's documentation names the two cases in which it does not come.
 #[derive(Clone, Debug)]
 pub struct NodeSender {
     pub(in crate::client) hop_by_hop: ChainSender,
@@ -46,24 +52,56 @@ pub struct NodeSender {
 }
 
 impl NodeSender {
-    /// Sends a message of up to 16 MiB reliably to every other member. It waits while the send
-    /// buffer is full, which it never is in a node that is alone. This method is cancel safe.
+    /// Sends a message of up to 16 MiB reliably to every other member.
+    ///
+    /// The call returns once the message is queued; use [`Self::flush`] to wait for its delivery.
+    /// It waits while the send buffer is full, but never while the node is alone in the chain. This
+    /// method is cancel safe.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// node.broadcast("hello, all").await?;
+    /// node.broadcast(42_u32.to_be_bytes()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
         self.submit(None, message.into(), false).await
     }
 
-    /// Like [`Self::broadcast`], to one member, which may be this node. It takes a link to that
-    /// member, which the first message opens, or else travels sealed along the chain: see
-    /// [`Self::path_to`] and [Security](crate::client#security).
+    /// Sends a message of up to 16 MiB reliably to one member, which may be this node. Like
+    /// [`Self::broadcast`], it returns once the message is queued.
     ///
-    /// Each recipient has its own queue of 10 MiB. While this call waits for room in that queue,
-    /// broadcasts and messages to other members go ahead of it.
+    /// The first message to a member opens a link to it. While there is no such link, messages
+    /// travel along the chain, encrypted for the recipient: see [`Self::path_to`] and
+    /// [Security](crate::client#security).
+    ///
+    /// Each recipient has its own queue of 10 MiB. If that queue is full, this call waits, and
+    /// broadcasts and messages to other members overtake it.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::NodeEvent;
+    ///
+    /// # async fn run(mut node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// // Return each broadcast to its sender.
+    /// while let Some(event) = node.next().await {
+    ///     if let NodeEvent::Message { from: Some(id), bytes, is_broadcast: true, .. } = event {
+    ///         node.send_to(id, bytes).await?;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn send_to(
         &self,
         to: MemberId,
@@ -83,35 +121,71 @@ impl NodeSender {
         Ok(())
     }
 
-    /// Like [`Self::broadcast`], without waiting.
+    /// Like [`Self::broadcast`], but fails instead of waiting.
     ///
     /// # Errors
-    /// Also [`SendError::Full`].
+    /// [`SendError::Full`] if the send buffer is full, and the errors of [`Self::broadcast`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::SendError;
+    ///
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// match node.try_broadcast("move e2 e4") {
+    ///     Err(SendError::Full) => println!("not sent: try again in the next frame"),
+    ///     result => result?,
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn try_broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
         self.try_submit(None, message.into())
     }
 
-    /// Like [`Self::send_to`], without waiting.
+    /// Like [`Self::send_to`], but fails instead of waiting.
     ///
     /// # Errors
-    /// Also [`SendError::Full`].
+    /// [`SendError::Full`] if the recipient's queue is full, and the errors of [`Self::send_to`].
     pub fn try_send_to(&self, to: MemberId, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
         self.try_submit(Some(to), message.into())
     }
 
-    /// Sends up to 1,180 bytes to every other member, like UDP: they may be lost or reordered, and
-    /// never wait behind reliable messages.
+    /// Sends up to 1,180 bytes to every other member, like UDP: the message may be lost or
+    /// reordered. It never waits behind reliable messages, except on a link that is relayed over
+    /// TCP. Use it for data that the next message replaces, such as a player's position.
     ///
     /// # Errors
-    /// If the message is too large, or the node has stopped. Congestion drops it without an error.
+    /// If the message is too large, or the node has stopped. Under congestion the message is
+    /// dropped without an error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let position = [12.5_f32, 80.0];
+    /// node.broadcast_unreliable(position.map(f32::to_be_bytes).concat())?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn broadcast_unreliable(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
         self.submit_unreliable(None, message.into())
     }
 
-    /// Like [`Self::broadcast_unreliable`], to one member.
+    /// Like [`Self::broadcast_unreliable`], but to one member.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let host = node.host().await?;
+    /// node.send_unreliable_to(host.id, "steer left")?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn send_unreliable_to(
         &self,
         to: MemberId,
@@ -120,9 +194,10 @@ impl NodeSender {
         self.submit_unreliable(Some(to), message.into())
     }
 
-    /// Sends up to 1,200 bytes to whichever node is the neighbour on one side, as
+    /// Sends up to 1,200 bytes reliably to the current neighbour on one side, as
     /// [`Chain::send_reliable`](crate::client::Chain::send_reliable) does. It also reaches a
-    /// neighbour that has no id, and is not ordered with the other messages.
+    /// neighbour that has no id, such as a legacy client. The message may overtake, or be overtaken
+    /// by, the messages of the other methods.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -134,24 +209,59 @@ impl NodeSender {
         self.hop_by_hop.send_reliable(part, message).await.map_err(SendError::of_link)
     }
 
-    /// Waits until every addressee that is present has the reliable messages sent so far in its
-    /// event queue, or that has failed. It waits up to 15 seconds for a repair, and in a node that
-    /// is alone, two seconds for a newcomer.
+    /// Waits until the reliable messages sent so far are delivered, or their delivery has failed.
+    /// After a successful flush, every recipient that is running and connected has the messages in
+    /// its event queue.
+    ///
+    /// If the chain is broken, the flush waits up to 15 seconds for the repair. If the node is
+    /// alone, it waits two seconds for another node to join.
     ///
     /// # Errors
-    /// If a message is not known to be delivered. Each loss is reported once, to whichever clone
-    /// flushes first.
+    /// If a message is not known to be delivered. Each loss is reported once, so the next flush can
+    /// succeed. If the handle was cloned, the first clone to flush gets the error.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// use emnetchain::client::DeliveryError;
+    ///
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// node.broadcast("round 2 begins").await?;
+    /// match node.flush().await {
+    ///     Ok(()) => println!("delivered"),
+    ///     Err(DeliveryError::Alone { .. }) => println!("nobody else is here"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn flush(&self) -> Result<(), DeliveryError> {
         self.flush_knowing(&self.shared().reader.departed()).await
     }
 
-    /// Waits until one member has the [`Self::send_to`] messages sent to it so far in its event
-    /// queue, or that has failed. It waits for no other recipient's queue, so a call after each
-    /// piece of a file gives the true progress of that transfer.
+    /// Waits until the [`Self::send_to`] messages sent so far to one member are in its event queue,
+    /// or their delivery has failed. It does not wait for messages to other members.
     ///
     /// # Errors
-    /// As [`Self::flush`], for those messages alone. This method reports each loss once, and the
-    /// next [`Self::flush`] reports it too.
+    /// The errors of [`Self::flush`], for the messages to this member only. This method reports
+    /// each loss once. The next [`Self::flush`] reports the same loss again.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node, id: emnetchain::client::MemberId)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// // Send a file in pieces, and show how much of it has really arrived.
+    /// let file = std::fs::read("map.bin")?;
+    /// let mut delivered = 0;
+    /// for piece in file.chunks(1 << 20) {
+    ///     node.send_to(id, piece).await?;
+    ///     node.flush_to(id).await?;
+    ///     delivered += piece.len();
+    ///     println!("{delivered} of {} bytes", file.len());
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn flush_to(&self, to: MemberId) -> Result<(), DeliveryError> {
         let departed = self.shared().reader.departed();
         if !self.await_outcomes(Some(to)).await && !self.shared().wait_until_finished().await {
@@ -161,8 +271,8 @@ impl NodeSender {
         DeliveryError::check(&tally, &departed)
     }
 
-    /// Waits for the outcome of the end-to-end messages to one member, or of all of them. Returns
-    /// false if the node ends first.
+    /// Waits for the outcome of the end-to-end messages to one member or, with `None`, to all
+    /// members. Returns false if the node ends first.
     async fn await_outcomes(&self, to: Option<MemberId>) -> bool {
         let (done, flushed) = oneshot::channel();
         self.shared().send_budget.acquire(BudgetClaim::new(BudgetLane::Flush(to), 0)).await.is_ok()
@@ -170,7 +280,8 @@ impl NodeSender {
             && flushed.await.is_ok()
     }
 
-    /// `departed` are the members that the program knew to be gone before it began to wait.
+    /// Flushes. `departed` holds the members whose `Left` the program had read before it began to
+    /// wait, which decides whether an error is [expected](DeliveryError::is_expected).
     pub(super) async fn flush_knowing(
         &self,
         departed: &BTreeSet<MemberId>,
@@ -184,15 +295,16 @@ impl NodeSender {
         DeliveryError::check(&tally, departed)
     }
 
-    /// Waits until the fate of all messages so far is known. Returns false if it never will be.
+    /// Waits until the outcome of all messages sent so far is known. Returns false if it never will
+    /// be, because the node's runtime was shut down.
     pub(super) async fn settle(&self) -> bool {
         let is_flushed = self.await_outcomes(None).await && self.hop_by_hop.settle().await;
-        // Otherwise the node is ending, and counts what is left.
+        // A flush fails if the node is ending. The node then counts its undelivered messages.
         is_flushed || self.shared().wait_until_finished().await
     }
 
-    /// Waits until a link to a neighbour is up. In an empty chain, that is when a second node
-    /// joins.
+    /// Waits until the node has a link to a neighbour. The first node of a chain waits until a
+    /// second node joins.
     ///
     /// # Errors
     /// If the node stops first.
@@ -202,8 +314,8 @@ impl NodeSender {
         linked.map(drop).map_err(|_| SendError::Ended)
     }
 
-    /// Waits until the service has accepted this node, and returns its id. A service that has only
-    /// the legacy protocol assigns none.
+    /// Waits until the service has accepted this node, and returns the node's id. A service that
+    /// has only the legacy protocol assigns no ids, so there the call waits until the node stops.
     ///
     /// # Errors
     /// If the node stops first.
@@ -213,27 +325,52 @@ impl NodeSender {
         joined.ok().and_then(|status| id_of(&status)).ok_or(SendError::Ended)
     }
 
-    /// Returns the members in the order in which they joined, this node included. That is the order
-    /// of the chain, unless a repair has moved a node. The first is the [host](Self::host).
+    /// Returns the members, including this node, in the order in which they joined. The first
+    /// member is the [host](Self::host). This is also the order of the chain, unless a repair has
+    /// moved a node.
     ///
-    /// It waits until the node has joined. With
-    /// [`watch_members`](crate::client::ChainBuilder::watch_members) the node's own copy answers,
-    /// which may be ahead of unread events. Otherwise each call reads the list from the service,
-    /// which answers ten requests of up to 1,000 members a second.
+    /// The call waits until the node has joined. With
+    /// [`watch_members`](crate::client::ChainBuilder::watch_members), it returns the node's local
+    /// copy of the list, which may include changes whose events are still unread. Otherwise each
+    /// call asks the service, which answers ten requests a second, each for up to 1,000 members.
     ///
     /// # Errors
     /// If the service does not list members or cannot be reached, or the node has stopped.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// for member in node.members().await? {
+    ///     println!("{}: {}", member.id, member.name);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn members(&self) -> Result<Vec<Member>, MembersError> {
         self.query(MemberQueryKind::Members).await.map(|answer| answer.members)
     }
 
-    /// Returns the member that has been present the longest, and its epoch. A host that crashes is
-    /// replaced after 3 seconds, and one that freezes after about 7.
+    /// Returns the host, which is the member that has been present the longest, and its epoch. A
+    /// host that crashes is replaced after 3 seconds, and a host that freezes after 4 to 8.
     ///
-    /// Any protocol 2 client can be the host, even one that runs another program.
+    /// Any protocol 2 client in the chain can become the host, even if it runs another program.
     ///
     /// # Errors
-    /// As [`Self::members`].
+    /// The errors of [`Self::members`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// let host = node.host().await?;
+    /// if Some(host.id) == node.id() {
+    ///     // The epoch lets the members ignore a host that has been replaced.
+    ///     node.broadcast(format!("{} start", host.epoch)).await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub async fn host(&self) -> Result<Host, MembersError> {
         self.query(MemberQueryKind::Host).await.map(|answer| answer.host)
     }
@@ -245,10 +382,11 @@ impl NodeSender {
     }
 
     /// Returns the reason for the latest [`NodeEvent::Left`](crate::client::NodeEvent::Left) of
-    /// `id`, from the moment that it is queued and for 4,096 further departures.
+    /// `id`. The reason is available as soon as that event is queued, and is kept until 4,096
+    /// further members have left.
     ///
-    /// It is `None` if the service is too old, or if this node found the departure by reading the
-    /// list again, as it does after a reconnect.
+    /// Returns `None` if the service is too old to give reasons, or if this node noticed the
+    /// departure only by reading the member list again, as it does after a reconnect.
     pub fn why_left(&self, id: MemberId) -> Option<DepartureReason> {
         self.shared().departures.reason_of(id)
     }
@@ -263,20 +401,34 @@ impl NodeSender {
         self.shared().key
     }
 
-    /// Returns how an addressed message to `id` would travel now.
+    /// Returns the path that a message to `id` would take now: direct, relayed or along the chain.
     pub fn path_to(&self, id: MemberId) -> MemberPath {
         mutex::lock(&self.shared().link_stats).get(&id).map_or(MemberPath::Chain, |it| it.path)
     }
 
-    /// Returns [`Self::path_to`] for every member for which it is not [`MemberPath::Chain`].
+    /// Returns the path to each member that this node has a link to. Messages to any other member
+    /// take [`MemberPath::Chain`].
     pub fn paths(&self) -> BTreeMap<MemberId, MemberPath> {
         mutex::lock(&self.shared().link_stats).iter().map(|(id, it)| (*id, it.path)).collect()
     }
 
-    /// Returns the round trip, loss and queued bytes of each member in [`Self::paths`].
+    /// Returns the round-trip time, packet loss and queued bytes for each member that this node has
+    /// a link to.
     ///
-    /// It never waits for the node, and is cheap enough for every frame of a game. The node samples
-    /// round trips and loss up to four times a second; the queued bytes are current.
+    /// The call never waits, and is cheap enough for every frame of a game. The round-trip time and
+    /// the loss are sampled up to four times a second; the queued bytes are current.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn run(node: emnetchain::client::Node)
+    /// # -> Result<(), Box<dyn std::error::Error>> {
+    /// for (id, link) in node.link_stats() {
+    ///     let ping = link.round_trip.as_millis();
+    ///     println!("{id}: {}, {ping} ms, {:.1} % lost", link.path, link.loss * 100.0);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn link_stats(&self) -> BTreeMap<MemberId, LinkStats> {
         let mut links = mutex::lock(&self.shared().link_stats).clone();
         for (member, stats) in &mut links {
@@ -285,7 +437,8 @@ impl NodeSender {
         links
     }
 
-    /// Returns how many frames this node has dropped for a wrong signature or seal.
+    /// Returns how many frames this node has dropped because their signature was wrong, or their
+    /// encryption for this node (the *seal*) was invalid.
     pub fn rejected(&self) -> u64 {
         self.shared().rejected.load(Ordering::Relaxed)
     }
@@ -295,7 +448,8 @@ impl NodeSender {
         self.status.borrow().clone()
     }
 
-    /// Returns how the link on one side runs, if it is up.
+    /// Returns the path of the link on one side and whether it is encrypted, or `None` if that side
+    /// has no link.
     pub fn link(&self, part: Part) -> Option<LinkInfo> {
         self.shared().links.borrow()[part]
     }
