@@ -42,6 +42,10 @@ jobs:
         with:
           node-version: 22
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v3 # for prebuilt tools, which take minutes to compile
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: .ci/run
 
   # Neither is given a seed, so each run draws new ones and prints them.
@@ -66,7 +70,7 @@ jobs:
         with:
           node-version: 22
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
-      - uses: mamba-org/setup-micromamba@v3 # for the oldest and the newest Python
+      - uses: mamba-org/setup-micromamba@v3 # for Doxygen, and the oldest and the newest Python
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

@@ -14,18 +14,18 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt python deny clippy doc web c test slow multi-thread dist ignored-lib)
+STAGES=(fmt manual python deny clippy doc web c test slow multi-thread dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions notices packages platforms)
+STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions notices packages platforms api-reference)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
-    compat-earlier dist features firefox instructions notices packages platforms
+    api-reference compat-earlier dist features firefox instructions notices packages platforms
 )
 # These compute so much that optimising our own code saves more time than it takes, or have more
 # nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
@@ -68,6 +68,12 @@ stage_doc() {
     RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --no-deps --all-features \
         --document-private-items --lib --bins --examples
 }
+
+# `make manual`: renders the manual, and checks its links and its table of contents.
+stage_manual() { .ci/docs/build; }
+
+# `make docs`: the same, with the client's API reference for each language.
+stage_api-reference() { .ci/docs/build api; }
 
 # Builds the npm package, and lints its TypeScript and JavaScript.
 stage_web() { proto-docs/clients/web/build check; }

@@ -5,6 +5,8 @@
 
 mod client_core;
 mod errors;
+#[cfg(target_os = "linux")]
+mod manual;
 mod modules;
 mod names;
 mod purity;
