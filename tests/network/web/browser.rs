@@ -54,6 +54,11 @@ impl Browser {
         Self::serving(host, Path::new(PACKAGE))
     }
 
+    /// Starts a browser that leaves the port of [`SITE`] free for another web server.
+    pub(crate) fn without_site(host: &Host) -> Self {
+        Self::serving(host, Path::new(""))
+    }
+
     pub(crate) fn serving(host: &Host, directory: &Path) -> Self {
         let kind = std::env::var("EMNETCHAIN_TEST_BROWSER").unwrap_or("chromium".to_owned());
         Self::of_kind(&kind, host, directory)

@@ -2,6 +2,7 @@
 //! with `EMNETCHAIN_TEST_BROWSER=firefox`. `make browsers` runs the long forms, for the manual.
 
 pub(crate) mod browser;
+mod demo;
 mod examples;
 mod figures;
 mod hosting;

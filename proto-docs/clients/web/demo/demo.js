@@ -5,6 +5,8 @@ import { EMNetChainError, join } from "../dist/index.js";
 
 /** The member data of those that draw cursors. `EMNetChain node` would print them as text. */
 const DRAWS_CURSORS = "cursors";
+/** A cursor is two 32-bit floats. */
+const CURSOR_BYTES = 8;
 const CHAT_LINES_MAX = 500;
 /** A phone that changes its network, or a tab that is frozen, stays a member for this long. */
 const GRACE_MS = 20_000;
@@ -101,6 +103,23 @@ function showCursor(id, bytes) {
   cursors.set(id, cursor);
 }
 
+/**
+ * Another tab of the demo addresses only its cursor to this one. Any other program sends text.
+ *
+ * @param {string} id
+ * @param {{ bytes: Uint8Array<ArrayBuffer>, text: string, key: unknown }} message
+ */
+function showAddressed(id, message) {
+  const member = node.members.get(id);
+  const mayBeCursor = message.bytes.length === CURSOR_BYTES;
+  if (mayBeCursor && member?.data === DRAWS_CURSORS) {
+    showCursor(id, message.bytes);
+  } else if (member || !mayBeCursor) {
+    // The condition drops a cursor that arrives before its member is listed, or after it has left.
+    addLine(message.key ? nameOf(id) : label("note", "not verified: "), label("note", "to you: "), message.text);
+  }
+}
+
 addEventListener("pointermove", ({ clientX, clientY }) => {
   const position = Float32Array.of((100 * clientX) / innerWidth, (100 * clientY) / innerHeight);
   for (const { id, data } of node.members.values()) {
@@ -126,9 +145,7 @@ try {
       const text = event.text.startsWith(prefix) ? event.text.slice(prefix.length) : event.text;
       addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), text);
     } else if (event.type === "message") {
-      if (node.members.has(event.from ?? "") && event.bytes.length === 8) {
-        showCursor(event.from ?? "", event.bytes);
-      }
+      showAddressed(event.from ?? "", event);
     } else if (event.type === "joined") {
       const { id } = event.member;
       if (id !== node.id && names.has(id)) addLine(nameOf(id), label("note", "is back"));

@@ -1,6 +1,6 @@
 // A real browser for the tests in tests/network/web: `node browser.js chromium|firefox|webkit DIRECTORY`.
 //
-// It serves the directory on port 8000. Each line of input is a command, {id, tab, op, argument},
+// It serves the directory on port 8000, unless that is "". Each line of input is a command, {id, tab, op, argument},
 // and is answered by {id, value} or {id, error}. What a page logs as JSON is printed with its tab.
 // Below /~POLICY/, the files have that content security policy.
 
@@ -20,7 +20,7 @@ const TYPES = { ".html": "text/html", ".js": "text/javascript", ".css": "text/cs
 const [kind, root] = process.argv.slice(2);
 const print = (object) => console.log(JSON.stringify(object));
 
-createServer(async (request, response) => {
+const server = createServer(async (request, response) => {
   const { pathname } = new URL(request.url, "http://any");
   const [, policy, path] = /^(?:\/~([^/]*))?(.*)/.exec(pathname.replace(/\/$/, "/index.html"));
   try {
@@ -36,7 +36,8 @@ createServer(async (request, response) => {
   } catch {
     response.writeHead(404).end();
   }
-}).listen(8000);
+});
+if (root) server.listen(8000);
 
 const find = (names) => execSync(names.map((name) => `command -v ${name}`).join(" || "), { encoding: "utf8" }).trim();
 const browser = kind === "webkit" ? await launchWebKit() : await puppeteer.launch({
@@ -95,6 +96,7 @@ const operations = {
   freeze: setFrozen,
   type: (page, text) => page.type("input", text),
   point: (page, [x, y]) => page.mouse.move(x, y),
+  resize: (page, [width, height]) => page.setViewport({ width, height }),
   async screenshot(page, path) {
     await page.screenshot({ path });
   },
