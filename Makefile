@@ -1,5 +1,4 @@
-# `make verify` says whether a change is fit to be shared, and writes nothing but target/.
-# `make fix` mends what a machine can mend.
+# `make help` lists the commands. `make verify` checks a change, and writes only to target/.
 
 CARGO ?= cargo
 ADDRS ?= -dis-addr 127.0.0.1:8080 -chain-addr 127.0.0.1:8081
@@ -7,36 +6,65 @@ EXAMPLE = deploy/emnetchain.example.toml
 WEB = proto-docs/clients/web
 HEADER = proto-docs/clients/c/emnetchain.h
 SIM_SECONDS ?= 3600
+DEMO_PROGRAM = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/EMNetChain
 
-.PHONY: verify fmt clippy test test-all stages compat dist soak together matrix links messages transfers browsers demo doc deny advisories fix header bench performance instructions mutants run help
+.PHONY: help run demo demo-wifi npm-package program manual docs verify fmt clippy doc deny test fix header \
+	test-all stages compat advisories mutants dist soak together matrix links messages transfers browsers \
+	bench performance instructions
 
+define HELP
+Try it
+  make run           run one instance, optimised; ADDRS="-dis-addr A -chain-addr B" sets its addresses
+  make demo          serve the web demo to this machine only; start the service separately
+  make demo-wifi     serve the demo and an instance to the local network too, for a phone;
+                     WIFI_IP=ADDRESS chooses the address, instead of all private addresses
+
+Documentation, in target/docs/site
+  make manual        render the manual and check its links, in a few seconds
+  make docs          the same, plus the API reference for Rust, Python, TypeScript and C
+
+Before a commit
+  make verify        check formatting, lints, doc comments and dependencies, and run the tests
+  make fix           format, apply clippy's fixes, and regenerate the example configuration
+  make header        regenerate the C header (needs cbindgen 0.29)
+
+Before a release
+  make test-all      run every stage of checks, including the long stages that CI skips (root);
+                     STAGES="a b" runs only these stages, and WAIVE="c" lets stage c fail
+  make stages        list the stages
+  make compat        check the API, programs, data and a rolling upgrade against the last release (root)
+  make soak          run the long network tests (root), then simulate for SIM_SECONDS (default 3600)
+  make advisories    check the dependencies for known vulnerabilities (needs the internet)
+  make mutants       run mutation tests on a 20 % sample; PIECE=0/8 runs the first eighth of the sample
+  make dist          build the program, wheel, npm package and C library, in target/artifacts
+
+Parts of `make soak` (root, and an idle machine)
+  make together      run Rust, Python and web clients for an hour under crashes, partitions and full disks
+  make matrix        print a Markdown table of which kinds of NAT can link, and how quickly
+  make links         the same table, plus the time to form a chain and to recover from a failure
+  make messages      broadcast for five minutes while nodes crash, and measure the latency
+  make transfers     measure the time and memory of sending a file to one and to eight receivers
+  make browsers      run the long browser tests, and measure the speed of the web client
+
+Benchmarks
+  make bench         run all benchmarks
+  make performance   measure the figures of proto-docs/performance.md (root);
+                     BASELINE=PROGRAM compares them with another build
+  make instructions  count the CPU instructions of each step of a request, against the last release
+
+Environment variables for tests
+  EMNETCHAIN_TEST_PROGRAM=PATH     run the network tests against another build of the server
+  EMNETCHAIN_TEST_BROWSER=firefox  run the browser tests in Firefox instead of Chromium
+  EMNETCHAIN_TEST_SCREENSHOT=FILE  save the demo test's screenshot, for the README
+  EMNETCHAIN_TEST_FILE_MB=200      set the file size of `make transfers`, which needs 9 GB of disk
+                                   and the kernel's tbf queueing discipline
+
+(root) marks a command that must run as root. `.ci/install` installs the tools on Debian 12.
+endef
+
+help: export HELP_TEXT = $(HELP)
 help:
-	@echo 'make verify       format, lints, tests, documentation, dependencies; changes nothing'
-	@echo 'make test-all     every stage, also those that CI leaves out (root); STAGES="a b" to choose, WAIVE="c" to tolerate'
-	@echo 'make stages       the names of those stages'
-	@echo 'make compat       API, programs, rolling upgrade and data against the last release (root)'
-	@echo 'make dist         the program, the wheel, the npm package and the C library of a release, in target/artifacts'
-	@echo 'make soak         long runs of the test network (root) and the simulation; SIM_SECONDS=3600'
-	@echo 'make together     the longest of them alone: an hour of all clients and faults at once (root)'
-	@echo 'make matrix       which pairs of networks link, and how fast, as Markdown (root)'
-	@echo 'make links        the same, and the times of chains and of recovery (root)'
-	@echo 'make messages     five minutes of broadcasts under crashes, and their latency (root)'
-	@echo 'make transfers    time and memory of `send` to one and to eight receivers (root)'
-	@echo 'make browsers     the long forms of the tests of web pages, and their speed (root)'
-	@echo 'make advisories   known faults of dependencies; needs the network'
-	@echo 'make fix          format, apply the lints, write the example configuration'
-	@echo 'make header       regenerate the C header; needs cbindgen 0.29'
-	@echo 'make bench        all benchmarks'
-	@echo 'make performance  the figures of proto-docs/performance.md (root); BASELINE=PROGRAM to compare'
-	@echo 'make instructions what each step of a request costs the processor, beside the last release'
-	@echo 'make mutants      mistakes that tests must find: a fifth of them; PIECE=0/8 for a part of that'
-	@echo 'make run          one instance; ADDRS="-dis-addr A -chain-addr B" to choose where'
-	@echo 'make demo         build the npm package, and serve its demo'
-	@echo
-	@echo 'EMNETCHAIN_TEST_PROGRAM=PATH     another build, for any network test'
-	@echo 'EMNETCHAIN_TEST_BROWSER=firefox  instead of Chromium'
-	@echo 'EMNETCHAIN_TEST_SCREENSHOT=FILE  saves the picture of the demo, for the README'
-	@echo 'EMNETCHAIN_TEST_FILE_MB=200      for `make transfers`, which needs tbf and 9 GB of disk'
+	@echo "$$HELP_TEXT"
 
 # tests/stages/stages.sh defines the stages.
 verify:
@@ -90,7 +118,7 @@ transfers:
 browsers:
 	$(call long_form,web:: frontend:: released::)
 
-# Known faults of dependencies; it fetches the list of them, so it is not part of verify.
+# It downloads the database of advisories, so it is not part of `make verify`.
 advisories:
 	$(CARGO) deny --locked check advisories
 
@@ -109,7 +137,7 @@ bench:
 performance:
 	@benches/figures $(STAGES)
 
-# In the build that the long tests use, because `make test-all` has it.
+# Uses the profile of the long tests, so that `make test-all` needs no further build.
 instructions:
 	$(CARGO) bench --locked --profile test --config 'profile.dev.package.EMNetChain.opt-level=1' \
 		--bench instructions
@@ -120,7 +148,23 @@ mutants:
 run:
 	$(CARGO) run --locked --release -- $(ADDRS)
 
-demo:
+manual:
+	@.ci/docs/build
+
+docs:
+	@.ci/docs/build api
+
+# `.ci/install web` may have put Node.js there.
+demo demo-wifi: export PATH := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/emnetchain/bin:$(PATH)
+
+demo: npm-package
+	@exec node $(WEB)/serve-demo.js
+
+demo-wifi: npm-package program
+	@exec node $(WEB)/serve-demo.js '$(DEMO_PROGRAM)' $(WIFI_IP)
+
+npm-package:
 	$(WEB)/build
-	@echo 'open http://127.0.0.1:8000/demo/'
-	@cd $(WEB) && npx vite preview --logLevel error --outDir . --host 127.0.0.1 --port 8000 --strictPort
+
+program:
+	$(CARGO) build --locked
