@@ -102,6 +102,13 @@ fn a_start_logs_the_urls_to_join() {
     service.expect_log(&format!("join at emnet://{chain}, or from a web page at ws://{chain}\n"));
 }
 
+#[test]
+fn a_healthy_start_does_not_begin_with_a_warning() {
+    let dir = TempDir::new().unwrap();
+    let log = Service::start(dir.path(), &[]).expect_log("join at");
+    assert!(log.lines().next().unwrap().contains(" INFO "), "{log}");
+}
+
 /// `EMNetChain dev` relies on this to leave no instance behind.
 #[test]
 fn an_instance_of_dev_exits_when_its_input_closes() {

@@ -3,7 +3,7 @@
 
 mod compat;
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prometheus::IntGauge;
 use tokio::{sync::watch, task::JoinSet};
@@ -14,6 +14,9 @@ use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Me
 /// The reason that a drained instance reports.
 const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it \
                        accepts no new clients: restart it to return it to service";
+
+/// How long a start may take before the reason for the delay is logged as a warning.
+const NORMAL_START: Duration = Duration::from_secs(5);
 
 /// Whether the instance can serve clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,17 +60,25 @@ impl ReadinessMonitor {
 
     async fn publish(mut self, readiness: watch::Sender<Readiness>, ready: IntGauge) -> String {
         let mut logged = None;
+        let slow_from = clock::now() + NORMAL_START;
         loop {
             let now = self.evaluate();
             ready.set(i64::from(now == Readiness::Ready));
+            // Every instance is unready while it starts and stops, so that is no cause for alarm.
+            let phase = *self.phase.borrow();
+            let is_expected =
+                phase >= Phase::Draining || (phase == Phase::Starting && clock::now() < slow_from);
             let cause = match &now {
-                Readiness::NotReady(why) => Some(without_times(why)),
+                Readiness::NotReady(why) => Some((without_times(why), is_expected)),
                 Readiness::Ready => None,
             };
             if let Readiness::NotReady(why) = &now
                 && cause != logged
             {
-                tracing::warn!("not ready: {why}");
+                match is_expected {
+                    true => tracing::info!("not ready: {why}"),
+                    false => tracing::warn!("not ready: {why}"),
+                }
             }
             logged = cause;
             readiness.send_if_modified(|shown| {
