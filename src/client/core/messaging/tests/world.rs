@@ -558,8 +558,7 @@ impl World {
         let is_neighbour =
             |mode: &SideMode| matches!(mode, SideMode::Linked(_) | SideMode::Bridged(_));
         let has_both_neighbours = self.nodes[sender].modes().iter().all(is_neighbour);
-        let end = self.nodes[sender].links.ends.get_mut(&id).unwrap();
-        let node = end.peer;
+        let node = self.nodes[sender].links.ends[&id].peer;
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
         // Each link that a request crosses adds half a second.
         let margin = self.nodes.len() as u64 * SECOND / 2;
@@ -567,6 +566,7 @@ impl World {
         let is_judged =
             !self.ledger.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());
         if is_judged && self.tick + margin < self.ledger.nodes[node].started_at + age {
+            let end = self.nodes[sender].links.ends.get_mut(&id).unwrap();
             end.unowed_bytes += frame.chunk.as_ref().map_or(0, |it| it.bytes.len());
             if has_both_neighbours || end.unowed_bytes > self.limits.window_initial {
                 self.ledger.violate(format!("node {node} is sent history that it is not owed"));
