@@ -95,7 +95,7 @@ pub enum Side {
     Paired {
         /// The partner's socket. It is boxed because pairs are rare.
         partner: Box<Socket>,
-        /// When the pair was made.
+        /// When the repair id paired the two sockets. A pair is not a link of the chain.
         since: Timestamp,
     },
 }

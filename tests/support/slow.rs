@@ -13,8 +13,10 @@ use std::{
 /// A delay that is longer than any test.
 pub(crate) const FOR_EVER: Duration = Duration::from_secs(3600);
 
-/// The library's C source. While a sync waits, it keeps rereading the file named by `SYNCS_TAKE`.
-/// That file has the delay in milliseconds, and a text that the synced file's path must contain.
+/// The C source of the preloaded library that delays `fsync` and `fdatasync`. The environment
+/// variable `SYNCS_TAKE` names a control file, which has the delay in milliseconds, and a text that
+/// the synced file's path must contain. A waiting sync keeps rereading that file, so that a test
+/// can end the delay early.
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>

@@ -137,7 +137,9 @@ impl Quota {
     }
 }
 
-/// The entries of one table, grouped by source and network.
+/// The entries of one size-limited table of the registry, such as its clients, grouped by where
+/// they came from: by source (an IPv4 address or an IPv6 /64), and by network (an IPv4 address or
+/// an IPv6 /48).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Quotas {
     /// The entries of each source and network, by [`QuotaKey::number`].

@@ -75,8 +75,10 @@ impl Model {
             .or_else(|| self.victim_in_largest(source, tip, |_| true, newest))
     }
 
-    /// Finds the networks with the most clients that satisfy `counts`, and returns the newest of
-    /// the victims that `victim_of` picks in them. It avoids evicting the tip if there is a choice.
+    /// Returns the client to evict from the largest network (an IPv4 address or an IPv6 /48),
+    /// counting only the clients that satisfy `counts`. `victim_of` picks a network's victim. If
+    /// networks tie, it spares the tip if it can, then prefers the network of the newcomer's
+    /// `source`, and then the newest victim.
     fn victim_in_largest(
         &self,
         source: Source,
