@@ -374,8 +374,8 @@ impl<'a> Oracle<'a> {
     }
 
     /// Returns whether a process has only just returned from an absence during which the chain has
-    /// closed around it. Its program has not read `Down` yet, but its former neighbours have dropped
-    /// their links, so they cannot see it fail again.
+    /// closed around it. Its program has not read `Down` yet, but its former neighbours have
+    /// dropped their links, so they cannot see it fail again.
     fn has_only_stale_links(&self, life: usize, at: Millis) -> bool {
         let seen = &self.lives[life].seen;
         self.absences(life).filter(|it| it.start + REPAIR <= it.end).any(|absence| {

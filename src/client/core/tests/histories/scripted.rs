@@ -406,16 +406,16 @@ fn an_error_is_expected_by_the_time_of_the_call_even_if_the_message_waited() {
     assert_eq!(result.unwrap().1, Outcome::NotReceived { is_expected: true });
 }
 
-/// In each history, a member returns and finds only a newcomer, while the only holder of its message
-/// is away for about 20 s.
+/// In each history, a member returns and finds only a newcomer, while the only holder of its
+/// message is away for about 20 s.
 #[test]
 #[ignore = "slow"]
 fn a_search_that_delays_nothing_waits_for_an_absent_holder() {
     let sender_has_crashed = "seed 44116; 0 a start; 0.74 e start; 7.81 e cut 13.59; 8.21 b start; \
         9.43 a send all 20; 13.56 a kill; 14.57 a start; 15.91 b cut 22.11";
     assert!(arrival(sender_has_crashed, 1, (0, 0)).is_some());
-    let sender_sleeps = "mode chain-only; seed 42977; 0 a start; 4.75 c start; 11.55 c pause 11.61; \
-        12.84 a send c 20; 20.5 d start; 20.96 a pause 20.43";
+    let sender_sleeps = "mode chain-only; seed 42977; 0 a start; 4.75 c start; \
+        11.55 c pause 11.61; 12.84 a send c 20; 20.5 d start; 20.96 a pause 20.43";
     let flush = expect_kept(&Script::parse(sender_sleeps)).record.lives[0].calls[0].result;
     assert_eq!(flush.unwrap().1, Outcome::Flushed);
 }
