@@ -89,7 +89,11 @@ impl Object {
     pub(super) fn integer(&self, key: &str) -> Option<u64> {
         let number =
             self.number(key).filter(|number| (0.0..=INTEGER_MAX as f64).contains(number))?;
-        (number.fract() == 0.0).then_some(number as u64)
+        // The cast rounds down, so it loses nothing only if the number is whole. `fract` would do,
+        // but the optimiser may call it before it checks that there is a number. That is harmless,
+        // yet users of the C library would see an uninitialised value in valgrind's reports.
+        let integer = number as u64;
+        (integer as f64 >= number).then_some(integer)
     }
 
     /// Returns the side that `part` names.
