@@ -3,7 +3,8 @@
 //! A newcomer is not sent the entries that predate it, only a hole in their place. Suppose that B
 //! is cut off, A broadcasts, C joins, and B returns, so that the chain is A, C, B. Then B is owed
 //! the broadcast, but its only neighbour C never had it. So C *fetches* the entry from A and
-//! forwards it to B, without storing it in its own copy of the log.
+//! forwards it to B, without storing it in its own copy of the log. The exception is a small amount
+//! of stranded entries, which a node without another neighbour sends to the newcomer unasked.
 //!
 //! Each log has at most one fetch in progress on a link. Answers carry no request id, so the
 //! answers to two fetches could be confused.
