@@ -77,8 +77,8 @@ pub enum MembersError {
     /// The service's operator has switched the member list off.
     #[error("the service's operator has switched the member list off (--member-list)")]
     Disabled,
-    /// The service is too old, or its cluster is not upgraded to rules version 5 yet.
-    #[error("the service is too old to list members; it needs rules version 5")]
+    /// The service is too old, or its operator has yet to complete an upgrade.
+    #[error("the service is too old to list members; its operator must upgrade it")]
     Unsupported,
     /// The service has not answered for 15 seconds. The node keeps trying to reach it.
     #[error("the service has not listed the members for {} s", QUERY_TIMEOUT.as_secs())]

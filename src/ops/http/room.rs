@@ -78,7 +78,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     ];
     let orders = orders.map(|route| {
         route
-            .description("Requires rules version 8.")
+            .description("Needs server 0.4.0.")
             .error(504, "The outcome is unknown; read the room, and retry if necessary.")
             .error(507, "The room or the service is full; nothing changed.")
     });

@@ -158,7 +158,7 @@ impl ServiceClient {
             Scheme::Legacy => "strict mode needs protocol 2; use emnet:// or emnets://".to_owned(),
             Scheme::Plain | Scheme::Secure => format!(
                 "{} is too old for strict mode: it certifies no keys; its operator must upgrade it \
-                 to rules version 7 (`EMNetChain cluster upgrade`)",
+                 to 0.4.0 or later, and run `EMNetChain cluster upgrade`",
                 self.url.chain
             ),
         };
