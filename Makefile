@@ -7,10 +7,11 @@ WEB = proto-docs/clients/web
 HEADER = proto-docs/clients/c/emnetchain.h
 SIM_SECONDS ?= 3600
 DEMO_PROGRAM = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/EMNetChain
+RELEASE = $(abspath $(or $(CARGO_TARGET_DIR),target))/release
 
 .PHONY: help run demo demo-wifi npm-package program manual docs verify fmt clippy doc deny test fix header \
 	test-all stages compat advisories mutants dist soak together matrix links messages transfers browsers \
-	bench performance instructions
+	crowd bench performance instructions
 
 define HELP
 Try it
@@ -88,11 +89,17 @@ dist:
 # Runs the long form of network tests, which checks the promised times: the machine should be idle.
 define long_form
 	$(CARGO) build --locked --release
-	EMNETCHAIN_SOAK=1 EMNETCHAIN_TEST_PROGRAM=$(abspath $(or $(CARGO_TARGET_DIR),target))/release/EMNetChain \
+	EMNETCHAIN_SOAK=1 EMNETCHAIN_TEST_PROGRAM=$(RELEASE)/EMNetChain \
 		$(CARGO) test --locked --test network -- $(1) --ignored --nocapture --test-threads 1
 endef
 
-soak:
+# An unoptimised crowd could not reconnect its members in time.
+soak together: export EMNETCHAIN_TEST_CROWD = $(RELEASE)/examples/crowd
+
+crowd:
+	$(CARGO) build --locked --release --example crowd
+
+soak: crowd
 	$(call long_form,--skip crowds:: --skip faults:: --skip dist::)
 	tests/releases/run baseline
 	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test releases --test protocol -- --ignored --nocapture \
@@ -100,7 +107,7 @@ soak:
 	EMNETCHAIN_SIM_SECONDS=$(SIM_SECONDS) $(CARGO) test --locked --profile sim --test sim seeds \
 		-- --include-ignored --nocapture
 
-together:
+together: crowd
 	$(call long_form,soak::everything_together)
 
 matrix:

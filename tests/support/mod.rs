@@ -316,6 +316,15 @@ impl Service {
         line.map_or(0.0, |value| value.parse().expect("a number"))
     }
 
+    /// Returns the sum of an integer metric over all its labels.
+    pub fn metric_total(&self, name: &str) -> usize {
+        let sample = |line: &str| {
+            let rest = line.strip_prefix(name).filter(|rest| rest.starts_with([' ', '{']))?;
+            rest.rsplit(' ').next()?.parse::<usize>().ok()
+        };
+        self.get("/metrics").1.lines().filter_map(sample).sum()
+    }
+
     /// Waits until a sample of `/metrics` has this value. Waiting is necessary because a client may
     /// get its answer before the metric is updated.
     #[track_caller]

@@ -34,9 +34,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             ),
         ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
             .summary("Remove all clients from a chain")
-            .description(
-                "Its join policy stays, and its state is deleted. Needs server 0.4.0.",
-            ),
+            .description("Its join policy stays, and its state is deleted. Needs server 0.4.0."),
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
             .summary("Remove a member from a chain")
             .description("Every node of the chain is notified. Needs server 0.4.0."),

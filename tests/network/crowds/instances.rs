@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf, process::Command, time::Duration};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
+use super::members::Members;
 use crate::{
     program,
     support::{
@@ -23,22 +23,22 @@ const SILENT_MAX: usize = 4096;
 
 /// The key of the certificate that clients see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TlsKey {
+pub(crate) enum TlsKey {
     P256,
     Rsa2048,
 }
 
 /// How the service is configured, and how the crowd connects to it.
 #[derive(Clone, Debug)]
-pub(super) struct Setup {
-    pub(super) program: String,
-    pub(super) instances: u8,
-    pub(super) connections_max: usize,
-    pub(super) tls: Option<TlsKey>,
-    pub(super) uses_websocket: bool,
-    pub(super) requires_tokens: bool,
+pub(crate) struct Setup {
+    pub(crate) program: String,
+    pub(crate) instances: u8,
+    pub(crate) connections_max: usize,
+    pub(crate) tls: Option<TlsKey>,
+    pub(crate) uses_websocket: bool,
+    pub(crate) requires_tokens: bool,
     /// Further members that share one public address, as the users of a school or an office do.
-    pub(super) behind_one_address: usize,
+    pub(crate) behind_one_address: usize,
 }
 
 impl Default for Setup {
@@ -85,9 +85,6 @@ pub(super) struct Instances {
 
 impl Instances {
     pub(super) fn new(setup: Setup) -> Self {
-        // The crowd's processes inherit the limit.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
         let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
         let ids = Vec::from_iter(1..=setup.instances);
         ids.iter().for_each(|id| _ = net.add(*id, Access::Server));
@@ -139,6 +136,12 @@ impl Instances {
     /// Returns a path in the scenario's temporary directory.
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// Starts the processes for a crowd of up to `capacity` members. Nobody joins yet.
+    pub(super) fn start_crowd(&mut self, capacity: usize, room_size: usize) -> Members {
+        let ca_flag = self.ca_flag();
+        Members::start(&mut self.net, self.setup.clone(), ca_flag.as_deref(), capacity, room_size)
     }
 
     /// Returns the flag with which a client trusts the service, if it uses TLS.
@@ -219,11 +222,7 @@ impl Instances {
     /// Returns a metric of each running instance, summed over its labels.
     pub(super) fn metric(&self, name: &str) -> Vec<usize> {
         let name = format!("emnetchain_{name}");
-        let sample = |line: &str| {
-            let rest = line.strip_prefix(&name).filter(|rest| rest.starts_with([' ', '{']))?;
-            rest.rsplit(' ').next()?.parse::<usize>().ok()
-        };
-        self.running().map(|it| it.get("/metrics").1.lines().filter_map(sample).sum()).collect()
+        self.running().map(|instance| instance.metric_total(&name)).collect()
     }
 
     /// Returns the CPU time of the running instances since they started.

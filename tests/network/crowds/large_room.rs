@@ -7,7 +7,7 @@ use emnetchain::clock;
 use super::{
     baseline,
     instances::{Instances, Setup},
-    members::{Members, crowd_program},
+    members::crowd_program,
     scenario::paced,
     size,
     watch::Watch,
@@ -23,7 +23,7 @@ fn measure_join(program: &str) -> Duration {
     let (watchers, joins) = (size(60, 1000), size(4, 40));
     let period = JOIN_INTERVAL * joins as u32;
     let mut instances = Instances::new(Setup { program: program.to_owned(), ..Setup::default() });
-    let mut members = Members::start(&mut instances, watchers + joins, usize::MAX);
+    let mut members = instances.start_crowd(watchers + joins, usize::MAX);
     let mut watch = Watch::start(&mut instances);
     members.pace(paced());
     members.join(watchers, Duration::from_millis(2));

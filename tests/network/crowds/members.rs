@@ -13,12 +13,18 @@ use std::{
 };
 
 use emnetchain::clock;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
-use super::instances::{Instances, Setup};
+use super::instances::Setup;
 use crate::{
     is_soak,
-    support::{backend::sign, build_example, cpu_time, net::Access, process::ChildGuard},
+    support::{
+        backend::sign,
+        build_example, cpu_time,
+        net::{Access, Net},
+        process::ChildGuard,
+    },
 };
 
 /// The site of the members that share an address. The sites of the other members follow.
@@ -32,7 +38,7 @@ const DESCRIPTORS_MAX: usize = 19_000;
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 200, 0, 1);
 
 /// Returns the crowd's program, which `EMNETCHAIN_TEST_CROWD` may name.
-pub(super) fn crowd_program() -> &'static Path {
+pub(crate) fn crowd_program() -> &'static Path {
     static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
         env::var_os("EMNETCHAIN_TEST_CROWD").map_or_else(|| build_example("crowd"), PathBuf::from)
     });
@@ -41,10 +47,10 @@ pub(super) fn crowd_program() -> &'static Path {
 
 /// The crowd's counters by name, as `benches/service/crowd/counters.rs` defines them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Counts(BTreeMap<String, usize>);
+pub(crate) struct Counts(BTreeMap<String, usize>);
 
 impl Counts {
-    pub(super) fn get(&self, name: &str) -> usize {
+    pub(crate) fn get(&self, name: &str) -> usize {
         self.0.get(name).copied().unwrap_or(0)
     }
 
@@ -64,10 +70,10 @@ struct CrowdProcess {
 }
 
 impl CrowdProcess {
-    fn start(instances: &mut Instances, site: u8) -> Self {
-        let mut command = instances.net.add(site, Access::Public).command(crowd_program());
-        command.args(instances.ca_flag());
-        command.args(instances.setup.uses_websocket.then_some("--websocket"));
+    fn start(net: &mut Net, site: u8, setup: &Setup, ca_flag: Option<&str>) -> Self {
+        let mut command = net.add(site, Access::Public).command(crowd_program());
+        command.args(ca_flag);
+        command.args(setup.uses_websocket.then_some("--websocket"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         Self { child: ChildGuard(child), output }
@@ -81,34 +87,42 @@ impl CrowdProcess {
     }
 }
 
-pub(super) struct Members {
+pub(crate) struct Members {
     processes: Vec<CrowdProcess>,
     /// The process of the members that share an address, if there are any.
     shared: Option<CrowdProcess>,
     setup: Setup,
     room_size: usize,
-    pub(super) count: usize,
+    pub(crate) count: usize,
 }
 
 impl Members {
     /// Starts enough processes for `capacity` members. Nobody joins yet.
-    pub(super) fn start(instances: &mut Instances, capacity: usize, room_size: usize) -> Self {
-        let setup = instances.setup.clone();
+    pub(crate) fn start(
+        net: &mut Net,
+        setup: Setup,
+        ca_flag: Option<&str>,
+        capacity: usize,
+        room_size: usize,
+    ) -> Self {
+        // The crowd's processes inherit the limit.
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
         // A member that moves keeps its old connection while it dials the other instances.
         let descriptors = capacity * usize::from(setup.instances);
         let processes = (FIRST_SITE..).take(descriptors.div_ceil(DESCRIPTORS_MAX)).map(|site| {
-            let process = CrowdProcess::start(instances, site);
-            instances.net.spread_sources(site);
+            let process = CrowdProcess::start(net, site, &setup, ca_flag);
+            net.spread_sources(site);
             process
         });
         let processes = processes.collect();
-        let shared =
-            (setup.behind_one_address > 0).then(|| CrowdProcess::start(instances, SHARED_SITE));
+        let shared = (setup.behind_one_address > 0)
+            .then(|| CrowdProcess::start(net, SHARED_SITE, &setup, ca_flag));
         Self { processes, shared, setup, room_size, count: 0 }
     }
 
     /// Starts more members, one per interval, and waits until all are ready.
-    pub(super) fn join(&mut self, count: usize, interval: Duration) {
+    pub(crate) fn join(&mut self, count: usize, interval: Duration) {
         let process_count = self.processes.len();
         for process in 0..process_count {
             let newcomers = (process..count).step_by(process_count);
@@ -155,7 +169,7 @@ impl Members {
         self.all_processes().for_each(|process| _ = process.order(&order));
     }
 
-    pub(super) fn counts(&mut self) -> Counts {
+    pub(crate) fn counts(&mut self) -> Counts {
         let mut total = Counts::default();
         for (name, count) in self.all_processes().flat_map(|it| it.order(&json!("count"))) {
             *total.0.entry(name).or_default() += count;
@@ -166,7 +180,7 @@ impl Members {
     /// Waits until every member has a session and its list, and returns false on a timeout. Members
     /// that have yet to notice a fault look ready, so the counter `sessions` must also reach
     /// `sessions_min`.
-    pub(super) fn wait_ready(&mut self, sessions_min: usize) -> bool {
+    pub(crate) fn wait_ready(&mut self, sessions_min: usize) -> bool {
         let deadline = clock::now() + Duration::from_secs(if is_soak() { 240 } else { 60 });
         while clock::now() < deadline {
             let counts = self.counts();

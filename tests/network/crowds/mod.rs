@@ -5,9 +5,9 @@
 
 mod cluster;
 mod cpu_limit;
-mod instances;
+pub(crate) mod instances;
 mod large_room;
-mod members;
+pub(crate) mod members;
 mod monitored;
 mod restart;
 mod scenario;

@@ -58,7 +58,7 @@ impl Scenario {
         eprintln!("\n{count} members, {setup:?}");
         let mut instances = Instances::new(setup);
         let talkers = Talkers::start(&mut instances);
-        let mut members = Members::start(&mut instances, count, ROOM_SIZE);
+        let mut members = instances.start_crowd(count, ROOM_SIZE);
         let began = clock::now();
         members.pace(paced());
         // Each member first generates its keys, and all at once would stall the crowd.

@@ -29,7 +29,15 @@ impl Gauges {
     }
 
     pub(super) fn read_instance(&mut self, hosted: &Hosted, id: u8) {
-        self.read_process("an instance", hosted.at(id, |instance| instance.pid()));
+        hosted.at(id, |instance| {
+            self.note("an instance: memory".to_owned(), MEMORY, resident_kib(instance.pid()));
+            // The crowd moves between the instances, so its connections do not count here. They are
+            // read twice, because members may be moving right now.
+            let connections = || instance.metric_total("emnetchain_connections");
+            let (before, open, after) = (connections(), descriptors(instance.pid()), connections());
+            let others = open.saturating_sub(before.max(after)) as u64;
+            self.note("an instance: descriptors but connections".to_owned(), DESCRIPTORS, others);
+        });
         let size = |arguments| {
             let command = format!("cd /var/lib/emnetchain; du -sk {arguments}");
             hosted.net.host(id).shell(&command).split_whitespace().next().unwrap().parse().unwrap()

@@ -1,9 +1,11 @@
 //! Everything together: three instances with TLS and tokens; legacy clients, native nodes and pages
-//! behind NATs; and a watcher. The cluster begins as the last release, is upgraded, suffers
-//! random faults together with the nodes, and is restored from a backup.
+//! behind NATs; a watcher; a crowd of members; and a game. The cluster begins as the last release,
+//! is upgraded, suffers random faults together with the nodes, and is restored from a backup.
 //!
 //! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
 
+mod bystanders;
+mod game;
 mod gauges;
 mod nat;
 mod room;
@@ -12,6 +14,7 @@ mod watcher;
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
@@ -20,6 +23,8 @@ use std::{
 use emnetchain::clock;
 
 use self::{
+    bystanders::Bystanders,
+    game::{Game, PLAYERS, PlayerFault},
     gauges::Gauges,
     nat::BehindNat,
     room::{MEMBERS, MemberFault, Room},
@@ -27,6 +32,7 @@ use self::{
     watcher::Watcher,
 };
 use crate::{
+    crowds::members::crowd_program,
     faults::name::Name,
     hosted::{Hosted, INSTANCES},
     is_soak,
@@ -56,6 +62,7 @@ const TICK: Duration = Duration::from_millis(500);
 enum Fault {
     Service(ServiceFault),
     Member(usize, MemberFault),
+    Player(usize, PlayerFault),
 }
 
 struct Soak<'a> {
@@ -64,8 +71,10 @@ struct Soak<'a> {
     crowd: &'a Crowd<'a>,
     /// The legacy client that has yet to get a successor.
     tip: Option<Member>,
-    /// The last release has no watch.
+    bystanders: Bystanders,
+    /// The watcher and the game start after the upgrade, because they may need its features.
     watcher: Option<Watcher>,
+    game: Option<Game>,
     chance: TestRng,
     began: Instant,
     counts: BTreeMap<String, usize>,
@@ -73,7 +82,7 @@ struct Soak<'a> {
 
 impl Soak<'_> {
     /// Returns the gauges that have grown.
-    fn run(&mut self, length: Duration, faults_min: usize) -> Vec<String> {
+    fn run(&mut self, ca: &Path, length: Duration, faults_min: usize) -> Vec<String> {
         self.settle();
         for id in INSTANCES {
             self.set(Fault::Service(ServiceFault::Upgrade(id)), true);
@@ -82,6 +91,7 @@ impl Soak<'_> {
         }
         self.hosted.raise_rules();
         self.watcher = Some(Watcher::start(&mut self.hosted));
+        self.game = Some(Game::start(&mut self.hosted, ca));
         self.settle();
 
         let mut gauges = Gauges::default();
@@ -90,24 +100,31 @@ impl Soak<'_> {
                 self.round(fault);
                 gauges.read_instance(&self.hosted, LONG_LIVED);
                 gauges.read_process("a node", self.room.long_lived_pid());
+                self.game.iter().for_each(|it| gauges.read_process("a player", it.first_pid()));
             }
         }
 
         let grown = gauges.report();
+        self.bystanders.expect_connections(&self.hosted);
 
         // All memberships begin anew.
         self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
+        self.game.iter_mut().for_each(|it| it.is_restored = true);
+        let sessions_before = self.bystanders.sessions();
         self.hosted.restore_from_backup();
         self.count("Restore");
+        self.bystanders.expect_restore(sessions_before);
         self.watcher.iter_mut().for_each(Watcher::expect_restore);
         self.settle();
         self.round(ServiceFault::Kill(LONG_LIVED));
         self.expect_exact_members();
+        self.game.iter_mut().for_each(Game::print_totals);
         eprintln!("{} faults in {:.0?}: {:?}", self.faults(), self.elapsed(), self.counts);
         grown
     }
 
-    /// Has one fault of the service meet two of members, and waits until all is well again.
+    /// Overlaps a fault of the service with faults of two members and a player, and waits until all
+    /// is well again.
     fn round(&mut self, service: ServiceFault) {
         let slots = self.chance.shuffled(&Vec::from_iter(0..MEMBERS.len()));
         let members = [slots[0], slots[1]].map(|slot| (slot, Room::draw(slot, &mut self.chance)));
@@ -121,7 +138,11 @@ impl Soak<'_> {
         let mut steps = Vec::new();
         let mut service_end = 0;
         let members = members.map(|(slot, fault)| Fault::Member(slot, fault));
-        for fault in [Fault::Service(service)].into_iter().chain(members) {
+        let player = Fault::Player(
+            self.chance.pick(&Vec::from_iter(0..PLAYERS.len())),
+            self.chance.pick(&[PlayerFault::Pause, PlayerFault::Unplug]),
+        );
+        for fault in [Fault::Service(service), player].into_iter().chain(members) {
             let [begin, length] = [BEGIN_MS, LENGTH_MS].map(|it| self.chance.between(it[0], it[1]));
             let (begin, end) = match fault {
                 Fault::Service(_) => {
@@ -133,7 +154,7 @@ impl Soak<'_> {
                 Fault::Member(_, MemberFault::Reload | MemberFault::Close) => {
                     (begin + 1, service_end.max(begin + length) + 1)
                 }
-                Fault::Member(..) => (begin + 1, begin + length),
+                Fault::Member(..) | Fault::Player(..) => (begin + 1, begin + length),
             };
             steps.extend([(begin, fault, true), (end, fault, false)]);
         }
@@ -160,12 +181,20 @@ impl Soak<'_> {
                 self.room.end(&self.hosted, slot, fault);
                 self.count(&format!("Member{fault:?}"));
             }
+            (Fault::Player(slot, fault), _) => {
+                self.game.iter().for_each(|it| it.set(&self.hosted, slot, fault, is_on));
+                if !is_on {
+                    self.count(&format!("Player{fault:?}"));
+                }
+            }
         }
     }
 
     fn settle(&mut self) {
         self.hosted.wait_ready();
         self.room.wait_until_all_hear_all();
+        self.game.iter_mut().for_each(Game::expect_all_playing);
+        self.bystanders.expect_all_present();
         self.watcher.iter_mut().for_each(|it| it.expect_members(&self.room.names()));
         // The oracle of legacy clients knows no gather window, so they join and repair in the calm.
         let (crowd, enough) = (self.crowd, self.crowd.history.count() + LEGACY_ANSWERS);
@@ -213,6 +242,7 @@ impl Drop for Stopping<'_> {
 fn everything_together_loses_nothing_and_does_not_grow() {
     build_package();
     wheel_python();
+    crowd_program();
     let (seconds, faults_min) = if is_soak() { (3600, 500) } else { (0, 20) };
     let (mut chance, (mut hosted, ca)) = (TestRng::new(), service::start());
     hosted.add_client(LEGACY_SITE, Access::Home);
@@ -221,13 +251,16 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     let (name, history) = (Name::new(hosted.net.dns(), chance.fork()), History::default());
     let door = BehindNat { name, public: hosted.net.ip(LEGACY_SITE) };
     let (crowd, mut asking) = (Crowd::new(&door, &history), chance.fork());
+    let bystanders = Bystanders::start(&mut hosted, &ca);
     let (began, counts) = (clock::now(), BTreeMap::new());
     let mut soak = Soak {
         hosted,
         room: &room,
         crowd: &crowd,
         tip: None,
+        bystanders,
         watcher: None,
+        game: None,
         chance,
         began,
         counts,
@@ -253,7 +286,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
                 });
             });
         });
-        soak.run(Duration::from_secs(seconds), faults_min)
+        soak.run(&ca, Duration::from_secs(seconds), faults_min)
     });
 
     room.wait_until_all_hear_all();
