@@ -57,6 +57,8 @@ impl BindFailure {
         if is_privileged && self.kind == io::ErrorKind::PermissionDenied {
             "a port below 1024 needs the capability CAP_NET_BIND_SERVICE; for systemd, see \
              \"Port 443\" in deploy/HOSTING.md"
+        } else if self.kind == io::ErrorKind::AddrInUse {
+            "stop the program that uses it, such as another EMNetChain, or choose another address"
         } else {
             "choose another address"
         }

@@ -128,14 +128,16 @@ async fn event_loop(
 }
 
 fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> String {
-    let (count, cause) = match error {
-        DeliveryError::Alone { messages } => (messages, "the node was alone"),
+    let (count, outcome, cause) = match error {
+        DeliveryError::Alone { messages } => (messages, "delivered", "the node was alone"),
         DeliveryError::Lost { messages } | DeliveryError::NotReceived { messages, .. } => {
-            (messages, "a node did not answer or read, or takes only 1,200 bytes")
+            (messages, "delivered", "a node did not answer or read, or takes only 1,200 bytes")
         }
-        DeliveryError::NotConfirmed { messages, .. } => {
-            (messages, "a node is out of reach; it catches up if it returns soon, and others stay")
-        }
+        DeliveryError::NotConfirmed { messages, .. } => (
+            messages,
+            "confirmed by every node",
+            "a node is unreachable; `EMNetChain chain show` lists the broken links",
+        ),
         DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
     };
     let lines = match count {
@@ -144,7 +146,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
     };
     match &status.trouble {
         Some(cause) => format!("{lines} not delivered within {} s: {cause}", deadline.as_secs()),
-        None => format!("{lines} not delivered: {cause}"),
+        None => format!("{lines} not {outcome}: {cause}"),
     }
 }
 
