@@ -90,6 +90,7 @@ impl Soak<'_> {
             self.settle();
         }
         self.hosted.raise_rules();
+        self.bystanders.grow();
         self.watcher = Some(Watcher::start(&mut self.hosted));
         self.game = Some(Game::start(&mut self.hosted, ca));
         self.settle();
