@@ -62,6 +62,14 @@ impl Session {
         !reader.unread().windows(LEAVE.len()).any(|bytes| bytes == LEAVE)
     }
 
+    /// Notes that the connection ends before its first request. A connection that has taken no step
+    /// is a health check or a legacy client, and not a member that has given up.
+    pub(super) fn end_unfinished_handshake(&self) {
+        if self.labels.is_none() && self.handshake_steps.load(Ordering::Relaxed) > 0 {
+            self.server.handshakes.note_abandoned();
+        }
+    }
+
     pub(super) fn count_shed(&self, reason: &str) {
         tracing::debug!(reason, "handshake shed");
         self.server.metrics.handshakes_shed.with_label_values(&[reason]).inc();

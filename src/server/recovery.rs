@@ -11,25 +11,98 @@ use crate::{base::ids::InstanceId, registry::Command};
 /// Well below the two seconds in which a member without a session or an excuse may depart.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// So many abandoned handshakes in one recovery are a rush. A few are normal in every failover, and
+/// must not extend the recovery, because an extension delays the detection of crashed nodes.
+pub(super) const RUSH_ABANDONED_MIN: usize = 32;
+
+/// Recognises a rush by the handshakes that clients abandon during a recovery.
+///
+/// The instance's own queue does not show every rush: clients also give up because of a congested
+/// network, or because the first commits after an outage are slow. Such a client may then back off
+/// for 10 s. If it gives up 3 s into the grace of 12 s, it can come back too late.
+#[derive(Debug, Default)]
+struct AbandonedHandshakes {
+    in_this_recovery: usize,
+    is_reported: bool,
+}
+
+impl AbandonedHandshakes {
+    /// Adds the handshakes of the last interval, and returns whether to report them. A report waits
+    /// until it would extend the recovery, which needs members that have returned.
+    fn update(&mut self, count: usize, state: RecoveryState) -> bool {
+        if !state.is_recovering {
+            *self = Self::default();
+            return false;
+        }
+        self.in_this_recovery += count;
+        self.is_reported &= count == 0;
+        let is_due =
+            self.in_this_recovery >= RUSH_ABANDONED_MIN && !self.is_reported && state.can_extend;
+        self.is_reported |= is_due;
+        is_due
+    }
+}
+
+/// What this instance's replica says about the latest recovery.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecoveryState {
+    is_recovering: bool,
+    awaits_members: bool,
+    /// Always false before rules version 9, whose leader would refuse a report.
+    can_extend: bool,
+}
+
 /// Runs until it is dropped.
 pub(super) async fn follow_recoveries(
     instance: InstanceId,
     server: Arc<ServerContext>,
     admission: Arc<Admission>,
 ) {
+    let mut abandoned = AbandonedHandshakes::default();
     loop {
         sleep(REPORT_INTERVAL).await;
         let state = server.read_replica(|registry, now| {
-            let awaits_members = registry.is_recovering(now) && registry.awaited_members() > 0;
-            // Always false before rules version 9, whose leader would refuse the report.
-            Some((awaits_members, registry.extended_recovery_end(now).is_some()))
+            let is_recovering = registry.is_recovering(now);
+            Some(RecoveryState {
+                is_recovering,
+                awaits_members: is_recovering && registry.awaited_members() > 0,
+                can_extend: registry.extended_recovery_end(now).is_some(),
+            })
         });
-        let (awaits_members, can_extend) = state.unwrap_or_default();
-        admission.set_awaits_members(awaits_members);
-        if server.handshakes.take_was_behind() && can_extend {
+        let state = state.unwrap_or_default();
+        admission.set_awaits_members(state.awaits_members);
+        let is_rush = abandoned.update(server.handshakes.take_abandoned(), state);
+        if (server.handshakes.take_was_behind() && state.can_extend) || is_rush {
             server.metrics.recovery_extensions.inc();
             // This fails only if the proposer has ended, and then the instance is stopping.
             let _ = server.commands.send(Command::Behind(instance).into()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_rush_is_reported_and_its_report_waits_for_returning_members() {
+        let calm = RecoveryState::default();
+        let nobody_is_back = RecoveryState { is_recovering: true, ..calm };
+        let returning = RecoveryState { can_extend: true, ..nobody_is_back };
+        let mut abandoned = AbandonedHandshakes::default();
+        let intervals = [
+            (1000, calm, false),
+            (RUSH_ABANDONED_MIN - 1, returning, false),
+            (1, nobody_is_back, false),
+            (0, returning, true),
+            (0, returning, false),
+            // The last client of a rush needs its grace too.
+            (1, returning, true),
+            (0, calm, false),
+            (1, returning, false),
+        ];
+        for (number, (count, state, is_due)) in intervals.into_iter().enumerate() {
+            assert_eq!(abandoned.update(count, state), is_due, "interval {number}");
         }
     }
 }

@@ -223,7 +223,10 @@ impl Session {
         let request = match opening.await {
             Some(ControlFlow::Break(stage)) => return stage,
             Some(ControlFlow::Continue(request)) => self.unless_not_ready(request),
-            None => None,
+            None => {
+                self.end_unfinished_handshake();
+                None
+            }
         };
         let command = match request {
             Some(ClientRequest::Command(command)) => command,

@@ -6,7 +6,7 @@ use super::*;
 /// Members in rooms of four, whose only instance has just restarted.
 #[derive(Clone)]
 pub(crate) struct RestartedCrowd {
-    registry: Registry,
+    pub(crate) registry: Registry,
     connections: u64,
     pub(crate) departures: usize,
 }

@@ -86,6 +86,8 @@ struct PacerState {
     busy: Option<BusyPeriod>,
     /// Whether the instance has been behind since [`HandshakePacer::take_was_behind`].
     was_behind: bool,
+    /// The handshakes that clients have abandoned since [`HandshakePacer::take_abandoned`].
+    abandoned: usize,
 }
 
 #[derive(Debug)]
@@ -103,7 +105,12 @@ struct BusyPeriod {
 
 impl HandshakePacer {
     pub(super) fn new(commands: mpsc::WeakSender<Queued>, metrics: Metrics) -> Self {
-        let state = PacerState { free_steps: ROUND_STEPS_INITIAL, busy: None, was_behind: false };
+        let state = PacerState {
+            free_steps: ROUND_STEPS_INITIAL,
+            busy: None,
+            was_behind: false,
+            abandoned: 0,
+        };
         Self { state: Mutex::new(state), round_begun: Notify::new(), commands, metrics }
     }
 
@@ -225,6 +232,16 @@ impl HandshakePacer {
     /// Returns whether the instance has been behind at any time since the last call.
     pub(super) fn take_was_behind(&self) -> bool {
         std::mem::take(&mut self.state().was_behind)
+    }
+
+    /// Records that a client has begun a handshake, and has gone before it read its WELCOME.
+    pub(super) fn note_abandoned(&self) {
+        self.state().abandoned += 1;
+    }
+
+    /// Returns the number of abandoned handshakes since the last call.
+    pub(super) fn take_abandoned(&self) -> usize {
+        std::mem::take(&mut self.state().abandoned)
     }
 
     /// Completes when the next round begins.

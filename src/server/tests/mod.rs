@@ -59,8 +59,7 @@ impl Bench {
     }
 
     fn with_replica(registry: crate::registry::Registry) -> Self {
-        let lists = MemberLists::new(Box::new(registry), watch::channel(true).1, Metrics::new());
-        Self::start_with(ServerOptions::default(), |it| it.offer_members(Arc::new(lists)))
+        Self::start_with(ServerOptions::default(), |servers| offer_replica(servers, registry))
     }
 
     fn start_with(options: ServerOptions, prepare: impl FnOnce(&mut Servers)) -> Self {
@@ -146,6 +145,11 @@ impl Bench {
             eventually("the gauge is back at zero", || open.get() == 0).await;
         }
     }
+}
+
+fn offer_replica(servers: &mut Servers, registry: crate::registry::Registry) {
+    let lists = MemberLists::new(Box::new(registry), watch::channel(true).1, Metrics::new());
+    servers.offer_members(Arc::new(lists));
 }
 
 /// A listener on loopback.

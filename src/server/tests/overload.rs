@@ -11,7 +11,8 @@ use crate::{
         ids::Timestamp,
         keys::{MemberKey, PublicKeys},
     },
-    registry::{IssuerSeed, Proposal, Registry, Rules},
+    registry::{IssuerSeed, Proposal, Registry, Rules, tests::recovery::RestartedCrowd},
+    server::recovery::RUSH_ABANDONED_MIN,
     wire::identity::{Identify, ProofSubject},
 };
 
@@ -138,4 +139,35 @@ async fn an_instance_that_is_behind_drops_abandoned_connects_but_no_leave() {
         while !matches!(bench.command().await, Command::Leave { .. }) {}
     }
     assert!(shed_as_gone(&bench) > 0);
+}
+
+/// Returns a registry in a recovery that a report would extend, because members are returning.
+fn recovering_registry() -> Registry {
+    let mut crowd = RestartedCrowd::new(8, Rules::NEWEST);
+    crowd.sign_in(3000, 0);
+    crowd.registry
+}
+
+/// The clients come one at a time, so that the instance never has a queue of handshakes.
+#[tokio::test]
+async fn clients_that_give_up_on_their_welcome_extend_a_recovery() {
+    let mut bench = Bench::with_replica(recovering_registry());
+    for _ in 0..RUSH_ABANDONED_MIN {
+        let client = V2Client::start(&bench, SIGN_IN).await;
+        assert!(matches!(bench.command().await, Command::SignIn(_)));
+        drop(client);
+        assert!(matches!(bench.command().await, Command::Disconnect { .. }));
+    }
+    assert_eq!(bench.command().await, Command::Behind(InstanceId(1)));
+}
+
+#[tokio::test]
+async fn clients_that_give_up_on_tls_extend_a_recovery() {
+    let (mut bench, connector) = secure::start_with(ServerOptions::default(), |servers| {
+        offer_replica(servers, recovering_registry());
+    });
+    for _ in 0..RUSH_ABANDONED_MIN {
+        drop(secure::secure(&connector, bench.chain().await).await);
+    }
+    assert_eq!(bench.command().await, Command::Behind(InstanceId(1)));
 }

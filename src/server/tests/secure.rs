@@ -24,6 +24,13 @@ fn make_certificate(dir: &Path) -> ClientTls {
 
 /// Servers with a certificate, and how clients trust it.
 pub(super) fn start(options: ServerOptions) -> (Bench, TlsConnector) {
+    start_with(options, |_| {})
+}
+
+pub(super) fn start_with(
+    options: ServerOptions,
+    prepare: impl FnOnce(&mut Servers),
+) -> (Bench, TlsConnector) {
     let dir = tempfile::tempdir().unwrap();
     let tls = Some(Arc::new(make_certificate(dir.path())));
     let mut roots = RootCertStore::empty();
@@ -35,7 +42,10 @@ pub(super) fn start(options: ServerOptions) -> (Bench, TlsConnector) {
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    (Bench::start(ServerOptions { tls, ..options }), TlsConnector::from(Arc::new(config)))
+    (
+        Bench::start_with(ServerOptions { tls, ..options }, prepare),
+        TlsConnector::from(Arc::new(config)),
+    )
 }
 
 pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsStream<TcpStream> {

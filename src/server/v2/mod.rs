@@ -164,6 +164,9 @@ impl Session {
         if !state.is_known {
             return;
         }
+        if !state.has_read_welcome && last != Some(FinalMessage::Leave) {
+            self.server.handshakes.note_abandoned();
+        }
         let session = self.session();
         if last == Some(FinalMessage::Leave) {
             self.server.metrics.v2_leaves.inc();

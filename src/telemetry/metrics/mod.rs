@@ -125,7 +125,8 @@ metrics! {
     /// for (at most 30 s).
     members_away: IntGauge = "emnetchain_members_away";
     /// Times that this instance asked the cluster to give disconnected members more time to resume,
-    /// because it had a backlog of handshakes. It asks up to twice a second.
+    /// because it had a backlog of handshakes, or many clients abandoned theirs. It asks up to
+    /// twice a second.
     recovery_extensions: IntCounter = "emnetchain_recovery_extensions_total";
     /// Chains for which room data is stored: they have a state, have recently removed a member, or
     /// are closed.
