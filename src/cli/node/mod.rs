@@ -145,7 +145,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
         count => format!("{count} lines were"),
     };
     match &status.trouble {
-        Some(cause) => format!("{lines} not delivered within {} s: {cause}", deadline.as_secs()),
+        Some(cause) => format!("{lines} not {outcome} within {} s: {cause}", deadline.as_secs()),
         None => format!("{lines} not {outcome}: {cause}"),
     }
 }
@@ -165,4 +165,20 @@ async fn handle_probe(
         Some(ProbeProgress::Halfway) | None => probe.forward(chain, ingress).await,
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::Trouble;
+
+    #[test]
+    fn an_unconfirmed_line_is_never_called_undelivered() {
+        let offline = Trouble { code: String::new(), field: String::new(), text: "offline".into() };
+        for trouble in [None, Some(offline.into())] {
+            let error = DeliveryError::NotConfirmed { messages: 1, is_expected: false };
+            let text = describe_loss(error, STOP_LINGER, &Status { trouble, ..Status::default() });
+            assert!(text.starts_with("1 line was not confirmed by every node"), "{text}");
+        }
+    }
 }
