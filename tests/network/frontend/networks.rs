@@ -56,13 +56,24 @@ fn a_signal_outlasts_the_timeout_whose_error_names_a_private_address() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, firefox, npm, clang"]
 fn firefox_keeps_its_place_and_role_through_long_outages() {
+    assert_page_survives_outages("firefox", &[60, 140]);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn chromium_keeps_its_place_and_role_through_a_long_outage() {
+    assert_page_survives_outages("chromium", &[140]);
+}
+
+/// The outages are long, because a browser delays new WebSockets only after many have failed.
+fn assert_page_survives_outages(browser_kind: &str, outages_in_seconds: &[u64]) {
     let (mut service, [native, url]) = start();
-    let browser = Browser::of_kind("firefox", service.net.host(10), Path::new(PACKAGE));
+    let browser = Browser::of_kind(browser_kind, service.net.host(10), Path::new(PACKAGE));
     let tab = browser.join(url);
     let mut node = Node::start(service.net.host(11), &[&native, "--members"]);
     tab.hear(&node.say(""));
     let before = tab.run("[node.id, node.host]");
-    for seconds in [60, 140] {
+    for &seconds in outages_in_seconds {
         service.instance = None;
         thread::sleep(Duration::from_secs(seconds));
         tab.expect("node.trouble !== null");

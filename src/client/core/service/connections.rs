@@ -4,7 +4,11 @@ use std::{net::SocketAddr, time::Duration};
 
 use tracing::debug;
 
-use super::{LinkMessage, ServiceClient, connector::Alternatives, session::SessionPhase};
+use super::{
+    LinkMessage, ServiceClient,
+    connector::{Alternatives, BACKOFF_MAX, PAGE_BACKOFF_MAX},
+    session::SessionPhase,
+};
 use crate::{
     base::ids::Part,
     client::{
@@ -26,7 +30,8 @@ impl ServiceClient {
         if self.is_isolated() {
             self.connector.limit_backoff();
         }
-        self.connector.begin(connection, self.now, jitter);
+        let backoff_max = if self.page.is_some() { PAGE_BACKOFF_MAX } else { BACKOFF_MAX };
+        self.connector.begin(connection, self.now, backoff_max, jitter);
         self.session.restart();
         self.identity.restart();
         let request = match self.url.scheme {

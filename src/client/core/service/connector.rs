@@ -5,8 +5,17 @@ use std::time::Duration;
 
 use crate::{base::clock::Instant, client::core::action::ConnectionId};
 
-/// Initial and maximum backoff, before jitter. It doubles with each attempt.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(10)];
+/// The initial backoff, before jitter. It doubles with each attempt.
+const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
+
+/// The maximum backoff of a native node. After an outage, the service waits 12 s for its members,
+/// so this leaves 2 s for the handshake.
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
+
+/// The maximum backoff of a web page. After many failures, the browser delays each new WebSocket:
+/// Chromium by up to 5 s, and Firefox by about 2 s despite the workaround in `redial.ts`. The
+/// backoff and that delay together must not exceed [`BACKOFF_MAX`].
+pub(super) const PAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// A limited backoff is at most two seconds, which an unanswered TCP handshake takes anyway.
 const LIMITED_DOUBLINGS: u32 = 3;
@@ -73,9 +82,14 @@ impl Connector {
 
     /// Starts an attempt. `jitter`, from 0 to 1, keeps clients that lost the service together from
     /// reconnecting together.
-    pub(super) fn begin(&mut self, connection: ConnectionId, now: Instant, jitter: f64) {
-        let [first, max] = BACKOFF;
-        let longest = first.saturating_mul(1 << self.attempts.min(16)).min(max);
+    pub(super) fn begin(
+        &mut self,
+        connection: ConnectionId,
+        now: Instant,
+        backoff_max: Duration,
+        jitter: f64,
+    ) {
+        let longest = BACKOFF_INITIAL.saturating_mul(1 << self.attempts.min(16)).min(backoff_max);
         self.attempts += 1;
         self.dialled_at = Some(now);
         self.not_before = Some(now + longest.mul_f64(jitter));
@@ -131,16 +145,16 @@ mod tests {
         let mut delays = Vec::new();
         for number in 0..10 {
             assert!(connector.is_ready(now));
-            connector.begin(ConnectionId(number), now, 1.0);
-            assert!(!connector.is_ready(now + BACKOFF[1]), "one is open");
+            connector.begin(ConnectionId(number), now, BACKOFF_MAX, 1.0);
+            assert!(!connector.is_ready(now + BACKOFF_MAX), "one is open");
             connector.end(now, 1.0);
             let next = connector.poll_timeout().unwrap();
             delays.push(next - now);
             now = next;
         }
-        assert_eq!([delays[0], delays[9]], BACKOFF);
+        assert_eq!([delays[0], delays[9]], [BACKOFF_INITIAL, BACKOFF_MAX]);
         assert!(delays.is_sorted());
-        connector.begin(ConnectionId(10), now, 1.0);
+        connector.begin(ConnectionId(10), now, BACKOFF_MAX, 1.0);
         connector.handle_connected(ConnectionId(10), now);
         connector.end(now + STABLE_AFTER, 1.0);
         assert_eq!(connector.poll_timeout(), Some(now + STABLE_AFTER + RECONNECT_JITTER));

@@ -4,7 +4,9 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{ServiceClient, ServiceEvent, session::SessionPhase, side::SideState};
+use super::{
+    ServiceClient, ServiceEvent, connector::BACKOFF_MAX, session::SessionPhase, side::SideState,
+};
 use crate::{
     base::ids::{Part, Sides},
     client::{core::action::Action, event::Trouble, url::Scheme},
@@ -37,7 +39,7 @@ impl ServiceClient {
             if side.connector.is_ready(now) {
                 let connection = self.next_connection_id();
                 let jitter = self.jitter();
-                self.sides[part].connector.begin(connection, now, jitter);
+                self.sides[part].connector.begin(connection, now, BACKOFF_MAX, jitter);
                 let to = vec![self.url.dis.clone()];
                 let request = repair::request(id, socket);
                 let tried = Vec::new();

@@ -1,7 +1,11 @@
 //! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
 
 use super::*;
-use crate::{base::ids::Endpoint, client::HostPort, wire::reflector::answer};
+use crate::{
+    base::ids::Endpoint,
+    client::{HostPort, core::network::PageNetwork},
+    wire::reflector::answer,
+};
 
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
 pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
@@ -37,7 +41,12 @@ impl Newcomer {
     }
 
     fn with_settings(settings: NodeSettings, reflector: SocketAddr) -> Self {
-        let core = Core::new(settings, clock::now(), Arc::new(|| 1 << 31));
+        Self::with_random(settings, reflector, 1 << 31)
+    }
+
+    /// Every random number is `random`, so `u32::MAX` gives the longest backoff.
+    fn with_random(settings: NodeSettings, reflector: SocketAddr, random: u32) -> Self {
+        let core = Core::new(settings, clock::now(), Arc::new(move || random.into()));
         let mut node = Self {
             core,
             reflector,
@@ -143,6 +152,27 @@ fn frozen_partitioned_and_unready_instances_are_skipped() {
     node.accept(1, Alternatives::Tried, &[HELLO, WELCOME]);
     node.input(received((0, node.connections[1].0), STALE_SEQ.as_bytes()).1);
     assert!(node.core.is_running() && node.core.status().trouble.is_none());
+}
+
+/// The manual asks a client to reach the service at least every 10 s, and Chromium delays a
+/// WebSocket by up to 5 s.
+#[test]
+fn a_page_retries_early_enough_for_its_browsers_delay() {
+    for (is_page, longest_ms) in [(false, 10_000), (true, 5_000)] {
+        let settings = settings("a.test", [1, 2], "");
+        let mut node = Newcomer::with_random(settings, instance(3, 3478), u32::MAX);
+        if is_page {
+            node.input(Input::Page(PageNetwork::default()));
+        }
+        node.wait(1000);
+        let waits_ms = (0..10).map(|_| {
+            let attempts = node.connections.len();
+            let connection = node.connections[attempts - 1].0;
+            node.input(Input::Disconnected { connection, why: Some("refused".into()) });
+            (1..=300).find(|_| node.wait(100) > attempts).unwrap() * 100
+        });
+        assert_eq!(waits_ms.max(), Some(longest_ms), "is_page: {is_page}");
+    }
 }
 
 #[test]
