@@ -2,7 +2,10 @@
 //! The core knows an instance by an address, and a page cannot resolve a name, so an address in the
 //! discard-only network stands for each URL.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
 use crate::{
     base::web_url::WebSocketUrl,
@@ -20,6 +23,10 @@ const STUN_PORT: u16 = 3478;
 
 /// Browsers gather more slowly with more.
 const STUN_SERVERS_MAX: usize = 3;
+
+/// The shortest and the longest time by which Chromium delays every new WebSocket after many have
+/// failed. That lasts for minutes after an outage, and each dial that is given up prolongs it.
+const THROTTLED_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
 
 /// Why a page's URLs are unusable. They are not quoted, because a query may hold a token.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -47,6 +54,7 @@ pub(super) struct InstanceDirectory {
     /// The one that has last sent HELLO.
     current: Option<WebSocketUrl>,
     seen: Option<IpAddr>,
+    dial_delay: Duration,
     pub(super) stun: Vec<String>,
 }
 
@@ -83,6 +91,14 @@ impl InstanceDirectory {
         true
     }
 
+    /// Takes the duration of a successful handshake, which is a script's only sign that the browser
+    /// throttles its WebSockets. Returns whether [`Self::network`] has changed.
+    pub(super) fn note_handshake(&mut self, duration: Duration) -> bool {
+        let [shortest, longest] = THROTTLED_DELAY;
+        let delay = if duration >= shortest { longest } else { Duration::ZERO };
+        std::mem::replace(&mut self.dial_delay, delay) != delay
+    }
+
     /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
     pub(super) fn candidates(&self, tried: &[SocketAddr]) -> Vec<WebSocketUrl> {
         let mut urls = distinct(self.given.iter().chain(&self.advertised));
@@ -102,7 +118,11 @@ impl InstanceDirectory {
         // The service's list is complete, and the page's may name the same instances otherwise.
         let others = if self.advertised.is_empty() { &self.given } else { &self.advertised };
         let instances = distinct(self.current.iter().chain(others));
-        PageNetwork { instances: instances.iter().map(address_of).collect(), seen: self.seen }
+        PageNetwork {
+            instances: instances.iter().map(address_of).collect(),
+            seen: self.seen,
+            dial_delay: self.dial_delay,
+        }
     }
 }
 

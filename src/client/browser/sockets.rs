@@ -45,6 +45,7 @@ struct PageSocket {
     url: WebSocketUrl,
     purpose: SocketPurpose,
     phase: SocketPhase,
+    dialled_at: Option<Instant>,
     /// What is written in one message at the end of the turn, or once the socket is open.
     unsent: Vec<u8>,
     is_droppable: bool,
@@ -118,7 +119,8 @@ impl PageSockets {
     fn open(&mut self, url: WebSocketUrl, purpose: SocketPurpose, unsent: Vec<u8>) {
         self.last_id = self.last_id.wrapping_add(1);
         let phase = SocketPhase::Queued;
-        let socket = PageSocket { url, purpose, phase, unsent, is_droppable: false };
+        let socket =
+            PageSocket { url, purpose, phase, dialled_at: None, unsent, is_droppable: false };
         self.sockets.insert(self.last_id, socket);
     }
 
@@ -164,6 +166,7 @@ impl PageSockets {
     pub(super) fn flush(&mut self, io: &impl PageIo) {
         while let Some((id, socket)) = self.next_to_dial() {
             socket.phase = SocketPhase::Dialling;
+            socket.dialled_at = Some(clock::now());
             io.perform(PageAction::OpenSocket { socket: id, url: &socket.url.to_string() });
         }
         self.sockets.iter_mut().for_each(|(id, socket)| socket.flush(*id, io));
@@ -184,6 +187,11 @@ impl PageSockets {
 
     pub(super) fn handle_opened(&mut self, id: u32, driver: &mut NodeDriver) {
         let Some(socket) = self.sockets.get(&id) else { return };
+        if let Some(dialled_at) = socket.dialled_at
+            && self.directory.note_handshake(clock::now() - dialled_at)
+        {
+            driver.handle(Input::Page(self.directory.network()));
+        }
         // Neither this socket nor those that have waited for it must take their relay for dead.
         for other in self.sockets.values().filter(|it| it.phase != SocketPhase::Open) {
             if let SocketPurpose::Relay(channel) = other.purpose

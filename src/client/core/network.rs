@@ -35,6 +35,8 @@ pub(crate) struct PageNetwork {
     pub(crate) instances: Vec<SocketAddr>,
     /// Its address, as an instance sees it.
     pub(crate) seen: Option<IpAddr>,
+    /// How long the browser may currently delay a new WebSocket. It is usually zero.
+    pub(crate) dial_delay: Duration,
 }
 
 /// The addresses of one socket.

@@ -111,6 +111,33 @@ fn firefox_returns_soon_although_many_sockets_have_broken() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn chromium_reaches_the_relay_although_many_sockets_have_failed() {
+    /// After this time, a node reports a new neighbour that it cannot reach through the relay.
+    const LINK_TIMEOUT: Duration = Duration::from_secs(8);
+    let (mut service, [native, url]) = start();
+    let browser = Browser::of_kind("chromium", service.net.host(10), Path::new(PACKAGE));
+    let tab = browser.join(&*url);
+    service.instance = None;
+    // They stand for the retries of a long outage. Chromium then delays each dial by 1 to 5 s.
+    tab.run(&format!("others = Array.from({{ length: 200 }}, () => new WebSocket({url:?})), null"));
+    tab.expect("others.every((it) => it.readyState === WebSocket.CLOSED)");
+    service.start();
+    tab.expect("node.trouble === null");
+    // The delay is random, so a single link could come up by luck.
+    for _ in 0..6 {
+        let mut node = Node::start(service.net.host(11), &[&native]);
+        let joined_at = node.wait_joined().unwrap();
+        let time = node.wait_for(|event| event["event"] == "up").unwrap() - joined_at;
+        eprintln!("the link is up after {time:.1?}");
+        assert!(time < LINK_TIMEOUT);
+        tab.hear(&node.say(""));
+        assert!(node.terminal.close().success());
+        tab.expect("node.members.size === 1");
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_thirty_relayed_members() {
     let (service, [native, url]) = start();
     let mut nodes = [0; 30].map(|_| {

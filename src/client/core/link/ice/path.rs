@@ -161,7 +161,9 @@ impl Paths {
 
     pub(super) fn round_trips(&self) -> RoundTrips {
         let peer = Duration::from_millis(self.remote.as_ref().map_or(0, |it| it.rtt).into());
-        RoundTrips { own: self.scope.local.round_trip, peer }
+        let local = &self.scope.local;
+        let dial_delay = local.page.as_ref().map_or(Duration::ZERO, |page| page.dial_delay);
+        RoundTrips { own: local.round_trip, peer, dial_delay }
     }
 
     /// Follows a change of either node's addresses.

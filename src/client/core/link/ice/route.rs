@@ -179,7 +179,10 @@ impl RelayRoute {
             self.attempts = 0;
             attempt.deadline = silence_deadline(self.times, self.pace, now);
         } else if attempt.allocation.relayed().is_none() {
-            attempt.deadline = Some(now + self.times.to_service(4, ALLOCATE_TIMEOUT));
+            // A page also gets here when another WebSocket to the relay has opened, while the
+            // browser may still be delaying this socket.
+            let timeout = self.times.to_service(4, ALLOCATE_TIMEOUT);
+            attempt.deadline = Some(now + timeout.max(self.times.dial_delay));
         } else if self.attempts > 0 {
             // The neighbour may still be allocating.
             attempt.deadline = None;
@@ -254,7 +257,8 @@ impl RelayRoute {
             RelayTransport::Tls => 4,
         };
         let timeout = self.times.to_service(round_trips, REPLY_TIMEOUT);
-        let deadline = Some(now + timeout * (1 << (self.attempts / self.servers.len())));
+        let round = self.attempts / self.servers.len();
+        let deadline = Some(now + self.times.dial_delay + timeout * (1 << round));
         let channel = self.next_channel;
         let RelayTicket { user, pass, .. } = &self.ticket;
         self.attempts += 1;

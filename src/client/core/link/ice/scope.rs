@@ -219,7 +219,7 @@ mod tests {
         let usable = |seen: &str| {
             let mut scope = scope("100::", "100::5", "100::6");
             let seen = seen.parse().ok();
-            scope.local.page = Some(Arc::new(PageNetwork { seen, instances: Vec::new() }));
+            scope.local.page = Some(Arc::new(PageNetwork { seen, ..PageNetwork::default() }));
             assert!(!scope.is_candidate(at("203.0.113.1")), "it has no UDP");
             ["203.0.113.1", "192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
                 scope.is_pipe_candidate(&PipeCandidate::parse(&at(ip).to_string()).unwrap(), &[])

@@ -14,6 +14,8 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(4);
 pub(super) struct RoundTrips {
     pub(super) own: Duration,
     pub(super) peer: Duration,
+    /// How long this end's browser may delay the first round trip of a new connection.
+    pub(super) dial_delay: Duration,
 }
 
 impl RoundTrips {
