@@ -2,6 +2,9 @@
 # Runs named stages and reports on them. The caller defines the array STAGES and the function
 # `stage NAME`. A stage that is named in WAIVE still runs, but its failure does not fail the run.
 
+# More than four of the slow tests' clusters would starve each other on a busy machine.
+export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
+
 read -ra waived <<<"${WAIVE:-}"
 failed=() results=() started=()
 

@@ -117,8 +117,8 @@ stage_python() {
 
 stage_deny() { cargo deny --locked --workspace check bans licenses sources; }
 
-# The README's command.
-stage_test() { bounded cargo test --locked --no-fail-fast; }
+# The README's command, with the number of threads from .cargo/config.toml.
+stage_test() { bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast; }
 
 list_tests() { "$@" --list | sed -n 's/: test$//p' | sort; }
 

@@ -110,6 +110,7 @@ fn room(members: usize) -> (Testbed, Vec<usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_broadcast_takes_one_hop_and_crosses_the_network_once_for_each_recipient() {
     for members in [2, 8] {
         let (mut area, all) = room(members);
