@@ -1,7 +1,8 @@
 //! The service as users meet it: on separate hosts, with delay, behind one DNS name, with clients
 //! behind NATs, and set up by the commands of the manual.
 //!
-//! Run as root: `cargo test --test network -- --ignored --nocapture --skip faults::`.
+//! Run as root:
+//! `cargo test --test network -- --ignored --nocapture --test-threads 4 --skip faults::`.
 //! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
 //! [`links`] links neighbours behind every kind of NAT, and [`web`] runs browsers there.
 

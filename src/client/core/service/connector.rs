@@ -13,7 +13,7 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum backoff of a web page. After many failures, the browser delays each new WebSocket:
-/// Chromium by up to 5 s, and Firefox by about 2 s despite the workaround in `redial.ts`. The
+/// Chromium by up to 5 s, and Firefox by 1 to 2 s despite the workaround in `redial.ts`. The
 /// backoff and that delay together must not exceed [`BACKOFF_MAX`].
 pub(super) const PAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 
