@@ -24,7 +24,7 @@ use crate::{
 const WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// A quorum counts as serving if none of its probers has waited longer than this.
-const PROMPT_ANSWER: Duration = Duration::from_secs(1);
+pub(crate) const PROMPT_ANSWER: Duration = Duration::from_secs(1);
 
 /// The interval between two liveness checks.
 const CHECK_EVERY_MS: u64 = 200;
@@ -64,21 +64,31 @@ fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
 }
 
 impl Health {
-    /// Returns each subset of `healthy` that is a quorum, and whose instances all reach each other.
+    /// Returns how long an instance's prober has been waiting for its current answer.
+    pub(crate) fn wait_at(&self, id: InstanceId) -> Duration {
+        let since = self.probers.get(&id).and_then(|prober| prober.since);
+        since.map_or(Duration::ZERO, |since| now() - since)
+    }
+
+    /// Returns each subset of `healthy` that is a quorum, and whose instances all reach each other
+    /// or all reach a leader among them.
     fn majorities(
         healthy: &[InstanceId],
         reach: impl Fn(Route) -> bool,
+        leads: impl Fn(&InstanceId) -> bool,
         is_majority: impl Fn(&BTreeSet<u64>) -> bool,
     ) -> Vec<BTreeSet<InstanceId>> {
         let subsets = (1_u32..1 << healthy.len()).map(|bits| {
             let is_in = |(n, _): &(usize, &InstanceId)| bits & (1 << n) != 0;
             healthy.iter().enumerate().filter(is_in).map(|(_, id)| *id).collect::<BTreeSet<_>>()
         });
-        let reaches_all = |set: &BTreeSet<InstanceId>| {
-            set.iter().all(|a| set.iter().all(|b| a == b || reach((*a, *b))))
+        let is_connected = |set: &BTreeSet<InstanceId>| {
+            let reaches_all =
+                |a: &InstanceId| set.iter().all(|b| a == b || (reach((*a, *b)) && reach((*b, *a))));
+            set.iter().all(reaches_all) || set.iter().any(|id| leads(id) && reaches_all(id))
         };
         let counts = |set: &BTreeSet<InstanceId>| is_majority(&set.iter().map(|id| id.0).collect());
-        subsets.filter(|set| counts(set) && reaches_all(set)).collect()
+        subsets.filter(|set| counts(set) && is_connected(set)).collect()
     }
 }
 
@@ -160,7 +170,8 @@ impl World {
         let is_healthy = |id: &InstanceId| instances.get(id).is_some_and(&long_ago);
         let healthy: Vec<_> = voters.iter().copied().filter(is_healthy).collect();
         let reach = |route: Route| routes.get(&route).is_some_and(&long_ago);
-        if Health::majorities(&healthy, reach, is_majority).is_empty() {
+        // Only a fully connected quorum is sure to be able to elect a leader.
+        if Health::majorities(&healthy, reach, |_| false, is_majority).is_empty() {
             (self.health.led, self.health.answered) = (None, None);
             return;
         }
@@ -168,21 +179,19 @@ impl World {
             self.oracle.count(|stats| stats.degraded_checks += 1);
         }
         // Any connected quorum may be the quorum that serves, even if it leaves out a healthy
-        // instance. So take the quorum whose probers have waited least.
-        let up = |id: &InstanceId| self.instances[id].is_running();
-        let up: Vec<_> = voters.iter().copied().filter(up).collect();
-        let open = |route: Route| !self.network.is_cut(route);
-        let majorities = Health::majorities(&up, open, is_majority);
-        let waits = |id: &InstanceId| {
-            let since = self.health.probers.get(id).and_then(|prober| prober.since);
-            since.map_or(Duration::ZERO, |since| now() - since)
-        };
-        let longest = |set: &BTreeSet<InstanceId>| set.iter().map(waits).max().unwrap_or_default();
-        let wait = majorities.iter().map(longest).min().unwrap_or_default();
+        // instance. So take the quorum whose probers have waited least. The followers of a leader
+        // need not reach each other, because Raft sends nothing between them.
         let leads = |id: &InstanceId| {
             let cluster = self.instances[id].cluster();
             cluster.is_some_and(|cluster| cluster.status().role == "leader")
         };
+        let up = |id: &InstanceId| self.instances[id].is_running();
+        let up: Vec<_> = voters.iter().copied().filter(up).collect();
+        let open = |route: Route| !self.network.is_cut(route);
+        let majorities = Health::majorities(&up, open, leads, is_majority);
+        let waits = |id: &InstanceId| self.health.wait_at(*id);
+        let longest = |set: &BTreeSet<InstanceId>| set.iter().map(waits).max().unwrap_or_default();
+        let wait = majorities.iter().map(longest).min().unwrap_or_default();
         if up.iter().any(leads) {
             self.health.led = Some(now());
         }
@@ -202,7 +211,7 @@ impl World {
         if leaderless > WAIT_MAX {
             self.oracle.fail(format!("L3: a majority that is well has a leader: {healthy:?}"));
         } else if wait > WAIT_MAX {
-            let waits: Vec<_> = up.iter().map(|id| (id.0, waits(id))).collect();
+            let waits: Vec<_> = up.iter().map(|id| (id.0, self.health.wait_at(*id))).collect();
             self.oracle
                 .fail(format!("L3: a majority that is well answers: {healthy:?}: {waits:?}"));
         }
