@@ -259,6 +259,14 @@ fn a_leader_that_no_majority_reaches_is_replaced() {
 
 #[test]
 #[ignore = "long"]
+fn a_leader_serves_with_the_quorum_that_it_reaches() {
+    for followers_connected in [true, false] {
+        assert_scenario_passes(Scenario::BareQuorum { followers_connected }, 0..3);
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn a_leader_whose_disk_hangs_is_replaced_and_exits() {
     assert_scenario_passes(Scenario::LeaderHangs, 0..2);
 }

@@ -20,6 +20,7 @@ use crate::{
     bootstrap::Loss,
     disk::DIRS,
     faults::{Fault, both},
+    health::PROMPT_ANSWER,
     now,
     sim_disk::Pace,
     world::{Event, World},
@@ -229,6 +230,36 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
     world.update_health();
     world.run_for(Duration::from_secs(20)).await;
     world.heal(Fault::Down(*gone));
+}
+
+/// L3: the leader of five instances reaches only two followers. These three must keep serving, even
+/// if the two followers cannot reach each other. The remaining two instances must report that they
+/// are not ready, because that sends their clients elsewhere.
+pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
+    if !world.all_serve().await {
+        return;
+    }
+    let (leader, others) = world.roles();
+    let (followers, cut_off) = others.split_at(2);
+    world.start_liveness_checks();
+    world.cut_pairs(&[(leader, cut_off[0]), (leader, cut_off[1])]);
+    if !followers_connected {
+        world.cut_pairs(&[(followers[0], followers[1])]);
+    }
+    world.update_health();
+    for _ in 0..10 {
+        world.run_for(Duration::from_secs(2)).await;
+        for id in world.ids() {
+            let cluster = world.instances[&id].cluster().expect("no instance is stopped");
+            let (unready, wait) = (cluster.unready_reason(), world.health.wait_at(id));
+            let serves = unready.is_none() && wait <= PROMPT_ANSWER;
+            let as_expected = if cut_off.contains(&id) { unready.is_some() } else { serves };
+            if !as_expected {
+                let state = format!("{id:?} has waited for {wait:?}, and reports {unready:?}");
+                world.oracle.fail(format!("L3: all but {cut_off:?} are ready and answer: {state}"));
+            }
+        }
+    }
 }
 
 /// A member restarts at another address, which the operator has told the cluster.

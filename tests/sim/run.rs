@@ -53,6 +53,8 @@ pub(crate) enum Scenario {
     Damaged,
     /// The leader of five instances reaches only one follower.
     LeaderCutOff,
+    /// The leader of five instances reaches only two followers.
+    BareQuorum { followers_connected: bool },
     /// A member comes back at another address.
     Moves,
     /// All instances are paused, as when their machine sleeps.
@@ -90,7 +92,7 @@ impl Scenario {
             Self::Wild | Self::LeaderComesBack | Self::SlowDisks | Self::FarApart | Self::Mixed => {
                 None
             }
-            Self::LeaderCutOff => Some(5),
+            Self::LeaderCutOff | Self::BareQuorum { .. } => Some(5),
             _ => Some(3),
         }
     }
@@ -143,6 +145,9 @@ async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome
         Scenario::Stranger => plays::stranger(&mut world).await,
         Scenario::Damaged => plays::damaged(&mut world).await,
         Scenario::LeaderCutOff => plays::leader_cut_off(&mut world).await,
+        Scenario::BareQuorum { followers_connected } => {
+            plays::bare_quorum(&mut world, followers_connected).await;
+        }
         Scenario::Moves => plays::moves(&mut world).await,
         Scenario::AllSleep => plays::all_sleep(&mut world).await,
         Scenario::AnswersLost => plays::answers_lost(&mut world).await,
