@@ -178,7 +178,7 @@ fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
 #[expect(clippy::print_stdout, reason = "the manual quotes these times")]
 fn a_hundred_thousand_members_return() {
     let crowd = RestartedCrowd::new(100_000, Rules::NEWEST);
-    for cost in [440, 940, 1800].map(Duration::from_micros) {
+    for cost in [760, 1090, 2050].map(Duration::from_micros) {
         let (time, departures) = recover(crowd.clone(), 100_000, cost, 2.0);
         println!("at {cost:?} for a resume, all are back after {time:.0?} (simulated)");
         assert_eq!(departures, 0);
