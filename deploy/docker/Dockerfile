@@ -1,6 +1,6 @@
 # One instance in a container with nothing else in it: no shell, no package manager, no root.
 #
-#     docker build -f deploy/docker/Dockerfile -t emnetchain -t emnetchain:0.5.0 .
+#     docker build -f deploy/docker/Dockerfile -t emnetchain -t emnetchain:0.6.0-dev .
 #
 # With `--build-arg FEATURES=otlp` it can send traces. `--build-arg PROFILE=release` builds faster.
 

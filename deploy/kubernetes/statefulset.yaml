@@ -40,7 +40,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: emnetchain}
       containers:
         - name: emnetchain
-          image: emnetchain:0.5.0
+          image: emnetchain:0.6.0-dev
           env:
             - name: EMNETCHAIN_NODE_ID
               valueFrom:

@@ -49,7 +49,7 @@ impl Version {
     fn rules(self) -> u32 {
         match self {
             Self::Earlier => earlier_release().1,
-            Self::Released => 8,
+            Self::Released => 11,
             Self::Current => emnetchain::registry::Rules::NEWEST.0,
         }
     }
