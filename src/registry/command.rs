@@ -207,9 +207,9 @@ pub enum Command {
     /// A full instance has turned away the CONNECT of the member with this secret.
     #[serde(with = "crate::base::codec::Only::<9>")]
     TurnedAway(Box<SecretHash>),
-    /// Increments a counter of the test-only rules version 12.
+    /// Increments a counter of the test-only rules version 13.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<12>")]
+    #[serde(with = "crate::base::codec::Only::<13>")]
     Mark(super::Mark),
 }
 
@@ -275,7 +275,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(12);
+            return Rules(13);
         }
         let has_grace = |keys: BoundKeys| keys.grace_ms > 0;
         if matches!(self, Self::SignInWithKeys(it) if has_grace(it.keys))

@@ -44,7 +44,7 @@ use serde::{
 pub const FIRST: u32 = 2;
 
 /// The newest version that this binary can read, write and apply.
-pub const NEWEST: u32 = if cfg!(feature = "rules-3") { 12 } else { 11 };
+pub const NEWEST: u32 = if cfg!(feature = "rules-3") { 13 } else { 12 };
 
 /// Something of a version that this binary does not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

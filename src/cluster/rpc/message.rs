@@ -120,9 +120,9 @@ pub enum RpcRequest {
     /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
-    /// The made-up version 12: I know it too. For the leader.
+    /// The made-up version 13: I know it too. For the leader.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<12>")]
+    #[serde(with = "crate::base::codec::Only::<13>")]
     Mark(crate::registry::Mark),
 }
 

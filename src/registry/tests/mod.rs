@@ -571,6 +571,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 fn scripts() {
     // The versions run one after another in a single test, because `UPDATE_GOLDENFILES` rewrites
     // the same files for each.
+    assert!(run_scripts(".", Rules::V12) > 80);
     assert!(run_scripts(".", Rules::V11) > 80);
     assert!(run_scripts(".", Rules::V10) > 80);
     assert!(run_scripts(".", Rules::V9) > 80);
