@@ -100,7 +100,7 @@ impl ClientEnd {
         delays: [Duration; 2],
         mailbox: Mailbox,
     ) -> (Self, Box<ServerEnd>) {
-        let [there, back] = delays.map(|delay| Pipe::new(delay, false));
+        let [there, back] = delays.map(Pipe::new);
         let (incoming, outgoing) = (Arc::clone(&there), Arc::clone(&back));
         let server_end =
             ServerEnd { incoming, outgoing, arrival: Mutex::default(), knows_ages: true };

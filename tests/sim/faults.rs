@@ -20,6 +20,8 @@ pub(crate) enum Fault {
     Cut(Vec<Route>),
     /// An instance is down.
     Down(InstanceId),
+    /// These routes are impaired or firewalled.
+    Partial(Vec<Route>),
     /// These instances are paused, as by SIGSTOP.
     Paused(Vec<InstanceId>),
     /// A disk is slow or hangs in this directory.
@@ -50,11 +52,11 @@ impl World {
     }
 
     /// Whether a fault may hit this route. Routes between spared instances are exempt.
-    fn is_unprotected(&self, (a, b): Route) -> bool {
+    pub(crate) fn is_unprotected(&self, (a, b): Route) -> bool {
         !(self.spared.contains(&a) && self.spared.contains(&b))
     }
 
-    fn any_route(&mut self) -> Route {
+    pub(crate) fn any_route(&mut self) -> Route {
         let mut ids = self.ids();
         self.rng.shuffle(&mut ids);
         (ids[0], ids[1])
@@ -88,6 +90,7 @@ impl World {
             DIRS.iter().for_each(|dir| self.heal(Fault::SlowDisk(id, dir)));
             for other in self.spared.clone().into_iter().filter(|other| *other != id) {
                 self.heal(Fault::Cut(vec![(id, other)]));
+                self.heal(Fault::Partial(vec![(id, other)]));
                 self.heal(Fault::SlowRoute((id, other)));
             }
         }
@@ -99,6 +102,12 @@ impl World {
             return;
         }
         self.schedule(100, 4_000, Event::Fault);
+        // An instance of an earlier release cannot work around a partial failure.
+        if self.shared.newest.is_none() && self.rng.percent(20) {
+            let routes = self.inject_partial_failure();
+            let most_ms = self.rng.pick(&[4_000, 15_000]);
+            return self.schedule(500, most_ms, Event::Heal(Fault::Partial(routes)));
+        }
         match self.rng.below(100) {
             0..25 => self.crash_some(),
             25..33 => {
@@ -136,6 +145,7 @@ impl World {
             Pace::Slow(0, 40),
             Pace::Slow(50, 200),
             Pace::Slow(0, 900),
+            Pace::Slow(1_000, 2_500),
             Pace::Hangs,
         ]);
         let dirs = if self.rng.percent(30) { DIRS.to_vec() } else { vec![self.rng.pick(&DIRS)] };
@@ -302,6 +312,12 @@ impl World {
                     self.start(id);
                 }
             }
+            Fault::Partial(routes) => {
+                for route in routes {
+                    self.network.set_impairment(route, None);
+                    self.network.set_firewall(route, None);
+                }
+            }
             Fault::Paused(ids) => {
                 let paused = ids.iter().map(|id| &self.instances[id]);
                 paused.filter(|one| one.is_paused()).for_each(|one| one.set_paused(false));
@@ -314,6 +330,11 @@ impl World {
     /// Ends all faults, and stops injecting new faults.
     pub(crate) fn heal_all(&mut self) {
         self.injects_faults = false;
+        self.heal_current();
+    }
+
+    /// Ends all current faults.
+    pub(crate) fn heal_current(&mut self) {
         self.spared.clear();
         let ids = self.ids();
         self.heal(Fault::Paused(ids.clone()));
@@ -324,12 +345,13 @@ impl World {
         self.heal_routes();
     }
 
-    /// Ends all cuts and delays between instances.
+    /// Ends all faults of the routes between instances.
     pub(crate) fn heal_routes(&mut self) {
         let ids = self.ids();
         for id in &ids {
             for other in ids.iter().filter(|other| *other != id) {
                 self.heal(Fault::Cut(vec![(*id, *other)]));
+                self.heal(Fault::Partial(vec![(*id, *other)]));
                 self.heal(Fault::SlowRoute((*id, *other)));
             }
         }

@@ -49,6 +49,7 @@ mod mixed;
 mod network;
 mod oracle;
 mod outages;
+mod partial;
 mod pipe;
 mod planted;
 mod plays;
@@ -188,12 +189,14 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
     let sum = |of: fn(&Stats) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
         "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
-         {} disk faults, {} elections, {} snapshots, {} entries, {} links, {} messages",
+         {} partial failures, {} disk faults, {} elections, {} snapshots, {} entries, {} links, \
+         {} messages",
         all.len(),
         sum(|f| f.virtual_ms) / 1000,
         sum(|f| f.crashes),
         sum(|f| f.pauses),
         sum(|f| f.partitions),
+        sum(|f| f.partial_failures),
         sum(|f| f.disk_faults),
         sum(|f| f.elections),
         sum(|f| f.snapshots),

@@ -1,6 +1,6 @@
 //! The simulated network between the instances. Each direction between two instances, called a
-//! *route*, has its own delay and can be cut. Connections can be reset, and a connection to an
-//! instance that is down is refused.
+//! *route*, has its own delay, and can be cut, impaired or firewalled. Connections can be reset,
+//! and a connection to an instance that is down is refused.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use tokio::{sync::mpsc, time::sleep};
 use crate::{
     chance::TestRng,
     now,
-    pipe::{End, Pipe},
+    pipe::{End, Impairment, Pipe},
     planted::Planted,
 };
 
@@ -36,6 +36,18 @@ const GOOD_MS: u64 = 30;
 /// One direction between two instances: the sender, then the receiver.
 pub(crate) type Route = (InstanceId, InstanceId);
 
+/// How a firewall treats the connections that a route's sender opens. Connections that are opened
+/// in the other direction work both ways.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Firewall {
+    /// It drops their packets.
+    Drops,
+    /// It drops new connections, and lets established connections pass.
+    DropsNew,
+    /// It resets or refuses them.
+    Rejects,
+}
+
 /// An accepted connection, and the instance that opened it.
 pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
 
@@ -47,6 +59,8 @@ struct State {
     rng: TestRng,
     delays: BTreeMap<Route, (u64, u64)>,
     cut: BTreeSet<Route>,
+    impairments: BTreeMap<Route, Impairment>,
+    firewalls: BTreeMap<Route, Firewall>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
     /// The new addresses of the instances that have moved.
     addresses: BTreeMap<InstanceId, String>,
@@ -76,6 +90,22 @@ impl State {
         });
         pipes.collect()
     }
+
+    /// Applies the current faults to the connections between two instances.
+    fn update_pipes(&self, (a, b): Route) {
+        let between = self.connections.iter().filter(|(it, ..)| [(a, b), (b, a)].contains(it));
+        for ((from, to), there, back) in between {
+            let firewall = self.firewalls.get(&(*from, *to)).copied();
+            for (route, pipe) in [((*from, *to), there), ((*to, *from), back)] {
+                let Some(pipe) = pipe.upgrade() else { continue };
+                pipe.set_cut(self.cut.contains(&route) || firewall == Some(Firewall::Drops));
+                pipe.set_impairment(self.impairments.get(&route).copied().unwrap_or_default());
+                if firewall == Some(Firewall::Rejects) {
+                    pipe.reset();
+                }
+            }
+        }
+    }
 }
 
 impl Network {
@@ -87,6 +117,8 @@ impl Network {
             rng,
             delays,
             cut,
+            impairments: BTreeMap::new(),
+            firewalls: BTreeMap::new(),
             listeners,
             addresses,
             planted,
@@ -140,8 +172,24 @@ impl Network {
         let mut state = self.lock();
         let changed = if cut { state.cut.insert(route) } else { state.cut.remove(&route) };
         if changed {
-            state.pipes(route).iter().for_each(|pipe| pipe.set_cut(cut));
+            state.update_pipes(route);
         }
+    }
+
+    /// Impairs a route, or heals it with `None`.
+    pub(crate) fn set_impairment(&self, route: Route, impairment: Option<Impairment>) {
+        let mut state = self.lock();
+        state.impairments.remove(&route);
+        state.impairments.extend(impairment.map(|it| (route, it)));
+        state.update_pipes(route);
+    }
+
+    /// Puts a firewall on a route, or removes it with `None`.
+    pub(crate) fn set_firewall(&self, route: Route, firewall: Option<Firewall>) {
+        let mut state = self.lock();
+        state.firewalls.remove(&route);
+        state.firewalls.extend(firewall.map(|it| (route, it)));
+        state.update_pipes(route);
     }
 
     /// Whether a route is cut.
@@ -149,11 +197,13 @@ impl Network {
         self.lock().cut.contains(&route)
     }
 
-    /// Whether a route is healthy: neither cut nor slow.
+    /// Whether a route is healthy: not cut, slow, impaired or firewalled.
     pub(crate) fn is_good(&self, route: Route) -> bool {
         let state = self.lock();
         let most = state.delays.get(&route).map_or(0, |(_, most)| *most);
-        !state.cut.contains(&route) && most <= GOOD_MS
+        let is_partial =
+            state.impairments.contains_key(&route) || state.firewalls.contains_key(&route);
+        !state.cut.contains(&route) && !is_partial && most <= GOOD_MS
     }
 
     /// Sets the range of a route's delay, in milliseconds.
@@ -172,6 +222,11 @@ impl Network {
             let pause = {
                 let mut state = self.lock();
                 let open = !state.cut.contains(&(from, to)) && !state.cut.contains(&(to, from));
+                let open = match state.firewalls.get(&(from, to)) {
+                    None => open,
+                    Some(Firewall::Rejects) => return Err(io::ErrorKind::ConnectionRefused.into()),
+                    Some(Firewall::Drops | Firewall::DropsNew) => false,
+                };
                 let round = state.delay((from, to)) + state.delay((to, from));
                 if open { Ok(round) } else { Err(TRY_EVERY) }
             };
@@ -186,8 +241,7 @@ impl Network {
         }
         let mut state = self.lock();
         let (there, back) = (state.delay((from, to)), state.delay((to, from)));
-        let there = Pipe::new(there, state.cut.contains(&(from, to)));
-        let back = Pipe::new(back, state.cut.contains(&(to, from)));
+        let (there, back) = (Pipe::new(there), Pipe::new(back));
         let (near, far) = (End::new(&back, &there), End::new(&there, &back));
         let is_there = state.addresses.get(&to).is_none_or(|known| *known == address);
         let listener = state.listeners.get(&to).filter(|_| is_there);
@@ -195,6 +249,7 @@ impl Network {
         let incoming: Incoming = (Box::new(far), from);
         listener.send(incoming).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         state.connections.push(((from, to), Arc::downgrade(&there), Arc::downgrade(&back)));
+        state.update_pipes((from, to));
         Ok(near)
     }
 }

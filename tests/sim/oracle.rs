@@ -58,6 +58,8 @@ pub(crate) struct Stats {
     pub(crate) changes: u64,
     pub(crate) pauses: u64,
     pub(crate) partitions: u64,
+    /// Routes that were impaired or firewalled, counted once for each fault.
+    pub(crate) partial_failures: u64,
     /// Disks that were slow, hung or failed.
     pub(crate) disk_faults: u64,
     /// Liveness checks that found a healthy quorum while some other voter was unhealthy.

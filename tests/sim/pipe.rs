@@ -1,6 +1,6 @@
 //! Simulated TCP. A [`Pipe`] is one direction of a connection: its bytes arrive in order after a
-//! delay, and are held back while its route is cut. An [`End`] joins two pipes into an async
-//! stream.
+//! delay, and are held back while its route is cut or drops packets of their size. An [`End`] joins
+//! two pipes into an async stream.
 
 use std::{
     collections::VecDeque,
@@ -21,6 +21,19 @@ use crate::now;
 /// How many bytes can be in flight before the writer has to wait.
 const BYTES_MAX: usize = 256 * 1024;
 
+/// On a thin route, a write arrives in pieces of this size.
+const PIECE_BYTES: usize = 4096;
+
+/// How a route half works.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Impairment {
+    /// A longer write does not arrive, and holds back all later bytes of its connection, as when
+    /// TCP retransmits a packet that is too large for a tunnel.
+    pub(crate) packet_bytes_max: Option<usize>,
+    /// The bandwidth of each connection.
+    pub(crate) bytes_per_second: Option<u32>,
+}
+
 /// One direction of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pipe(Mutex<State>);
@@ -37,6 +50,7 @@ struct State {
     delay: Duration,
     /// While this is set, bytes are held back. They are not lost.
     cut: bool,
+    impairment: Impairment,
     /// The connection is broken.
     reset: bool,
     /// The reading process is gone, so its kernel will answer further bytes with a reset.
@@ -48,6 +62,12 @@ struct State {
 }
 
 impl State {
+    /// Returns the arrival time of the next chunk, unless there is none or it is held back.
+    fn next_arrival(&self) -> Option<Instant> {
+        let (due, bytes) = self.chunks.front().filter(|_| !self.cut)?;
+        self.impairment.packet_bytes_max.is_none_or(|most| bytes.len() <= most).then_some(*due)
+    }
+
     fn wake(&mut self) {
         let watchers = self.watchers.drain(..);
         watchers.chain(self.reader.take()).chain(self.writer.take()).for_each(Waker::wake);
@@ -56,8 +76,8 @@ impl State {
 
 impl Pipe {
     /// Creates a pipe with this latency.
-    pub(crate) fn new(delay: Duration, cut: bool) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { delay, cut, ..State::default() })))
+    pub(crate) fn new(delay: Duration) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State { delay, ..State::default() })))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -73,6 +93,17 @@ impl Pipe {
     pub(crate) fn set_cut(&self, cut: bool) {
         let mut state = self.lock();
         state.cut = cut;
+        state.wake();
+    }
+
+    /// Impairs the pipe. Bytes that were queued on a thin route arrive once it is no longer thin.
+    pub(crate) fn set_impairment(&self, impairment: Impairment) {
+        let mut state = self.lock();
+        if state.impairment.bytes_per_second.is_some() && impairment.bytes_per_second.is_none() {
+            let latest = now() + state.delay;
+            state.chunks.iter_mut().for_each(|(due, _)| *due = latest.min(*due));
+        }
+        state.impairment = impairment;
         state.wake();
     }
 
@@ -127,7 +158,16 @@ impl Pipe {
         let due = now() + state.delay;
         let due = state.chunks.back().map_or(due, |(last, _)| due.max(*last));
         state.bytes += bytes.len();
-        state.chunks.push_back((due, bytes));
+        match state.impairment.bytes_per_second.filter(|_| !bytes.is_empty()) {
+            None => state.chunks.push_back((due, bytes)),
+            Some(rate) => {
+                let mut due = due;
+                for piece in bytes.chunks(PIECE_BYTES) {
+                    due += Duration::from_millis(piece.len() as u64 * 1000 / u64::from(rate));
+                    state.chunks.push_back((due, piece.to_vec()));
+                }
+            }
+        }
         state.reader.take().into_iter().for_each(Waker::wake);
     }
 
@@ -141,8 +181,7 @@ impl Pipe {
         if state.reset {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        let (false, Some((due, _))) = (state.cut, state.chunks.front()) else { return Ok(None) };
-        if *due > now() {
+        if state.next_arrival().is_none_or(|due| due > now()) {
             return Ok(None);
         }
         let (due, mut bytes) = state.chunks.pop_front().expect("it was there");
@@ -173,10 +212,8 @@ impl Pipe {
                     return Poll::Ready(());
                 }
                 state.reader = Some(context.waker().clone());
-                match (state.cut, state.chunks.front()) {
-                    (false, Some((due, _))) => *due,
-                    (true, _) | (_, None) => return Poll::Pending,
-                }
+                let Some(due) = state.next_arrival() else { return Poll::Pending };
+                due
             };
             if due <= now() {
                 return Poll::Ready(());

@@ -32,7 +32,7 @@ const SERVES_MAX: Duration = Duration::from_secs(10);
 /// How long an instance may take to exit, or to answer a request for a leadership transfer.
 const ENDS_MAX: Duration = Duration::from_secs(10);
 
-const fn ms(ms: u64) -> Duration {
+pub(crate) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    fn cut_pairs(&mut self, pairs: &[(InstanceId, InstanceId)]) {
+    pub(crate) fn cut_pairs(&mut self, pairs: &[(InstanceId, InstanceId)]) {
         for route in pairs.iter().copied().flat_map(both) {
             self.network.set_cut(route, true);
         }
@@ -327,7 +327,7 @@ pub(crate) async fn answers_lost(world: &mut World) {
 
 impl World {
     /// Starts the checks of L3, without starting random faults.
-    fn start_liveness_checks(&mut self) {
+    pub(crate) fn start_liveness_checks(&mut self) {
         self.clear_schedule();
         self.injects_faults = true;
         self.ids().into_iter().for_each(|id| self.schedule(1, 100, Event::Probe(id)));

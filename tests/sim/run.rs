@@ -22,6 +22,7 @@ use crate::{
     now, now_ms,
     oracle::{Oracle, Stats},
     outages,
+    partial::{self, PartialFailure},
     planted::Planted,
     plays, restore, rooms,
     world::World,
@@ -37,8 +38,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// What happens to the cluster in a run. `plays.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
-    /// Random faults of every kind, for 15 to 40 s.
+    /// Random faults of every kind, for 15 to 40 s. Every third run ends with lasting partial
+    /// failures.
     Wild,
+    /// One partial failure, which lasts.
+    Partial(PartialFailure),
     /// The leader repeatedly crashes, and restarts before the followers notice.
     LeaderComesBack,
     /// Every sync is slow, and the leader crashes repeatedly.
@@ -93,6 +97,7 @@ impl Scenario {
                 None
             }
             Self::LeaderCutOff | Self::BareQuorum { .. } => Some(5),
+            Self::Partial(failure) => Some(failure.instances()),
             _ => Some(3),
         }
     }
@@ -137,7 +142,11 @@ async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome
         Scenario::Wild => {
             let wild = Duration::from_secs(world.rng.between(15, 40));
             world.run_for(wild).await;
+            if world.rng.percent(33) {
+                partial::random_lasting_failures(&mut world).await;
+            }
         }
+        Scenario::Partial(failure) => partial::play(&mut world, failure).await,
         Scenario::LeaderComesBack => plays::leader_comes_back(&mut world).await,
         Scenario::SlowDisks => plays::slow_disks(&mut world).await,
         Scenario::FarApart => plays::far_apart(&mut world).await,

@@ -177,6 +177,11 @@ impl World {
         self.scheduled.clear();
     }
 
+    /// Cancels the scheduled events that match.
+    pub(crate) fn cancel(&mut self, matches: impl Fn(&Event) -> bool) {
+        self.scheduled.retain(|_, event| !matches(event));
+    }
+
     /// Creates and starts an instance with an id that was never used.
     pub(crate) fn add_instance(&mut self) -> InstanceId {
         let last = self.instances.keys().last().expect("there are some");
