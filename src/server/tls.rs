@@ -18,12 +18,13 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{
-    self, ServerConfig, ServerConnection, crypto::ring, pki_types::CertificateDer, version::TLS13,
+    self, ServerConfig, ServerConnection, pki_types::CertificateDer, version::TLS13,
 };
 
 use super::{proxy, stream::ClientStream};
 use crate::{
     base::mutex,
+    base::tls_provider::tls_provider,
     net::certificates::{
         CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
     },
@@ -49,7 +50,7 @@ impl ClientTls {
         let certificates = read_certificates(certificate)?;
         let key = read_key(key)?;
         let unusable = |error: rustls::Error| CertificateFileError::unusable(certificate, error);
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(tls_provider()))
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .with_no_client_auth()

@@ -51,6 +51,7 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
     }
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).map_err(io::Error::other)?;
+    #[allow(deprecated, reason = "the product uses ring too")]
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
     let config = config.with_root_certificates(roots).with_no_client_auth();

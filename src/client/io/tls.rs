@@ -7,10 +7,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName, version::TLS13},
+    rustls::{ClientConfig, RootCertStore, pki_types::ServerName, version::TLS13},
 };
 
-use crate::{client::JoinFailed, platform::text::read_pem_certificates};
+use crate::{
+    base::tls_provider::tls_provider, client::JoinFailed, platform::text::read_pem_certificates,
+};
 
 /// Hints for failed handshakes, keyed by the name of the rustls error.
 const HINTS: [(&str, &str); 5] = [
@@ -64,7 +66,7 @@ impl TlsClient {
                 }
             }
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
             .with_protocol_versions(&[&TLS13])
             .expect("ring has TLS 1.3")
             .with_root_certificates(roots)

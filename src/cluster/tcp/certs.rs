@@ -19,7 +19,6 @@ use rcgen::{
 };
 use tokio_rustls::rustls::{
     RootCertStore,
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime},
     server::WebPkiClientVerifier,
 };
@@ -27,6 +26,7 @@ use tokio_rustls::rustls::{
 use super::NodeName;
 use crate::{
     base::ids::InstanceId,
+    base::tls_provider::tls_provider,
     net::certificates::pem,
     platform::{
         self,
@@ -137,7 +137,7 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &Path) -> Result<bool, Cer
     let failed = |source| CertsError::Io { path: ca.to_path_buf(), source };
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read_pem_certificates(ca).map_err(failed)?);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(tls_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let then = UnixTime::since_unix_epoch(A_VALID_MOMENT);
     Ok(verifier.is_ok_and(|verifier| verifier.verify_client_cert(certificate, &[], then).is_ok()))

@@ -19,7 +19,6 @@ use tokio_rustls::{
     rustls::{
         CertificateError, ClientConfig, RootCertStore, ServerConfig,
         client::{Resumption, WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor},
-        crypto::ring,
         pki_types::{CertificateDer, UnixTime},
         server::{ParsedCertificate, WebPkiClientVerifier},
         version::TLS13,
@@ -33,6 +32,7 @@ use super::{
 };
 use crate::{
     base::mutex,
+    base::tls_provider::tls_provider,
     net::certificates::{
         CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
     },
@@ -253,7 +253,7 @@ fn assemble(
             .map_err(|error| CertificateFileError::unusable(&files.ca, error))?;
     }
     let roots = Arc::new(roots);
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(tls_provider());
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
             .build()
@@ -291,7 +291,7 @@ fn is_signed_by(ca: &[CertificateDer<'static>], chain: &[CertificateDer<'static>
     let Ok(parsed) = ParsedCertificate::try_from(own) else { return false };
     let until = Dates::of(own).and_then(|dates| u64::try_from(dates.until).ok());
     let until = UnixTime::since_unix_epoch(Duration::from_secs(until.unwrap_or_default()));
-    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    let algorithms = tls_provider().signature_verification_algorithms.all;
     let found =
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, between, until, algorithms);
     !matches!(

@@ -5,11 +5,14 @@ use std::{fs, path::Path};
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{ClientConfig, RootCertStore, crypto::ring, version::TLS13},
+    rustls::{ClientConfig, RootCertStore, version::TLS13},
 };
 
 use super::*;
-use crate::{net::certificates::read_certificates, platform::files::set_mode};
+use crate::{
+    base::tls_provider::tls_provider, net::certificates::read_certificates,
+    platform::files::set_mode,
+};
 
 /// Writes a certificate for `localhost` and its key.
 fn make_certificate(dir: &Path) -> ClientTls {
@@ -37,7 +40,7 @@ pub(super) fn start_with(
     for certificate in read_certificates(&dir.path().join("cert.pem")).unwrap() {
         roots.add(certificate).unwrap();
     }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .with_root_certificates(roots)
@@ -134,7 +137,7 @@ async fn a_handshake_has_the_time_of_a_first_request_and_counts_as_silent() {
     eventually("it is counted", || bench.rejected("tls") == 1).await;
 
     // One that knows no authority goes by itself; a client after it is served.
-    let strict = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let strict = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()
         .with_root_certificates(RootCertStore::empty())

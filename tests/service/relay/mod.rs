@@ -73,6 +73,7 @@ fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
     let (service, _dir) = start(&["--client-tls-cert", cert, "--client-tls-key", key]);
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
+    #[allow(deprecated, reason = "the product uses ring too")]
     let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap();
     let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());

@@ -10,6 +10,7 @@ use tokio_rustls::{TlsConnector, rustls};
 use super::*;
 use crate::{
     base::limits::RPC_STRANGERS_MAX,
+    base::tls_provider::tls_provider,
     cluster::{
         rpc::{
             RpcFrameReader, RpcRequest, frame,
@@ -121,7 +122,7 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
     let mut roots = rustls::RootCertStore::empty();
     use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
     roots.add(CertificateDer::from_pem_file(victim.world.files(1).ca).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(tls_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
