@@ -108,14 +108,14 @@ impl Instance {
         let advertiser = Advertiser::new(&servers, &cluster, resolver, live.automatic, live.relay);
         background.spawn(advertiser.run());
         let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
+        background.spawn(tasks::shed_clients(watching.serving(), Arc::clone(&outbox)));
         let readiness = watching.begin(&metrics, &mut background);
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let running = Running::new(&cluster, &image, &metrics, &phase).with_proposer(&commands);
         let running = Arc::new(running.with_chain_names(live.chain_names));
         let sources = HttpSources::new(running, &metrics, &readiness, live.token);
         let sources = sources.with_rooms(cluster.view().clone(), live.rooms);
-        tasks::serve_http(&mut background, http, sources);
-        background.spawn(tasks::shed_clients(readiness.clone(), Arc::clone(&outbox)));
+        tasks::serve_http(&mut background, http, sources.with_peer_faults(&cluster));
         background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
         background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), live.policy));

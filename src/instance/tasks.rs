@@ -12,7 +12,7 @@ use crate::{
     cluster::{Cluster, service::Service, tcp::RpcServer},
     config::Config,
     ops::{
-        Readiness, gauges,
+        gauges,
         http::{HttpServer, HttpSources},
     },
     server::Outbox,
@@ -74,19 +74,18 @@ pub(super) fn serve_http(
     }
 }
 
-/// Sends connected clients to another instance while this one stays not ready.
+/// Sends connected clients to another instance while this instance cannot serve them.
 pub(super) async fn shed_clients(
-    mut readiness: watch::Receiver<Readiness>,
+    mut serving: watch::Receiver<bool>,
     outbox: Arc<Outbox>,
 ) -> String {
-    let is_ready = |now: &Readiness| *now == Readiness::Ready;
-    while readiness.wait_for(|now| !is_ready(now)).await.is_ok() {
+    while serving.wait_for(|serves| !serves).await.is_ok() {
         // The timeout outlasts an election.
-        if timeout(SESSION_READY_TIMEOUT, readiness.wait_for(is_ready)).await.is_ok() {
+        if timeout(SESSION_READY_TIMEOUT, serving.wait_for(|serves| *serves)).await.is_ok() {
             continue;
         }
         outbox.set_deaf(true);
-        if readiness.wait_for(is_ready).await.is_err() {
+        if serving.wait_for(|serves| *serves).await.is_err() {
             break;
         }
         outbox.set_deaf(false);

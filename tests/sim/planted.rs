@@ -50,6 +50,8 @@ pub(crate) enum Planted {
     LeaderBelieved,
     /// A leader without a quorum keeps sending heartbeats to the followers that it reaches.
     LeaderNeverQuiet,
+    /// A leader never gives way to a voter that is better connected.
+    LeaderNeverYields,
     /// The link numbers that clients get decrease instead of increasing.
     LinksGoBack,
     /// A crash loses the snapshots, although the log that they replace has been purged.
@@ -200,6 +202,7 @@ found! {
     heirs_unasked HeirsUnasked HandsOver 0 "transfer: the leadership goes to a voter that is there"
     leader_believed LeaderBelieved Forgotten 0 "overwrite: what was applied is never another entry"
     leader_never_quiet LeaderNeverQuiet LeaderCutOff 0 "L3: a majority that is well answers"
+    leader_never_yields LeaderNeverYields Wild 1 "L3: "
     links_go_back LinksGoBack Wild 1 "P1: the numbers of links rise"
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
     map_order_in_apply MapOrderInApply Wild 0 "S10: replicas agree"

@@ -217,6 +217,8 @@ fn build(mut rng: TestRng, scenario: Scenario, planted: Planted) -> World {
         planted,
         newest: match planted {
             Planted::NobodyExcused => Some(Rules::V5),
+            // Instances of these rules exchange no reports, without which a leader cannot give way.
+            Planted::LeaderNeverQuiet | Planted::LeaderNeverYields => Some(Rules::V11),
             Planted::StaleRequestsCount => Some(Rules::FIRST),
             _ => (scenario == Scenario::Mixed).then_some(Rules::FIRST),
         },

@@ -20,7 +20,7 @@ use crate::{
     },
     cluster::{
         rpc::hello::{PeerFacts, PeerRefusal},
-        state::{lease::LOST_AFTER, progress::Progress},
+        state::{connectivity::Connectivity, lease::LOST_AFTER, progress::Progress},
     },
     registry::Rules,
 };
@@ -37,6 +37,7 @@ struct PeerTable {
     table: Mutex<BTreeMap<InstanceId, PeerEntry>>,
     /// Rung when the last connection to a peer has ended.
     lost: Notify,
+    connectivity: Connectivity,
 }
 
 /// An entry of the table.
@@ -82,6 +83,11 @@ pub enum Reachability {
 impl Peers {
     fn guard(&self) -> MutexGuard<'_, BTreeMap<InstanceId, PeerEntry>> {
         mutex::lock(&self.0.table)
+    }
+
+    /// Returns the results of the probes, and the peers' reports.
+    pub(in crate::cluster) fn connectivity(&self) -> &Connectivity {
+        &self.0.connectivity
     }
 
     /// Records a peer whose handshake was accepted.
@@ -151,6 +157,7 @@ impl Peers {
     /// is logged once until the peer is reached, because a lost connection may be followed by a
     /// certificate error.
     pub fn not_reached(&self, id: InstanceId, why: &str) {
+        self.0.connectivity.record_failed_dial(id);
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         if peer.open > 0 {

@@ -54,7 +54,9 @@ impl<'a> Announcer<'a> {
     async fn announce(&self, id: InstanceId, member: &Member, timeout: Duration) {
         let facts = self.handshaker.facts_for(id);
         self.handshaker.peers().expect_response(id);
-        match self.network.ask(id, member, facts, timeout).await {
+        let response = self.network.ask(id, member, facts, timeout).await;
+        self.handshaker.peers().connectivity().record_call(id, response.is_ok());
+        match response {
             Ok(facts) => {
                 if let Err(refusal) = self.handshaker.update_peer(id, &facts) {
                     self.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();

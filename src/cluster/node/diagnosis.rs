@@ -11,7 +11,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{
         handshake::{handshaker::Roster, peers::Reachability},
-        state::lease::CUT_OFF_AFTER,
+        state::lease::{CUT_OFF_AFTER, LOST_AFTER},
     },
 };
 
@@ -30,6 +30,7 @@ impl Cluster {
         }
         let (voters, reason) = self.diagnose_leader();
         let reason = reason?;
+        let reason = self.unheard_leader().unwrap_or(reason);
         // Unlike in an outage, the others are reachable and yet never connect.
         let is_heard = self.members().keys().any(|id| self.is_reached(*id));
         let mismatch = self.local_member().address_mismatch().filter(|_| is_heard);
@@ -49,6 +50,28 @@ impl Cluster {
         };
         let also = if self.reaches_quorum(&voters) { String::new() } else { format!("; {reason}") };
         Some(text + &also)
+    }
+
+    /// Describes a leader that other members follow, and that this instance does not hear.
+    fn unheard_leader(&self) -> Option<String> {
+        let leader = self.leader_of_others()?;
+        let is_refused = matches!(self.handshaker.peers().reach(leader), Reachability::Refused(_));
+        (!is_refused).then(|| {
+            format!(
+                "instance {} leads the other instances, but its heartbeats do not arrive here",
+                leader.0
+            )
+        })
+    }
+
+    /// Describes a follower that hears its leader, but receives no entries; `None` if it does.
+    pub(crate) fn replication_stall(&self) -> Option<String> {
+        // The leader sends only a limited number of entries ahead of this instance's syncs.
+        let stalled = self.local.stalls().of_receiving();
+        (stalled > LOST_AFTER + 2 * self.disk.log.recent()).then(|| {
+            let seconds = stalled.as_secs();
+            format!("it lags behind the leader, and has received no log entry for {seconds} s")
+        })
     }
 
     /// Describes a stalled write to the Raft log; `None` if there is none.
@@ -162,7 +185,7 @@ impl Cluster {
     }
 
     /// Returns a member's Raft address.
-    fn address(&self, id: InstanceId) -> String {
+    pub(super) fn address(&self, id: InstanceId) -> String {
         self.members().remove(&id).unwrap_or_default().raft_addr
     }
 

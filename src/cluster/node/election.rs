@@ -17,6 +17,9 @@
 //! An instance whose address differs from the one in the membership votes but does not campaign:
 //! the others would receive its heartbeats, but could not forward writes to it.
 //!
+//! A voter that is not connected to a quorum, or has just given way as the leader, lets the other
+//! voters campaign first. It does campaign in the end, because it may have the only log that can win.
+//!
 //! A campaign begins with a pre-vote (section 9.6 of the Raft dissertation), which changes no
 //! state, so a candidate that cannot win does no harm.
 
@@ -26,15 +29,20 @@ use openraft::{ServerState, async_runtime::AsyncRuntime, async_runtime::WatchRec
 use rand::RngExt as _;
 use tokio::time::sleep_until;
 
-use super::{Cluster, local_member::LocalMember};
+use super::{
+    Cluster,
+    local_member::{LocalMember, is_leader, is_sole_voter},
+};
 use crate::{
     base::{
         clock,
+        ids::InstanceId,
         runtime::{Runtime, VOTE_MAX},
     },
     cluster::{
         replication::proposer::WriteError,
         state::{
+            connectivity::PeerReport,
             lease::{LEASE, LeaderLease},
             ticker::Ticker,
         },
@@ -58,6 +66,9 @@ const CAMPAIGN_TIME: Duration = Duration::from_millis(150);
 /// The longest sync time that is taken into account. [`VOTE_MAX`] allows for several.
 const SYNC_MAX: Duration = Duration::from_secs(2);
 
+/// How long a voter lets better candidates campaign first, on a disk that syncs instantly.
+const DEFERRAL: Duration = Duration::from_secs(3);
+
 /// How long a sole voter waits for its own election before it retries.
 const SOLE_VOTER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,9 +85,15 @@ struct Campaigns {
     last: Option<(Instant, u64)>,
     /// Campaigns that ended without a leader.
     failed: u32,
+    /// Since when this instance has let better candidates campaign first.
+    deferring_since: Option<Instant>,
 }
 
 impl Campaigns {
+    fn new(now: Instant) -> Self {
+        Self { awake_since: now, last: None, failed: 0, deferring_since: None }
+    }
+
     /// Records a campaign that begins now, in `term`. The leader was last heard at `heard`.
     fn begin(&mut self, now: Instant, term: u64, heard: Option<Instant>) {
         self.failed = match self.last {
@@ -87,6 +104,14 @@ impl Campaigns {
             None => 0,
         };
         self.last = Some((now, term));
+    }
+
+    /// Returns whether this instance may still let better candidates campaign first. The leader was
+    /// last heard at `heard`.
+    fn may_defer(&mut self, now: Instant, heard: Option<Instant>, sync: Duration) -> bool {
+        let since = self.deferring_since.filter(|since| Some(*since) > heard).unwrap_or(now);
+        self.deferring_since = Some(since);
+        now - since < DEFERRAL + 4 * sync
     }
 
     /// Returns the earliest time for a campaign: after the leader's `lease`, and after this
@@ -134,7 +159,7 @@ impl<'a> Election<'a> {
 
     /// Runs until Raft stops.
     pub(super) async fn run(self) -> Result<(), WriteError> {
-        let mut campaigns = Campaigns { awake_since: clock::now(), last: None, failed: 0 };
+        let mut campaigns = Campaigns::new(clock::now());
         loop {
             match self.candidacy() {
                 Candidacy::None => self.ticker.next().await,
@@ -174,8 +199,12 @@ impl<'a> Election<'a> {
         if self.earliest_start(campaigns) > earliest_start || self.candidacy() != Candidacy::Voter {
             return Ok(());
         }
-        let term = self.member.raft.metrics().borrow_watched().current_term;
         let heard = self.lease.leader_heard();
+        if self.knows_better_candidate() && campaigns.may_defer(now, heard, self.sync_time()) {
+            campaigns.awake_since = now; // the next attempt follows after another jitter
+            return Ok(());
+        }
+        let term = self.member.raft.metrics().borrow_watched().current_term;
         campaigns.begin(now, term, heard);
         tracing::debug!(term, failed = campaigns.failed, "starting an election");
         self.elect().await
@@ -198,24 +227,27 @@ impl<'a> Election<'a> {
         self.log.slowest().max(self.log.pending().unwrap_or_default()).min(SYNC_MAX)
     }
 
+    /// Returns whether this voter would have to give way as the leader, to a voter that could be
+    /// elected instead.
+    fn knows_better_candidate(&self) -> bool {
+        let connectivity = self.member.handshaker.peers().connectivity();
+        let own = connectivity.own_report();
+        // The last report of a dead leader may still be fresh.
+        let is_better = |(id, report): (InstanceId, PeerReport)| {
+            report.can_lead() && !report.is_resting && report.leader.is_none_or(|it| it.1 != id)
+        };
+        (own.serves == 0 || own.is_resting) && connectivity.reports().into_iter().any(is_better)
+    }
+
     fn candidacy(&self) -> Candidacy {
-        // These borrow Raft's metrics too, so call them first: a nested borrow would deadlock
-        // behind a writer that waits for the outer one.
-        let (may_vote, is_reachable) =
-            (self.member.may_vote(), self.member.address_mismatch().is_none());
-        let states = self.member.raft.metrics();
-        let now = states.borrow_watched();
-        let membership = now.membership_config.membership();
-        let leads = now.state == ServerState::Leader;
+        let raft = self.member.raft;
         // A vote that cannot be synced does not count, and Raft would wait for it.
-        if leads || !may_vote || self.log.stuck().is_some() {
+        if is_leader(raft) || !self.member.may_campaign() || self.log.stuck().is_some() {
             Candidacy::None
-        } else if membership.voter_ids().eq([self.member.id().0]) {
+        } else if is_sole_voter(raft) {
             Candidacy::SoleVoter
-        } else if is_reachable && membership.voter_ids().any(|voter| voter == self.member.id().0) {
-            Candidacy::Voter
         } else {
-            Candidacy::None
+            Candidacy::Voter
         }
     }
 }
@@ -260,7 +292,7 @@ mod tests {
             (Some(750), Some(100), Some(100), 10, 1000),
         ] {
             let last = own.map(|began| (at(began), 7));
-            let campaigns = Campaigns { awake_since: at(1000), last, failed: 0 };
+            let campaigns = Campaigns { last, ..Campaigns::new(at(1000)) };
             let free = campaigns.earliest_start(lease.map(at), candidate.map(at), ms(sync));
             assert_eq!(free, at(expected), "{lease:?} {candidate:?} {own:?} {sync}");
         }
@@ -269,7 +301,7 @@ mod tests {
     #[test]
     fn failed_campaigns_are_counted_until_a_leader_is_heard() {
         let (start, second) = (clock::now(), Duration::from_secs(1));
-        let mut campaigns = Campaigns { awake_since: start, last: None, failed: 0 };
+        let mut campaigns = Campaigns::new(start);
         // The term in which each begins, when a leader was heard last, and how many have failed.
         for (number, (term, heard, failed)) in (1..).zip([
             (7, None, 0),

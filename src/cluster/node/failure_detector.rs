@@ -5,8 +5,11 @@
 //! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
 //! that its incarnation has ended and begins another.
 //!
+//! An instance that answers heartbeats, but has acknowledged no entry for [`STALLED_LOST_AFTER`], is
+//! lost too: its clients get no updates.
+//!
 //! A probed member has less time than that to answer. So from [`FRESH`] on, the leader has the
-//! probed members of such an instance excused.
+//! probed members of such an instance excused, and also those of an instance that cannot reach it.
 
 use std::{
     collections::BTreeMap,
@@ -27,6 +30,7 @@ use crate::{
             writer::LocalWriter,
         },
         state::{
+            connectivity::Connectivity,
             lease::{FRESH, LOST_AFTER, silence_of},
             ticker::Ticker,
         },
@@ -38,10 +42,14 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// It allows for several syncs of a slow disk in a row, as when the log is compacted.
+const STALLED_LOST_AFTER: Duration = Duration::from_secs(8);
+
 pub(super) struct FailureDetector<'a> {
     instance: InstanceId,
     raft: &'a Raft<TypeConfig, StateMachine>,
     local: &'a LocalWriter,
+    connectivity: &'a Connectivity,
     view: &'a RegistryView,
     metrics: &'a Metrics,
     ticker: Ticker,
@@ -50,7 +58,8 @@ pub(super) struct FailureDetector<'a> {
 impl<'a> FailureDetector<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
         let Cluster { instance, raft, local, view, metrics, ticker, .. } = cluster;
-        Self { instance: *instance, raft, local, view, metrics, ticker: *ticker }
+        let connectivity = cluster.connectivity();
+        Self { instance: *instance, raft, local, connectivity, view, metrics, ticker: *ticker }
     }
 
     /// Runs until Raft stops.
@@ -80,10 +89,13 @@ impl<'a> FailureDetector<'a> {
         let states = self.raft.metrics();
         let states = states.borrow_watched();
         let members = states.membership_config.membership().nodes().map(|(id, _)| InstanceId(*id));
+        let is_impaired = |id: InstanceId| {
+            silence_of(&states, id.0).is_none_or(|silence| silence > FRESH)
+                || self.local.stalls().of_follower(id) > FRESH
+                || !self.connectivity.is_connected(id)
+        };
         let is_unheard = |id: &InstanceId| {
-            states.state == ServerState::Leader
-                && *id != self.instance
-                && silence_of(&states, id.0).is_none_or(|silence| silence > FRESH)
+            states.state == ServerState::Leader && *id != self.instance && is_impaired(*id)
         };
         Vec::from_iter(members.filter(is_unheard)).into_iter().filter(|id| {
             self.view.read(|registry| {
@@ -132,7 +144,8 @@ impl<'a> FailureDetector<'a> {
         let with_sessions: Vec<_> = self.view.read(|registry| registry.instances_with_sessions());
         let is_gone = |id: InstanceId| {
             let is_member = states.membership_config.membership().get_node(&id.0).is_some();
-            !is_member || is_lost(silence_of(&states, id.0), observed)
+            let is_stalled = self.local.stalls().of_follower(id) > STALLED_LOST_AFTER;
+            !is_member || is_stalled || is_lost(silence_of(&states, id.0), observed)
         };
         with_sessions.into_iter().filter(|(id, _)| *id != self.instance && is_gone(*id)).collect()
     }

@@ -1,6 +1,8 @@
 //! Questions about this instance's own role in the Raft group, and stepping down as leader. Several
 //! background loops share these.
 
+use std::collections::BTreeSet;
+
 use openraft::{Raft, ServerState, async_runtime::WatchReceiver};
 
 use crate::{
@@ -10,7 +12,10 @@ use crate::{
         membership::change::{Change, Leading},
         state::gate,
     },
-    storage::{StateMachine, raft_types::TypeConfig},
+    storage::{
+        StateMachine,
+        raft_types::{Membership, TypeConfig},
+    },
 };
 
 /// This instance as a member, according to its own log and its handshakes.
@@ -40,6 +45,12 @@ impl LocalMember<'_> {
         takes_part && gate::names(membership, self.id().0, self.handshaker.store())
     }
 
+    /// Returns whether this instance is a voter that the other members could follow.
+    pub(super) fn may_campaign(self) -> bool {
+        let is_voter = self.raft.voter_ids().any(|voter| voter == self.id().0);
+        is_voter && self.may_vote() && self.address_mismatch().is_none()
+    }
+
     /// Returns the address in the membership and the one that this instance was started with, if
     /// the members cannot reach it at the former. A sole voter has no mismatch, because its
     /// membership follows its flags.
@@ -54,6 +65,15 @@ impl LocalMember<'_> {
 
 pub(super) fn is_leader(raft: &Raft<TypeConfig, StateMachine>) -> bool {
     raft.metrics().borrow_watched().state == ServerState::Leader
+}
+
+/// Returns whether the voters that match are a quorum, which during joint consensus takes a majority
+/// of both sets of voters.
+pub(super) fn is_quorum(membership: &Membership, matches: impl Fn(InstanceId) -> bool) -> bool {
+    let sets = membership.membership().get_joint_config();
+    let count =
+        |voters: &BTreeSet<u64>| voters.iter().filter(|id| matches(InstanceId(**id))).count();
+    !sets.is_empty() && sets.iter().all(|voters| 2 * count(voters) > voters.len())
 }
 
 pub(super) fn is_sole_voter(raft: &Raft<TypeConfig, StateMachine>) -> bool {

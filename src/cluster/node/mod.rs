@@ -9,6 +9,7 @@
 
 pub mod admin;
 mod announcer;
+mod background_purge;
 pub mod backup;
 pub(crate) mod bootstrap;
 mod bootstrap_status;
@@ -21,13 +22,18 @@ mod failure_detector;
 mod heartbeats;
 pub(crate) mod incarnation;
 mod leader_probe;
+mod leadership;
 mod local_member;
 pub(super) mod main_loop;
+mod peer_faults;
+mod prober;
 mod raft_config;
 mod raft_observer;
 mod reconcile;
+pub(crate) mod rejoin;
 pub(super) mod start;
 pub(super) mod status;
+mod succession;
 mod tasks;
 #[cfg(feature = "rules-3")]
 mod test_version;
@@ -49,6 +55,7 @@ use super::{
         writer::{LocalWriter, Router},
     },
     state::{
+        connectivity::Connectivity,
         divergence::{Divergence, SharedDivergence},
         fenced::FenceState,
         lease::LeaderLease,
@@ -156,6 +163,10 @@ impl Cluster {
         self.local_member().members()
     }
 
+    fn connectivity(&self) -> &Connectivity {
+        self.handshaker.peers().connectivity()
+    }
+
     fn local_member(&self) -> LocalMember<'_> {
         LocalMember { raft: &self.raft, handshaker: &self.handshaker }
     }
@@ -166,6 +177,7 @@ impl Cluster {
             view: &self.view,
             network: &self.network,
             peers: self.handshaker.peers(),
+            state: self.local.state(),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use openraft::{Raft, async_runtime::WatchReceiver, storage::RaftLogStorage};
 
-use super::{Cluster, error::ClusterError, raft_config};
+use super::{Cluster, background_purge::BackgroundPurge, error::ClusterError, raft_config};
 use crate::{
     base::ids::{InstanceId, StoreId},
     cluster::{
@@ -130,7 +130,7 @@ impl Cluster {
         )
         .waiting(patience);
         let config = Arc::new(raft_config::config(log_bounds, patience.quiet_turn)?);
-        let raft = Raft::new(instance.0, config, network.clone(), log, machine)
+        let raft = Raft::new(instance.0, config, network.clone(), BackgroundPurge(log), machine)
             .await
             .map_err(ClusterError::raft)?;
         let local = LocalWriter::new(raft.clone(), view.clone());
@@ -158,7 +158,8 @@ impl Cluster {
             upgrades: upgrades.clone(),
             faults,
             metrics: metrics.clone(),
-        });
+        })
+        .with_leader_state(Arc::clone(local.state()));
         let router = Router::new(local.clone(), network.clone(), lease.clone());
         let cluster = Self {
             raft,

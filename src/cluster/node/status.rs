@@ -8,7 +8,7 @@ use openraft::{ServerState, async_runtime::WatchReceiver};
 use super::Cluster;
 use crate::{
     base::ids::InstanceId,
-    cluster::state::lease::{CUT_OFF_AFTER, silence_of},
+    cluster::state::lease::{CUT_OFF_AFTER, LOST_AFTER, silence_of},
     registry::{Registry, Rules},
     storage::{ClusterId, raft_types::Member},
 };
@@ -48,7 +48,8 @@ pub struct ClusterMember {
     /// How many entries it lags behind the leader; only a leader that it has answered knows.
     pub lag: Option<u64>,
     /// The time since its last heartbeat or response to one; between followers, since its last
-    /// announcement, of which there is one a second.
+    /// announcement, of which there is one a second. If a lagging follower has acknowledged no entry
+    /// for seconds, the leader gives that time instead.
     pub silence: Option<Duration>,
     /// The newest rules that it last reported to support; `None` before its first handshake.
     pub newest_rules: Option<Rules>,
@@ -85,7 +86,10 @@ impl Cluster {
             if leads && id == self.instance.0 {
                 Some(Duration::ZERO)
             } else if leads {
-                silence_of(&now, id).or_else(|| self.lease.silence())
+                // A follower that answers only heartbeats is of no use to the quorum.
+                let stall = self.local.stalls().of_follower(InstanceId(id));
+                let silence = silence_of(&now, id).or_else(|| self.lease.silence());
+                silence.max(Some(stall).filter(|stall| *stall > LOST_AFTER))
             } else if now.current_leader == Some(id) {
                 self.lease.silence().or_else(|| self.handshaker.peers().silence(InstanceId(id)))
             } else {

@@ -3,12 +3,12 @@
 use super::{
     Cluster, announcer::Announcer, consistency::ConsistencyChecker, election::Election,
     failure_detector::FailureDetector, heartbeats::HeartbeatSender, leader_probe::LeaderProbe,
-    raft_observer::RaftObserver, watchdog::Watchdog,
+    leadership::Leadership, prober::Prober, raft_observer::RaftObserver, watchdog::Watchdog,
 };
 use crate::cluster::replication::{housekeeping, proposer::WriteError};
 
 impl Cluster {
-    /// Runs elections, heartbeats, deadlines, failure detection, consistency checks, upgrades and
+    /// Runs elections, heartbeats, deadlines, failure detection, probes, consistency checks, upgrades and
     /// log compaction for as long as Raft runs.
     ///
     /// # Errors
@@ -32,6 +32,8 @@ impl Cluster {
             housekeeping::store_time(self.local.clone(), self.view.clone()),
             ConsistencyChecker::new(&self).run(),
             Watchdog::new(&self).run(),
+            Prober::new(&self).run(),
+            Leadership::new(&self).run(),
             self.upgrades.keep(),
             RaftObserver::new(&self).run(),
             marking,

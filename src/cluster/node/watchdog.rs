@@ -2,8 +2,8 @@
 //!
 //! A disk that hangs returns no error: whatever waits for it waits for ever, while the instance
 //! looks healthy. Disk operations and proposals are therefore timed from outside
-//! ([`StallMonitor`]). An instance whose log has stalled is not ready. If it is the leader it steps
-//! down, which needs no local write because the others can commit without it. After
+//! ([`StallMonitor`]). An instance whose log has stalled is not ready. If it is the leader, it gives
+//! way to a voter whose disk works (`succession`), which needs no local write. After
 //! [`DISK_WAIT_MAX`] the instance exits.
 //!
 //! Clients never wait for the image or a snapshot, so a stall there is only logged and exported,
@@ -11,29 +11,18 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
-
-use super::{
-    Cluster,
-    local_member::{is_leader, step_down},
-};
+use super::Cluster;
 use crate::{
     base::limits::DISK_WAIT_MAX,
-    cluster::{
-        membership::change::Leading, replication::proposer::WriteError, state::ticker::Ticker,
-    },
+    cluster::{replication::proposer::WriteError, state::ticker::Ticker},
     storage::{StallMonitor, StallMonitors},
     telemetry::metrics::Metrics,
 };
 
-/// How long a leadership transfer may take before it is retried.
-const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Logs and exports pending operations, and steps down while the Raft log is stalled.
+/// Logs and exports pending operations.
 pub(super) struct Watchdog<'a> {
     disk: &'a StallMonitors,
     proposals: &'a StallMonitor,
-    leading: Leading<'a>,
     metrics: &'a Metrics,
     ticker: Ticker,
 }
@@ -41,7 +30,7 @@ pub(super) struct Watchdog<'a> {
 impl<'a> Watchdog<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
         let Cluster { disk, proposals, metrics, ticker, .. } = cluster;
-        Self { disk, proposals, leading: cluster.leading(), metrics, ticker: *ticker }
+        Self { disk, proposals, metrics, ticker: *ticker }
     }
 
     /// Runs until it is dropped.
@@ -65,10 +54,6 @@ impl<'a> Watchdog<'a> {
             }
             let oldest = self.proposals.pending().unwrap_or_default().as_secs_f64();
             self.metrics.oldest_proposal.set(oldest);
-            if log.stuck().is_some() && is_leader(self.leading.raft) {
-                // If it fails, the next tick retries.
-                drop(timeout(STEP_DOWN_TIMEOUT, step_down(&self.leading)).await);
-            }
             self.ticker.next().await;
         }
     }

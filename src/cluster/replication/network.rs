@@ -42,7 +42,7 @@ use crate::{
             CallError, Link, Question, Response, RpcRequest,
             link::rpc_error,
             snapshot,
-            transport::{Lane, Transport},
+            transport::{Lane, Stream as RpcStream, Transport},
         },
         state::{
             progress::{Acknowledged, Progress},
@@ -164,6 +164,32 @@ impl MemberNetwork {
         let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer from there"));
         timeout(within, looking).await.unwrap_or_else(late)?;
         Ok(self.peers.store(target))
+    }
+
+    /// Opens a connection for probes of the path to a member.
+    pub(in crate::cluster) async fn open_probe(
+        &self,
+        target: InstanceId,
+        member: &Member,
+    ) -> io::Result<Box<dyn RpcStream>> {
+        self.transport.connect(target, member, Lane::Probe).await
+    }
+
+    /// Tells a voter to campaign at once, as this leader's successor.
+    ///
+    /// # Errors
+    /// [`CallError::Failed`] if it refuses.
+    pub(in crate::cluster) async fn request_campaign(
+        &self,
+        target: InstanceId,
+        member: &Member,
+        request: TransferLeaderRequest<TypeConfig>,
+        within: Duration,
+    ) -> Result<(), CallError> {
+        let request = RpcRequest::TransferLeader(request);
+        let response = self.calls(target, member).call(&request, within).await?;
+        let Response::TransferLeader(result) = response else { return Err(CallError::Mismatched) };
+        result.map_err(|refusal| CallError::Failed(refusal.to_string()))
     }
 
     /// Returns the addresses among `others` that resolve to the same socket as this one.

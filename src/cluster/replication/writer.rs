@@ -20,8 +20,10 @@ use super::{
 use crate::{
     base::ids::{InstanceId, Timestamp},
     cluster::state::{
+        leader_state::LeaderState,
         lease::{CUT_OFF_AFTER, LeaderLease},
         log_clock::LogClock,
+        stalls::ReplicationStalls,
     },
     registry::{BatchId, Command, Proposal, Registry, Rules},
     storage::{
@@ -50,6 +52,7 @@ struct Local {
     raft: Raft<TypeConfig, StateMachine>,
     clock: LogClock,
     view: RegistryView,
+    state: Arc<LeaderState>,
 }
 
 impl std::fmt::Debug for LocalWriter {
@@ -61,17 +64,29 @@ impl std::fmt::Debug for LocalWriter {
 impl LocalWriter {
     /// Creates a writer to this instance's raft.
     pub fn new(raft: Raft<TypeConfig, StateMachine>, view: RegistryView) -> Self {
-        Self(Arc::new(Local { raft, clock: LogClock::default(), view }))
+        Self(Arc::new(Local { raft, clock: LogClock::default(), view, state: Arc::default() }))
+    }
+
+    pub(in crate::cluster) fn state(&self) -> &Arc<LeaderState> {
+        &self.0.state
+    }
+
+    /// Returns for how long replication has stalled.
+    pub(in crate::cluster) fn stalls(&self) -> &ReplicationStalls {
+        &self.0.state.stalls
     }
 
     /// Counts the time since this was called last, as far as it counts; see [`LogClock::look`].
     pub(in crate::cluster) fn count_time(&self) {
+        // A leader whose heartbeats are answered may still commit nothing.
+        let is_stalled = self.stalls().of_commit() > CUT_OFF_AFTER;
         let is_cut_off = {
             let states = self.0.raft.metrics();
             let now = states.borrow_watched();
             now.state == ServerState::Leader
                 && now.membership_config.membership().voter_ids().any(|id| id != now.id)
-                && now.last_quorum_acked.is_none_or(|at| at.elapsed() > CUT_OFF_AFTER)
+                && (is_stalled
+                    || now.last_quorum_acked.is_none_or(|at| at.elapsed() > CUT_OFF_AFTER))
         };
         self.0.clock.set_cut_off(is_cut_off);
     }
@@ -111,6 +126,9 @@ impl EntryWriter for LocalWriter {
             if needed > this.0.view.read(Registry::rules) {
                 let why = format!("rules version {} is not in force yet", needed.0);
                 return Err(WriteError::Again(why));
+            }
+            if this.0.state.are_writes_paused() {
+                return Err(WriteError::Again("the leadership is being transferred".to_owned()));
             }
             // The leader stamps the time, so that no clock of another instance moves a deadline.
             let Some(at) = this.log_time() else {

@@ -16,6 +16,7 @@ pub(super) mod frame;
 mod fuzz;
 pub(super) mod link;
 mod message;
+pub(super) mod probe;
 
 #[cfg(test)]
 mod golden;

@@ -36,8 +36,8 @@ pub enum Lane {
     Append,
     /// Heartbeats, votes and forwarded proposals, answered as they are done.
     Calls,
-    /// Only the handshake, to learn which store responds at an address. It replaces no other
-    /// connection.
+    /// Probes that test the path to a member, or only the handshake, to learn which store responds
+    /// at an address. It replaces no other connection.
     Probe,
     /// One snapshot.
     Snapshot,

@@ -1,12 +1,12 @@
 //! Handles the requests that may run concurrently: votes, heartbeats, forwarded proposals,
 //! membership changes, digests and signals.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use openraft::{
     async_runtime::WatchReceiver as _,
-    raft::{AppendEntriesRequest, VoteRequest},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest},
 };
 use tokio::time::timeout;
 
@@ -26,6 +26,10 @@ use crate::{
 /// Without a quorum a proposal never completes. Stuck proposals would fill the in-flight limit and
 /// block the votes behind them.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the response to a heartbeat waits for Raft. It is well within the 75 ms for which the
+/// leader waits before it sends the next heartbeat.
+const HEARTBEAT_WAIT: Duration = Duration::from_millis(20);
 
 /// The calls in flight on one connection.
 pub(super) struct Calls<'a> {
@@ -81,13 +85,25 @@ impl Service {
 
     /// Handles a heartbeat. Entries use their own lane, and only there are acknowledgements
     /// recorded.
+    ///
+    /// The pinned openraft responds only when all earlier entries are synced, so on slow disks the
+    /// leader would lose its lease. A heartbeat's response acknowledges no entry, and so need not
+    /// wait for the disk. Raft still handles the heartbeat after the wait has ended.
     async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Response {
         if let Err(fault) = self.check(&rpc) {
             return Response::Contradicted(fault.to_string());
         }
         self.observe_leader(&rpc);
-        let rpc = without_later_commit(rpc);
-        self.0.raft.append_entries(rpc).await.map_or_else(failed, Response::AppendEntries)
+        let (raft, vote, is_heartbeat) = (&self.0.raft, rpc.vote, rpc.entries.is_empty());
+        let mut handling = pin!(raft.append_entries(without_later_commit(rpc)));
+        let response = match timeout(HEARTBEAT_WAIT, &mut handling).await {
+            Ok(response) => response,
+            Err(_) if is_heartbeat && vote >= raft.metrics().borrow_watched().vote => {
+                Ok(AppendEntriesResponse::Success)
+            }
+            Err(_) => handling.await,
+        };
+        response.map_or_else(failed, Response::AppendEntries)
     }
 
     /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
@@ -161,8 +177,8 @@ impl Service {
                 self.0.upgrades.raise().await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Change(change) => {
-                let Self(ServiceOptions { view, greeter, network, .. }, ..) = self;
-                let changed = Leading { raft, view, peers: greeter.peers(), network };
+                let Self(ServiceOptions { view, greeter, network, .. }, .., state) = self;
+                let changed = Leading { raft, view, peers: greeter.peers(), network, state };
                 changed.carry_out(change).await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Digests => Response::Digests(self.0.view.digests()),

@@ -26,9 +26,10 @@ use super::{
     replication::{network::MemberNetwork, proposer::EntryWriter, signals::SignalQueue},
     rpc::{
         Response, RpcFrameError, RpcRequest,
+        probe::ProbeConnection,
         transport::{Lane, NodeName, Stream},
     },
-    state::{lease::LeaderLease, progress::Progress},
+    state::{leader_state::LeaderState, lease::LeaderLease, progress::Progress},
 };
 use crate::{
     base::ids::InstanceId,
@@ -76,7 +77,12 @@ impl std::fmt::Debug for ServiceOptions {
 
 /// The raft RPC server.
 #[derive(Debug)]
-pub struct Service(pub(super) ServiceOptions, OpenConnections, Option<SignalQueue>);
+pub struct Service(
+    pub(super) ServiceOptions,
+    OpenConnections,
+    Option<SignalQueue>,
+    Arc<LeaderState>,
+);
 
 /// Why the server closed a connection.
 #[derive(Debug, thiserror::Error)]
@@ -120,12 +126,17 @@ impl ServeError {
 impl Service {
     /// Creates a service.
     pub fn new(options: ServiceOptions) -> Self {
-        Self(options, OpenConnections::default(), None)
+        Self(options, OpenConnections::default(), None, Arc::default())
+    }
+
+    /// Shares the state of this instance's writer with the changes that other instances forward.
+    pub(super) fn with_leader_state(self, state: Arc<LeaderState>) -> Self {
+        Self(self.0, self.1, self.2, state)
     }
 
     /// Passes the signals of other instances to this queue. Without one, they are dropped.
     pub(super) fn with_signals(self, queue: SignalQueue) -> Self {
-        Self(self.0, self.1, Some(queue))
+        Self(self.0, self.1, Some(queue), self.3)
     }
 
     /// Performs the handshake, then serves requests until the connection closes or a newer one
@@ -165,7 +176,8 @@ impl Service {
     ) -> Result<(), ServeError> {
         let VerifiedPeer { peer, lane } = guest;
         if lane == Lane::Probe {
-            return Ok(()); // a probe consists of the handshake alone
+            // It replaces no other connection, and ends by itself when it is not used.
+            return self.serve_lane(stream, peer, lane).await;
         }
         let superseded = self.1.register(peer, lane);
         let connections = self.0.metrics.raft_connections.with_label_values(&[lane.as_str()]);
@@ -190,7 +202,10 @@ impl Service {
             Lane::Append | Lane::Snapshot if !self.0.greeter.gate().is_open() => Ok(()),
             Lane::Append => serve_requests(stream, peer, Appends::new(self)).await,
             Lane::Calls => return serve_requests(stream, peer, Calls::new(self, peer)).await,
-            Lane::Probe => Ok(()),
+            Lane::Probe => {
+                let connectivity = self.0.greeter.peers().connectivity();
+                return Ok(ProbeConnection::new(stream, peer, connectivity).serve().await?);
+            }
             Lane::Snapshot => snapshot::receive(&self.0, stream, peer).await,
         };
         // These lanes carry the cluster's log, so its rules were raised; only a newer binary can

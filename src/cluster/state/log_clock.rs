@@ -5,8 +5,8 @@
 //! Only time during which the process ran counts. A stopped or suspended process has received
 //! nothing from clients, and expiring their deadlines would mistake them for unresponsive. So a
 //! task samples the monotonic clock several times a second, and a longer interval between two
-//! samples counts as `GAP_MAX`. Nor does time count while the leader is cut off from a quorum: it
-//! keeps its term then, but serves no client.
+//! samples counts as `GAP_MAX`. Nor does time count while the leader is cut off from a quorum or
+//! commits nothing: it keeps its term then, but serves no client.
 
 use std::{
     sync::{Mutex, MutexGuard},

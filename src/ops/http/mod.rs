@@ -61,6 +61,7 @@ use self::{
 };
 use super::{Backend, Readiness, api::Status};
 use crate::{
+    cluster::Cluster,
     net::{fd_budget::FdBudget, listen},
     platform::sockets,
     server::RoomOptions,
@@ -123,6 +124,8 @@ pub struct HttpSources {
     readiness: watch::Receiver<Readiness>,
     backend: Arc<dyn Backend>,
     replica: Option<RegistryView>,
+    /// The source of the warnings in `/readyz?verbose`.
+    cluster: Option<Cluster>,
     rooms: watch::Receiver<RoomOptions>,
     watches: watch_stream::WatchLimits,
     token: watch::Receiver<access::AdminToken>,
@@ -144,6 +147,7 @@ impl HttpSources {
             readiness,
             backend,
             replica: None,
+            cluster: None,
             rooms: watch::channel(RoomOptions::default()).1,
             watches: watch_stream::WatchLimits::new(),
             token,
@@ -157,6 +161,11 @@ impl HttpSources {
         rooms: watch::Receiver<RoomOptions>,
     ) -> Self {
         Self { replica: Some(replica), rooms, ..self }
+    }
+
+    /// Lists this cluster's partial failures in `/readyz?verbose`.
+    pub(crate) fn with_peer_faults(self, cluster: &Cluster) -> Self {
+        Self { cluster: Some(cluster.clone()), ..self }
     }
 
     /// Returns why the instance is not ready, if it is not.
@@ -264,6 +273,14 @@ fn route_table() -> Vec<ApiRoute> {
 }
 
 fn health_routes() -> Vec<ApiRoute> {
+    let verbose = ParameterBuilder::new()
+        .name("verbose")
+        .parameter_in(ParameterIn::Query)
+        .schema(Some(String::schema()))
+        .description(Some(
+            "Adds a line that starts with `warning: ` for each network fault between this instance \
+             and another instance. The query must be exactly `?verbose`, without `=`.",
+        ));
     let digest = ParameterBuilder::new()
         .name("digest")
         .parameter_in(ParameterIn::Query)
@@ -280,6 +297,7 @@ fn health_routes() -> Vec<ApiRoute> {
         ),
         ApiRoute::get("/readyz", "getReadiness", readyz)
             .summary("Readiness probe")
+            .parameter(verbose.build())
             .text(200, "text/plain", "The instance can serve clients.")
             .text(503, "text/plain", "The instance cannot serve clients; the body says why."),
         ApiRoute::get("/status", "getStatus", status)
@@ -313,11 +331,16 @@ async fn livez() -> Response {
     no_store("alive\n")
 }
 
-async fn readyz(State(sources): State<HttpSources>) -> Response {
+async fn readyz(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -> Response {
     let readiness = sources.readiness.borrow().clone();
     match readiness {
         Readiness::NotReady(why) => no_store((StatusCode::SERVICE_UNAVAILABLE, why + "\n")),
-        Readiness::Ready => no_store("ready\n"),
+        // Programs compare the plain response with "ready".
+        Readiness::Ready => {
+            let cluster = sources.cluster.filter(|_| query.as_deref() == Some("verbose"));
+            let faults = cluster.iter().flat_map(Cluster::peer_faults);
+            no_store(faults.fold("ready\n".to_owned(), |text, it| format!("{text}warning: {it}\n")))
+        }
     }
 }
 

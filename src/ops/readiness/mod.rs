@@ -9,7 +9,12 @@ use prometheus::IntGauge;
 use tokio::{sync::watch, task::JoinSet};
 
 pub use self::compat::*;
-use crate::{base::clock, cluster::Cluster, server::Phase, telemetry::metrics::Metrics};
+use crate::{
+    base::clock,
+    cluster::{Cluster, node::rejoin::Rejoin},
+    server::Phase,
+    telemetry::metrics::Metrics,
+};
 
 /// The reason that a drained instance reports.
 const DRAINED: &str = "an operator drained this instance (`EMNetChain cluster drain`), so it \
@@ -35,6 +40,9 @@ pub struct ReadinessMonitor {
     progress: watch::Receiver<String>,
     /// When a leader was first seen during startup.
     led_since: Option<Instant>,
+    rejoin: Rejoin,
+    /// Whether the instance can serve its clients, which it can before it has fully rejoined.
+    serving: watch::Sender<bool>,
 }
 
 impl ReadinessMonitor {
@@ -44,7 +52,15 @@ impl ReadinessMonitor {
         phase: &watch::Receiver<Phase>,
         progress: watch::Receiver<String>,
     ) -> Self {
-        Self { cluster: cluster.clone(), phase: phase.clone(), progress, led_since: None }
+        let (cluster, phase) = (cluster.clone(), phase.clone());
+        let (led_since, rejoin, serving) = Default::default();
+        Self { cluster, phase, progress, led_since, rejoin, serving }
+    }
+
+    /// Subscribes to whether the instance can serve its clients. That differs from readiness only
+    /// while an instance that has returned could not yet replace another instance in the quorum.
+    pub(crate) fn serving(&self) -> watch::Receiver<bool> {
+        self.serving.subscribe()
     }
 
     /// Spawns a task that keeps the returned channel and `emnetchain_ready` up to date.
@@ -113,10 +129,20 @@ impl ReadinessMonitor {
 
     fn evaluate(&mut self) -> Readiness {
         let phase = *self.phase.borrow();
+        let service = self.evaluate_service(phase);
+        let is_serving = service == Readiness::Ready;
+        self.serving.send_if_modified(|shown| std::mem::replace(shown, is_serving) != is_serving);
+        let rejoining = (phase > Phase::Starting).then(|| self.rejoin.check(&self.cluster));
+        rejoining.flatten().filter(|_| is_serving).map_or(service, Readiness::NotReady)
+    }
+
+    fn evaluate_service(&mut self, phase: Phase) -> Readiness {
         if phase >= Phase::Draining {
             return Readiness::NotReady("it is being stopped".to_owned());
         }
-        match (self.cause(phase), phase == Phase::Drained) {
+        let cause = self.cause(phase);
+        let with_faults = |why| [vec![why], self.cluster.peer_faults()].concat().join("; ");
+        match (cause.map(with_faults), phase == Phase::Drained) {
             (None, false) => Readiness::Ready,
             (None, true) => Readiness::NotReady(DRAINED.to_owned()),
             (Some(why), false) => Readiness::NotReady(why),
@@ -137,6 +163,7 @@ impl ReadinessMonitor {
         }
         let between = || Some(self.progress.borrow().clone()).filter(|why| !why.is_empty());
         let trouble = hang.or_else(|| self.cluster.unready_reason());
+        let trouble = trouble.or_else(|| self.cluster.replication_stall());
         trouble.or_else(|| self.cluster.proposal_stall()).or_else(between)
     }
 }

@@ -16,6 +16,9 @@ use crate::base::{clock, mutex};
 /// of the one before it counts.
 const WINDOW: Duration = Duration::from_secs(10);
 
+/// How long a slow operation counts as recent.
+const RECENT: Duration = Duration::from_secs(3);
+
 /// An operation that takes longer than this is stuck, unless all of them are so slow.
 const STUCK_AFTER: Duration = Duration::from_millis(1250);
 
@@ -35,6 +38,8 @@ struct Operations {
     window: Option<Instant>,
     slowest: Duration,
     slowest_before: Duration,
+    /// The duration and the end of the slowest recent operation.
+    recent: Option<(Duration, Instant)>,
 }
 
 /// An operation under way; its drop is the end of the operation.
@@ -66,6 +71,14 @@ impl StallMonitor {
             state.window = Some(now);
         }
         state.slowest = state.slowest.max(time);
+        if state.recent.is_none_or(|(slowest, at)| time >= slowest || now - at > RECENT) {
+            state.recent = Some((time, now));
+        }
+    }
+
+    /// Like [`Self::slowest`], but forgets a slow operation after a few seconds of faster ones.
+    pub(crate) fn recent(&self) -> Duration {
+        self.state().recent.map(|(time, _)| time).unwrap_or_default()
     }
 
     /// Returns the time of the slowest of the last operations. An idle thread keeps its last

@@ -182,6 +182,7 @@ impl Metrics {
             (&self.emnet_asks, &["found", "limited", "missed"]),
             (&self.http_tokens_refused, &["rate", "wrong"]),
             (&self.raft_connects, &["failed", "open"]),
+            (&self.raft_handovers, &["fewer_instances", "no_quorum", "stalled"]),
             (&self.snapshots, &["built", "received"]),
         ];
         for (counters, labels) in known {

@@ -388,6 +388,14 @@ metrics! {
     /// Seconds since this instance last received a message from another instance, by instance id.
     /// Every instance reports it.
     raft_peer_silence: GaugeVec = "emnetchain_raft_peer_silence_seconds" ["peer"];
+    /// 1 while the path from this instance to another running instance has a fault: unreachable
+    /// (connections fail), or large_packets (only small packets arrive, as with a wrong MTU). The
+    /// series exists only during the fault.
+    raft_peer_fault: IntGaugeVec = "emnetchain_raft_peer_fault" ["fault", "peer"];
+    /// Times that this instance, as the leader, decided to give way to another voter, by reason:
+    /// no_quorum (it was not connected to a quorum), stalled (its commits or its disk had stalled),
+    /// fewer_instances (the other voter was connected to more instances).
+    raft_handovers: IntCounterVec = "emnetchain_raft_handovers_total" ["reason"];
     /// Times that this instance started with no client sessions (incarnations): once at startup,
     /// and once each time the cluster had declared it dead or it caught up from a snapshot. Each
     /// time, its clients have to reconnect.
@@ -493,7 +501,7 @@ impl Metrics {
     }
 }
 
-/// Replaces all series of `gauges`, which has at most one label, with `values`. Series that remain
+/// Replaces all series of `gauges`, whose labels are in alphabetical order, with `values`. Series that remain
 /// are never removed in between, because a scrape may run concurrently.
 pub fn show<A: Atomic>(gauges: &GenericGaugeVec<A>, values: &BTreeMap<Vec<&str>, A::T>) {
     for family in gauges.collect() {

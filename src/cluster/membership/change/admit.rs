@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io, time::Duration};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver};
 
 use super::{
-    ChangeError, Leading, PROMOTE_LAG_MAX, START_EMPTY, apply, find, is_caught_up, is_heard, lag,
-    node, not_a_member, wait_until,
+    ChangeError, Leading, PROMOTE_LAG_MAX, START_EMPTY, apply, find, is_caught_up, lag, node,
+    not_a_member, wait_until,
 };
 use crate::{
     base::ids::{InstanceId, StoreId},
@@ -98,7 +98,7 @@ impl Leading<'_> {
                 known.raft_addr
             )));
         }
-        let mut is_well = !is_me && is_heard(self.raft, id, LOST_AFTER);
+        let mut is_well = !is_me && self.is_heard(id, LOST_AFTER);
         if is_well && is_another {
             is_well = self.is_to_stay(instance, &known, &moved, store).await?;
         }
@@ -154,8 +154,8 @@ impl Leading<'_> {
             Some(true) => return Ok(format!("instance {id} votes already")),
             Some(false) => {}
         }
-        wait_until(|| is_heard(raft, id, LOST_AFTER) && is_caught_up(raft, id)).await;
-        match lag(raft, id).filter(|_| is_heard(raft, id, LOST_AFTER)) {
+        wait_until(|| self.is_heard(id, LOST_AFTER) && is_caught_up(raft, id)).await;
+        match lag(raft, id).filter(|_| self.is_heard(id, LOST_AFTER)) {
             Some(lag) if lag <= PROMOTE_LAG_MAX => {}
             Some(lag) => {
                 return Err(ChangeError::Refused(format!(

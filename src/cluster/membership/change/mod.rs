@@ -5,16 +5,16 @@
 //! caught up. So the quorum never waits for a new member.
 
 mod admit;
+pub(in crate::cluster) mod transfer;
 
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
     ChangeMembers, Precondition, Raft, ServerState,
     async_runtime::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError},
 };
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 
 pub use crate::cluster::rpc::Change;
 use crate::{
@@ -22,8 +22,10 @@ use crate::{
     cluster::{
         handshake::peers::{Peers, Reachability},
         replication::network::MemberNetwork,
-        rpc::{CallError, Introduce},
-        state::lease::{FRESH, silence_of},
+        state::{
+            leader_state::LeaderState,
+            lease::{FRESH, silence_of},
+        },
     },
     storage::{
         RegistryView, StateMachine,
@@ -40,9 +42,6 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How long a new leader waits for responses before it reports members as unreachable. It learns
 /// their lag over new connections, which takes at least four round trips.
 const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Longest wait for a new leader to appear.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The advice in the answer to an addition when the instance has no data yet.
 pub const START_EMPTY: &str = "start it with an empty data directory";
@@ -91,6 +90,7 @@ pub(in crate::cluster) struct Leading<'a> {
     pub(in crate::cluster) view: &'a RegistryView,
     pub(in crate::cluster) network: &'a MemberNetwork,
     pub(in crate::cluster) peers: &'a Peers,
+    pub(in crate::cluster) state: &'a LeaderState,
 }
 
 impl Leading<'_> {
@@ -103,7 +103,7 @@ impl Leading<'_> {
             match change {
                 Change::Add { instance, member } => self.add(instance, member).await,
                 Change::Promote(instance) => self.promote(instance).await,
-                Change::Remove(instance) => remove(self.raft, instance).await,
+                Change::Remove(instance) => self.remove(instance).await,
                 Change::TransferLeader(to) => self.transfer(to).await,
                 Change::Upgrade => unreachable!("the rules are raised by `Upgrades`"),
             }
@@ -112,97 +112,41 @@ impl Leading<'_> {
         timeout(CHANGE_TIMEOUT, making).await.unwrap_or_else(|_| Err(late()))
     }
 
-    async fn transfer(&self, to: Option<InstanceId>) -> Result<String, ChangeError> {
-        let raft = self.raft;
-        let me = *raft.node_id();
-        if to == Some(InstanceId(me)) {
-            return Ok(format!("instance {me} leads"));
-        }
-        let to = match to {
-            Some(to) => self.fit_to_lead(to).await?.0,
-            None => self.furthest().await.ok_or_else(|| {
-                ChangeError::Refused(format!(
-                    "no other voter is reachable and caught up, so instance {me} keeps the \
-                     leadership"
-                ))
-            })?,
-        };
-        let asked = raft.trigger().transfer_leader(to).await;
-        asked.map_err(|error| ChangeError::Refused(error.to_string()))?;
-        let taken = raft.wait(Some(TRANSFER_TIMEOUT)).current_leader(to, "the transfer").await;
-        taken.map(|_| format!("instance {to} leads")).map_err(|_| {
-            let now = raft.metrics().borrow_watched().current_leader;
-            let leads = now.map_or_else(
-                || "there is no leader at the moment".to_owned(),
-                |leader| format!("instance {leader} leads"),
-            );
-            // The target was told to campaign, and may still win.
-            ChangeError::Unknown(format!("instance {to} has not taken the leadership; {leads}"))
-        })
-    }
-
-    /// Returns whether a member can take the leadership now.
-    async fn fit_to_lead(&self, to: InstanceId) -> Result<InstanceId, ChangeError> {
-        let (id, raft) = (to.0, self.raft);
-        let me = raft.node_id();
+    async fn remove(&self, instance: InstanceId) -> Result<String, ChangeError> {
+        let (raft, id) = (self.raft, instance.0);
         match find(raft, id) {
-            Some(true) if is_leaving(raft, id) => {
-                return Err(ChangeError::Refused(format!(
-                    "instance {id} is being removed, so it cannot lead"
-                )));
-            }
-            Some(true) => {}
-            Some(false) => {
-                return Err(ChangeError::Refused(format!(
-                    "instance {id} does not vote, so it cannot lead; promote it first"
-                )));
-            }
             None => return Err(not_a_member(raft, id)),
+            Some(true) if raft.voter_ids().eq([id]) => {
+                return Err(ChangeError::Refused(format!(
+                    "instance {id} is the only voter; promote another one first"
+                )));
+            }
+            Some(true) => {
+                let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
+                let count = || rest.iter().filter(|voter| self.is_heard(**voter, FRESH)).count();
+                wait_until(|| 2 * count() > rest.len()).await;
+                let heard = count();
+                if 2 * heard <= rest.len() {
+                    return Err(ChangeError::Refused(format!(
+                        "of the {} voters that would be left only {heard} are reachable, so the \
+                     cluster would lose its quorum; start or replace the others first",
+                        rest.len()
+                    )));
+                }
+                apply(raft, ChangeMembers::RemoveVoters([id].into())).await?;
+            }
+            Some(false) => apply(raft, ChangeMembers::RemoveNodes([id].into())).await?,
         }
-        if !self.answers(id).await {
-            return Err(ChangeError::Refused(format!(
-                "instance {id} does not respond{}, so instance {me} keeps the leadership",
-                self.why(to)
-            )));
-        }
-        wait_until(|| is_caught_up(raft, id)).await;
-        match lag(raft, id) {
-            Some(lag) if lag <= PROMOTE_LAG_MAX => Ok(to),
-            lag => Err(ChangeError::Refused(format!(
-                "instance {id} is {} entries behind, so instance {me} keeps the leadership; \
-                 repeat this when it has caught up",
-                lag.map_or_else(|| "all".to_owned(), |lag| lag.to_string())
-            ))),
-        }
+        Ok(format!("instance {id} is no longer a member; stop it, and never reuse its node id"))
     }
 
-    /// Probes a member. A recent response is not enough: a transfer to one that has just died would
-    /// stall clients until it times out.
-    async fn answers(&self, id: u64) -> bool {
-        let Some(member) = node(self.raft, id) else { return false };
-        let Some(within) = self.network.patience().heir else { return true };
-        let probe = || self.network.ask(InstanceId(id), &member, Introduce, within);
-        match probe().await {
-            // Only the connection may be gone, as after a restart of the member.
-            Err(CallError::Lost) => probe().await.is_ok(),
-            response => response.is_ok(),
-        }
-    }
-
-    /// Returns the other voter whose log goes furthest, of those that are there and have caught up.
-    async fn furthest(&self) -> Option<u64> {
-        let raft = self.raft;
-        let others = raft.voter_ids().filter(|id| id != raft.node_id());
-        let probes: FuturesUnordered<_> =
-            others.map(|id| self.fit_to_lead(InstanceId(id))).collect();
-        let mut probes = probes.filter_map(|probed| std::future::ready(probed.ok()));
-        // Once there is a target, a frozen voter must not hold the transfer up for its timeout.
-        let deadline = (clock::now() + FRESH).into();
-        let mut fit = vec![probes.next().await?];
-        while let Ok(Some(id)) = timeout_at(deadline, probes.next()).await {
-            fit.push(id);
-        }
-        fit.into_iter().filter_map(|id| Some((lag(raft, id.0)?, id.0))).min().map(|(_, id)| id)
+    /// Returns whether a member has responded to the leader within this time, and has acknowledged
+    /// entries too if it lags: a member whose disk hangs still answers heartbeats.
+    fn is_heard(&self, id: u64, within: Duration) -> bool {
+        let is_stalled = self.state.stalls.of_follower(InstanceId(id)) >= within;
+        let states = self.raft.metrics();
+        let now = states.borrow_watched();
+        id == now.id || !is_stalled && silence_of(&now, id).is_some_and(|it| it < within)
     }
 
     /// Returns why a member is not reached, in parentheses.
@@ -212,37 +156,6 @@ impl Leading<'_> {
             Reachability::Untried | Reachability::Reached => String::new(),
         }
     }
-}
-
-async fn remove(
-    raft: &Raft<TypeConfig, StateMachine>,
-    instance: InstanceId,
-) -> Result<String, ChangeError> {
-    let id = instance.0;
-    match find(raft, id) {
-        None => return Err(not_a_member(raft, id)),
-        Some(true) if raft.voter_ids().eq([id]) => {
-            return Err(ChangeError::Refused(format!(
-                "instance {id} is the only voter; promote another one first"
-            )));
-        }
-        Some(true) => {
-            let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
-            let count = || rest.iter().filter(|voter| is_heard(raft, **voter, FRESH)).count();
-            wait_until(|| 2 * count() > rest.len()).await;
-            let heard = count();
-            if 2 * heard <= rest.len() {
-                return Err(ChangeError::Refused(format!(
-                    "of the {} voters that would be left only {heard} are reachable, so the \
-                     cluster would lose its quorum; start or replace the others first",
-                    rest.len()
-                )));
-            }
-            apply(raft, ChangeMembers::RemoveVoters([id].into())).await?;
-        }
-        Some(false) => apply(raft, ChangeMembers::RemoveNodes([id].into())).await?,
-    }
-    Ok(format!("instance {id} is no longer a member; stop it, and never reuse its node id"))
 }
 
 /// Returns the number of entries that a member lags behind; `None` if it has acknowledged none yet.
@@ -267,13 +180,6 @@ async fn wait_until(condition: impl Fn() -> bool) {
     };
     // The caller detects members that have not responded by then.
     drop(timeout(FIRST_CONTACT_TIMEOUT, listen).await);
-}
-
-/// Returns whether a member has responded to the leader within this time.
-fn is_heard(raft: &Raft<TypeConfig, StateMachine>, id: u64, within: Duration) -> bool {
-    let states = raft.metrics();
-    let now = states.borrow_watched();
-    id == now.id || silence_of(&now, id).is_some_and(|silence| silence < within)
 }
 
 /// Returns a member as the membership has it.

@@ -1,0 +1,145 @@
+//! Keeps the leadership with a voter that does the job. At each tick, every instance renews its
+//! report, and the leader applies the rule of `succession` to the reports of the other voters.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use openraft::{ServerState, async_runtime::WatchReceiver};
+use tokio::time::timeout;
+
+use super::{
+    Cluster,
+    local_member::is_quorum,
+    peer_faults::FaultLog,
+    prober::known_peer,
+    succession::{Handover, HandoverReason, Succession, Successor},
+};
+use crate::{
+    base::{clock, ids::InstanceId},
+    cluster::{
+        membership::change::{is_leaving, transfer::Urgency},
+        replication::proposer::{EntryWriter as _, WriteError},
+        state::{connectivity::PeerReport, lease::FRESH, ticker::LOOK_EVERY},
+    },
+    registry::Command,
+};
+
+/// A write to the log is unusually slow after this long, unless recent syncs were about as slow.
+const SUSPICIOUS_WRITE: Duration = Duration::from_millis(300);
+
+pub(super) struct Leadership<'a>(&'a Cluster);
+
+impl<'a> Leadership<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        Self(cluster)
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
+        let (mut succession, mut faults) = (Succession::default(), FaultLog::default());
+        // The reports must go on during a handover, of which there is at most one.
+        let mut handovers = FuturesUnordered::new();
+        let mut was_disk_suspicious = false;
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = handovers.next() => continue,
+                () = self.0.ticker.next() => {}
+            }
+            let own = self.renew_report(succession.is_resting(clock::now()));
+            faults.update(self.0, &own);
+            let successors = if handovers.is_empty() { self.successors() } else { Vec::new() };
+            let stuck = self.0.disk.log.stuck().unwrap_or_default();
+            let delay = self.0.local.stalls().of_commit().max(stuck);
+            if let Some(handover) = succession.decide(&own, delay, &successors, clock::now()) {
+                handovers.push(self.give_way(handover));
+            }
+            let is_disk_suspicious = self.is_disk_suspicious();
+            if is_disk_suspicious && !was_disk_suspicious && !successors.is_empty() {
+                // An idle disk looks healthy. This entry makes the followers' disks show whether
+                // they have stalled too. Its outcome does not matter.
+                drop(timeout(LOOK_EVERY / 10, self.0.local.write(None, vec![Command::Tick])).await);
+            }
+            was_disk_suspicious = is_disk_suspicious;
+        }
+    }
+
+    fn is_disk_suspicious(&self) -> bool {
+        let log = &self.0.disk.log;
+        log.pending() > Some(SUSPICIOUS_WRITE.max(2 * log.recent()))
+    }
+
+    /// Samples Raft's state, and renews and returns this instance's report.
+    fn renew_report(&self, is_resting: bool) -> PeerReport {
+        let cluster = self.0;
+        let (log, me) = (&cluster.disk.log, cluster.instance);
+        let is_eligible = cluster.local_member().may_campaign()
+            && log.stuck().is_none()
+            && cluster.divergence.0.borrow().trouble().is_none();
+        let (leader, membership) = {
+            let states = cluster.raft.metrics();
+            let now = states.borrow_watched();
+            cluster.local.stalls().sample(&now);
+            let is_heard = now.state == ServerState::Leader
+                || cluster.lease.silence().is_some_and(|silence| silence <= FRESH);
+            let leader = now.current_leader.filter(|_| is_heard);
+            (leader.map(|id| (now.current_term, InstanceId(id))), now.membership_config.clone())
+        };
+        let others = membership.membership().nodes().map(|(id, _)| InstanceId(*id));
+        let others = others.filter(|id| *id != me);
+        let peers: Vec<_> = others.map(|id| known_peer(&cluster.handshaker, id)).collect();
+        let sync_time = log.recent().max(log.pending().unwrap_or_default());
+        let report =
+            PeerReport { leader, is_eligible, is_resting, sync_time, ..PeerReport::default() };
+        let is_quorum = |ids: &BTreeSet<InstanceId>| is_quorum(&membership, |id| ids.contains(&id));
+        cluster.connectivity().assess(me, &peers, is_quorum, report);
+        cluster.connectivity().own_report()
+    }
+
+    /// Returns the voters that could succeed this instance; none unless it leads.
+    fn successors(&self) -> Vec<Successor> {
+        let cluster = self.0;
+        let replication = cluster.raft.metrics().borrow_watched().replication.clone();
+        let Some(replication) = replication else { return Vec::new() };
+        let mut reports = cluster.connectivity().reports();
+        let voters = cluster.raft.voter_ids().filter(|id| !is_leaving(&cluster.raft, *id));
+        let successors = voters.map(InstanceId).filter(|id| *id != cluster.instance).map(|id| {
+            let report = reports.remove(&id).or_else(|| self.assumed_report(id))?;
+            let matched = replication.get(&id.0).copied().flatten().map(|last| last.index);
+            Some(Successor { id, report, matched, stall: cluster.local.stalls().of_follower(id) })
+        });
+        successors.flatten().collect()
+    }
+
+    /// A voter of an earlier release sends no reports. It is taken to be able to lead only when this
+    /// leader's own disk is stuck, because then almost any voter is better.
+    fn assumed_report(&self, id: InstanceId) -> Option<PeerReport> {
+        let peer = known_peer(&self.0.handshaker, id);
+        let keeps_up = self.0.local.stalls().of_commit() <= FRESH;
+        let is_better = peer.has_calls && keeps_up && self.0.disk.log.stuck().is_some();
+        let report = PeerReport { serves: 1, is_eligible: true, ..PeerReport::default() };
+        (peer.probed_run.is_none() && is_better).then_some(report)
+    }
+
+    async fn give_way(&self, (to, reason): Handover) {
+        let (urgency, why) = match reason {
+            HandoverReason::NoQuorum => {
+                (Urgency::Forced, "this instance is not connected to a quorum in both directions")
+            }
+            HandoverReason::Stalled if self.0.disk.log.stuck().is_some() => {
+                (Urgency::Forced, "this instance's disk has stalled")
+            }
+            HandoverReason::Stalled => {
+                (Urgency::Forced, "this instance commits nothing, although the disks work")
+            }
+            HandoverReason::FewerInstances => {
+                (Urgency::Orderly, "the successor is connected to more instances")
+            }
+        };
+        tracing::warn!(successor = to.0, "giving up the leadership: {why}");
+        self.0.metrics.raft_handovers.with_label_values(&[reason.label()]).inc();
+        if let Err(error) = self.0.leading().hand_over(to, urgency).await {
+            tracing::warn!(successor = to.0, %error, "the leadership was not handed over");
+        }
+    }
+}

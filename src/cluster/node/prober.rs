@@ -1,0 +1,109 @@
+//! Probes the paths to all other members, and so exchanges reports with them
+//! ([`connectivity`](crate::cluster::state::connectivity)).
+
+use std::future::pending;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::Cluster;
+use crate::{
+    base::{clock, ids::InstanceId},
+    cluster::{
+        handshake::{handshaker::Handshaker, peers::Reachability},
+        replication::{network::MemberNetwork, proposer::WriteError},
+        rpc::{RpcFrameError, probe::ProbeConnection},
+        state::{
+            connectivity::{KnownPeer, ProbeSize},
+            ticker::{LOOK_EVERY, Ticker},
+        },
+    },
+    registry::Rules,
+    storage::raft_types::Member,
+};
+
+/// Describes a member for the assessment of this instance's connectivity.
+pub(super) fn known_peer(handshaker: &Handshaker, id: InstanceId) -> KnownPeer {
+    let peers = handshaker.peers();
+    // Releases before rules version 12 close a probe connection after its handshake.
+    let is_probed = peers.newest_rules(id).min(Some(handshaker.newest_rules())) >= Some(Rules::V12);
+    let has_calls = peers.reach(id) == Reachability::Reached;
+    KnownPeer { id, has_calls, probed_run: peers.run(id).filter(|_| is_probed) }
+}
+
+pub(super) struct Prober<'a> {
+    handshaker: &'a Handshaker,
+    network: &'a MemberNetwork,
+    ticker: Ticker,
+}
+
+impl<'a> Prober<'a> {
+    pub(super) fn new(cluster: &'a Cluster) -> Self {
+        let Cluster { handshaker, network, ticker, .. } = cluster;
+        Self { handshaker, network, ticker: *ticker }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(self) -> Result<(), WriteError> {
+        let mut roster = self.handshaker.roster();
+        loop {
+            let mut others = roster.borrow_and_update().clone();
+            others.remove(&self.handshaker.me());
+            let probes = others.iter().flat_map(|(id, member)| {
+                [ProbeSize::Small, ProbeSize::Large]
+                    .map(|size| self.keep_probing(*id, member, size))
+            });
+            let probing = async {
+                join_all(probes).await;
+                pending::<()>().await; // there are no other members
+            };
+            tokio::select! {
+                biased;
+                // Cannot fail: the handshaker holds the sender.
+                _ = roster.changed() => {}
+                () = probing => {}
+            }
+        }
+    }
+
+    async fn keep_probing(&self, id: InstanceId, member: &Member, size: ProbeSize) {
+        loop {
+            self.ticker.next().await;
+            // The announcements keep dialling a member that is down, so the probes need not.
+            let KnownPeer { has_calls, probed_run, .. } = known_peer(self.handshaker, id);
+            if has_calls
+                && probed_run.is_some()
+                && let Err(error) = self.probe_over_new_connection(id, member, size).await
+            {
+                tracing::debug!(peer = id.0, ?size, %error, "a probe has failed");
+                sleep(ProbeSize::Small.interval()).await;
+            }
+        }
+    }
+
+    async fn probe_over_new_connection(
+        &self,
+        id: InstanceId,
+        member: &Member,
+        size: ProbeSize,
+    ) -> Result<(), RpcFrameError> {
+        let connectivity = self.handshaker.peers().connectivity();
+        let stream = self.network.open_probe(id, member).await?;
+        let mut connection = ProbeConnection::new(stream, id, connectivity);
+        // A firewall may pass established connections and drop new connections. So when a dial
+        // fails on any lane, the small probes must show that they can still connect.
+        let must_redial = || size == ProbeSize::Small && connectivity.take_failed_dial(id);
+        must_redial(); // earlier failures are outdated by this connection
+        loop {
+            // Probes leave at ticks, so that they need no wake-ups of their own.
+            let due = clock::now() + size.interval() - LOOK_EVERY / 2;
+            connection.probe(size).await?;
+            while clock::now() < due {
+                self.ticker.next().await;
+            }
+            if must_redial() {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The rule by which a leader gives way: another voter could serve more instances, or could commit
+//! while this leader does not. It does no IO; `leadership` supplies the facts and acts on the result.
+//!
+//! Every reason compares the leader with a particular voter. So the leadership stays where it is
+//! when all instances are equally slow, or when no voter would do better.
+
+use std::time::{Duration, Instant};
+
+use crate::{
+    base::ids::InstanceId,
+    cluster::state::{
+        connectivity::PeerReport,
+        lease::{CUT_OFF_AFTER, FRESH},
+    },
+};
+
+/// A sync of up to this length does not count against a successor.
+const SLOW_SYNC: Duration = Duration::from_millis(500);
+
+/// The first rest after giving way, and the longest rest.
+const REST: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(600));
+
+/// Why a leader gives way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HandoverReason {
+    /// The leader is not connected to a quorum, and the successor is.
+    NoQuorum,
+    /// The leader's commits or its own disk have stalled for longer than the successor's quorum
+    /// needs for a commit.
+    Stalled,
+    /// The successor is connected to more instances.
+    FewerInstances,
+}
+
+impl HandoverReason {
+    /// Returns the value of the metric's label.
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::NoQuorum => "no_quorum",
+            Self::Stalled => "stalled",
+            Self::FewerInstances => "fewer_instances",
+        }
+    }
+
+    /// Returns how long the reason must hold. When an instance dies, the leader may notice a second
+    /// before the successor's report does. While a quorum is served, there is time to be surer.
+    fn confirmed_after(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::NoQuorum | Self::Stalled => 1000,
+            Self::FewerInstances => 2500,
+        })
+    }
+}
+
+/// Another voter, as the leader sees it.
+#[derive(Clone, Debug)]
+pub(super) struct Successor {
+    pub(super) id: InstanceId,
+    pub(super) report: PeerReport,
+    /// The index of the last entry that it has acknowledged.
+    pub(super) matched: Option<u64>,
+    /// For how long it has acknowledged no entry although it lags.
+    pub(super) stall: Duration,
+}
+
+impl Successor {
+    fn keeps_up(&self) -> bool {
+        self.stall <= FRESH + 2 * self.report.sync_time
+    }
+
+    /// Returns why it should replace a leader that has this report, and has stalled for `delay`.
+    fn reason(&self, leader: &PeerReport, delay: Duration) -> Option<HandoverReason> {
+        let report = &self.report;
+        if !report.can_lead() {
+            None
+        } else if leader.serves == 0 {
+            // Any change is an improvement, so rests do not apply.
+            Some(HandoverReason::NoQuorum)
+        } else if leader.is_resting || report.is_resting {
+            None
+        } else if delay > CUT_OFF_AFTER + 2 * report.commit_time {
+            // An entry may wait for a sync in progress before its own sync begins.
+            Some(HandoverReason::Stalled)
+        } else {
+            // A much slower disk would lose its election to the faster voters' timers.
+            let is_fast = report.sync_time <= SLOW_SYNC.max(2 * leader.sync_time);
+            let is_better = report.serves_steadily > leader.serves && is_fast && self.keeps_up();
+            is_better.then_some(HandoverReason::FewerInstances)
+        }
+    }
+}
+
+/// A decision to give way.
+pub(super) type Handover = (InstanceId, HandoverReason);
+
+/// Remembers since when each reason has held, and when this instance last gave way.
+#[derive(Debug, Default)]
+pub(super) struct Succession {
+    pending: Vec<(InstanceId, Instant)>,
+    /// The last handover, the length of the rest after it, and the end of that rest.
+    last: Option<(Handover, Duration, Instant)>,
+}
+
+impl Succession {
+    /// Returns whether this instance has lately given way. It then neither takes the leadership
+    /// back nor tries another handover, unless the leader is not connected to a quorum.
+    pub(super) fn is_resting(&self, now: Instant) -> bool {
+        self.last.is_some_and(|(.., until)| now < until)
+    }
+
+    /// Decides whether to give way now; to be called at each tick. `successors` is empty unless
+    /// this instance leads.
+    pub(super) fn decide(
+        &mut self,
+        own: &PeerReport,
+        delay: Duration,
+        successors: &[Successor],
+        now: Instant,
+    ) -> Option<Handover> {
+        let better = successors.iter().filter_map(|it| Some((it, it.reason(own, delay)?)));
+        let better: Vec<_> = better.collect();
+        let since = |id| self.pending.iter().find(|it| it.0 == id).map_or(now, |it| it.1);
+        let is_confirmed =
+            better.iter().any(|(it, reason)| now - since(it.id) >= reason.confirmed_after());
+        self.pending = better.iter().map(|(it, _)| (it.id, since(it.id))).collect();
+        let rank =
+            |it: &Successor| (!it.report.is_resting, it.keeps_up(), it.report.serves, it.matched);
+        let (best, reason) =
+            better.into_iter().max_by_key(|(it, _)| rank(it)).filter(|_| is_confirmed)?;
+        self.pending.clear();
+        self.begin_rest((best.id, reason), now);
+        Some((best.id, reason))
+    }
+
+    /// A handover that is needed again has not helped, for a cause that the probes do not show. So
+    /// each repetition lengthens the rest, which bounds the elections that such a cause can bring.
+    fn begin_rest(&mut self, handover: Handover, now: Instant) {
+        let repeated =
+            self.last.filter(|(last, _, until)| *last == handover && now < *until + REST.1);
+        let rest = repeated.map_or(REST.0, |(_, rest, _)| (4 * rest).min(REST.1));
+        self.last = Some((handover, rest, now + rest));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use HandoverReason::{FewerInstances, NoQuorum, Stalled};
+
+    use super::*;
+    use crate::base::clock;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    fn serving(serves: usize) -> PeerReport {
+        PeerReport { serves, serves_steadily: serves, is_eligible: true, ..PeerReport::default() }
+    }
+
+    fn voter(id: u64, report: PeerReport) -> Successor {
+        Successor { id: InstanceId(id), report, matched: Some(9), stall: Duration::ZERO }
+    }
+
+    #[test]
+    fn a_leader_gives_way_only_to_a_voter_that_would_do_better() {
+        let slow = |time| PeerReport { sync_time: ms(time), commit_time: ms(time), ..serving(3) };
+        let resting = PeerReport { is_resting: true, ..serving(3) };
+        for (leader, delay, successor, expected) in [
+            (serving(3), 0, serving(3), None),
+            (serving(2), 0, serving(3), Some(FewerInstances)),
+            (serving(2), 0, PeerReport { serves_steadily: 2, ..serving(3) }, None),
+            (serving(2), 0, PeerReport { is_eligible: false, ..serving(3) }, None),
+            (serving(2), 0, slow(500), Some(FewerInstances)),
+            (serving(2), 0, slow(501), None),
+            (PeerReport { serves: 2, ..slow(1500) }, 0, slow(1500), Some(FewerInstances)),
+            (serving(0), 0, serving(2), Some(NoQuorum)),
+            (serving(0), 9000, serving(0), None),
+            (serving(3), 1500, serving(3), None),
+            (serving(3), 1501, serving(2), Some(Stalled)),
+            (slow(1500), 4500, slow(1500), None),
+            (slow(1500), 4501, slow(1500), Some(Stalled)),
+            (serving(2), 9000, resting.clone(), None),
+            (resting.clone(), 9000, serving(3), None),
+            (serving(0), 0, resting, Some(NoQuorum)),
+        ] {
+            let reason = voter(2, successor.clone()).reason(&leader, ms(delay));
+            assert_eq!(reason, expected, "{leader:?} {delay} {successor:?}");
+        }
+        let lagging = Successor { stall: ms(501), ..voter(2, serving(3)) };
+        assert_eq!(lagging.reason(&serving(2), Duration::ZERO), None);
+    }
+
+    #[test]
+    fn a_reason_must_hold_without_a_break_and_the_best_voter_is_chosen() {
+        let (mut succession, start) = (Succession::default(), clock::now());
+        let (equal, better) = ([voter(2, serving(3))], [voter(2, serving(4))]);
+        let both = [voter(3, serving(5)), voter(2, serving(4))];
+        for (at, successors, expected) in [
+            (0, &better[..], None),
+            (2400, &equal, None),
+            (2500, &better, None),
+            (4999, &both, None),
+            (5000, &both, Some((InstanceId(3), FewerInstances))),
+            (5100, &both, None),
+        ] {
+            let decided = succession.decide(&serving(3), ms(0), successors, start + ms(at));
+            assert_eq!(decided, expected, "at {at} ms");
+        }
+    }
+
+    #[test]
+    fn the_rest_grows_while_the_same_handover_is_repeated() {
+        let (mut succession, mut now) = (Succession::default(), clock::now());
+        // The seconds since the last rest ended, the successor, and the seconds of the next rest.
+        for (pause, to, rest) in
+            [(0, 2, 6), (0, 2, 24), (599, 2, 96), (0, 2, 384), (0, 2, 600), (600, 2, 6), (0, 3, 6)]
+        {
+            now += Duration::from_secs(pause);
+            succession.begin_rest((InstanceId(to), Stalled), now);
+            now += Duration::from_secs(rest);
+            assert!(succession.is_resting(now - ms(1)) && !succession.is_resting(now), "{rest}");
+        }
+    }
+}

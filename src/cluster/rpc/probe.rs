@@ -1,0 +1,127 @@
+//! The messages on a [probe connection](super::transport::Lane::Probe) after its handshake: the
+//! dialler sends one [`ProbeMessage`] at a time, and the listener answers each with its own.
+
+use std::{io, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{ReadHalf, WriteHalf},
+    time::timeout,
+};
+
+use super::{
+    frame::{self, RpcFrameError, RpcFrameReader},
+    link::{IDLE_TIMEOUT, write_out},
+    transport::Stream,
+};
+use crate::{
+    base::ids::InstanceId,
+    cluster::state::connectivity::{Connectivity, PeerReport, ProbeSize},
+};
+
+/// The size of a large probe. TCP sends at least one full packet for it on an ordinary network.
+const LARGE_BYTES: usize = 2048;
+
+/// The listener closes a connection on which no probe has arrived for this long.
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A probe, or its response. New kinds are added at the end: the encoding counts them.
+#[derive(Debug, Serialize, Deserialize)]
+enum ProbeMessage {
+    /// A small probe, or its response: the sender's report.
+    Report(PeerReport),
+    /// A large probe, or without bytes its response. The response is small, so that a loss is
+    /// attributed to the right direction.
+    Padding(Vec<u8>),
+}
+
+/// Either end of a probe connection.
+pub(in crate::cluster) struct ProbeConnection<'a> {
+    peer: InstanceId,
+    connectivity: &'a Connectivity,
+    input: RpcFrameReader<ReadHalf<Box<dyn Stream>>>,
+    output: WriteHalf<Box<dyn Stream>>,
+}
+
+impl<'a> ProbeConnection<'a> {
+    pub(in crate::cluster) fn new(
+        stream: Box<dyn Stream>,
+        peer: InstanceId,
+        connectivity: &'a Connectivity,
+    ) -> Self {
+        let (input, output) = tokio::io::split(stream);
+        Self { peer, connectivity, input: RpcFrameReader::new(input), output }
+    }
+
+    /// Sends a probe, and records its response.
+    ///
+    /// # Errors
+    /// If there is no response. The connection is of no further use then.
+    pub(in crate::cluster) async fn probe(&mut self, size: ProbeSize) -> Result<(), RpcFrameError> {
+        let probe = match size {
+            ProbeSize::Small => ProbeMessage::Report(self.connectivity.own_report()),
+            ProbeSize::Large => ProbeMessage::Padding(vec![0; LARGE_BYTES]),
+        };
+        self.send(&probe).await?;
+        let response = self.receive(IDLE_TIMEOUT).await?;
+        let closed = || io::Error::from(io::ErrorKind::UnexpectedEof);
+        if let ProbeMessage::Report(report) = response.ok_or_else(closed)? {
+            self.connectivity.record_report(self.peer, report);
+        }
+        self.connectivity.record_answer(self.peer, size);
+        Ok(())
+    }
+
+    /// Answers probes until the peer closes the connection.
+    ///
+    /// # Errors
+    /// If the connection fails, falls silent, or carries something else.
+    pub(in crate::cluster) async fn serve(mut self) -> Result<(), RpcFrameError> {
+        while let Some(probe) = self.receive(UNUSED_TIMEOUT).await? {
+            let response = match probe {
+                ProbeMessage::Report(report) => {
+                    self.connectivity.record_report(self.peer, report);
+                    ProbeMessage::Report(self.connectivity.own_report())
+                }
+                ProbeMessage::Padding(_) => ProbeMessage::Padding(Vec::new()),
+            };
+            self.send(&response).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, message: &ProbeMessage) -> Result<(), RpcFrameError> {
+        Ok(write_out(&mut self.output, &mut frame::encode(0, message)?).await?)
+    }
+
+    async fn receive(&mut self, within: Duration) -> Result<Option<ProbeMessage>, RpcFrameError> {
+        let next = timeout(within, self.input.next()).await;
+        let frame = next.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        frame.map(|frame| frame::decode(&frame.body)).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{base::codec, cluster::state::connectivity::PeerFault};
+
+    /// Instances of different releases exchange these bytes.
+    #[test]
+    fn the_golden_bytes_of_a_probe_are_unchanged() {
+        let report = PeerReport {
+            leader: Some((7, InstanceId(2))),
+            reaches: [InstanceId(2)].into(),
+            faults: [(InstanceId(3), PeerFault::LargePackets)].into(),
+            serves: 3,
+            serves_steadily: 2,
+            is_eligible: true,
+            is_resting: false,
+            sync_time: Duration::new(1, 5),
+            commit_time: Duration::new(2, 6),
+        };
+        let expected = [2, 0, 1, 7, 2, 1, 2, 1, 3, 1, 3, 2, 1, 0, 1, 5, 2, 6];
+        assert_eq!(codec::encode(&ProbeMessage::Report(report)), expected);
+        assert_eq!(codec::encode(&ProbeMessage::Padding(vec![0; 2])), [2, 1, 2, 0, 0]);
+    }
+}
