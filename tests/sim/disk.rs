@@ -116,6 +116,12 @@ impl Disk {
         state.paces.insert(dir, pace);
     }
 
+    /// Returns the last durable entry of the log.
+    pub(crate) fn last_durable(&self) -> Option<LogId> {
+        let durable = &self.lock().durable;
+        durable.entries.values().next_back().copied().or(durable.purged)
+    }
+
     /// Whether the disk is healthy: not slow, not hung, and without an injected error.
     pub(crate) fn is_good(&self) -> bool {
         let state = self.lock();

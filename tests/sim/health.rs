@@ -1,6 +1,7 @@
 //! Checks liveness during faults (L3). An instance is *healthy* if it runs, is not paused and has a
 //! working disk. Once a quorum of healthy instances has been connected for 6 s, the cluster must
-//! have a leader and answer clients, whatever happens to the other instances.
+//! have a leader and answer clients, whatever happens to the other instances. And once some voter
+//! has been connected to all live instances for 15 s, every healthy instance must have answered.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::{
     client_stream::ClientEnd,
+    faults::both,
     network::Route,
     now,
     world::{Event, World},
@@ -22,6 +24,9 @@ use crate::{
 /// leader or keep a client waiting. This allows for two elections, and for a follower to find the
 /// new leader.
 const WAIT_MAX: Duration = Duration::from_secs(6);
+
+/// How long an instance may keep a client waiting while some voter is connected to all instances.
+pub(crate) const ALL_SERVE_MAX: Duration = Duration::from_secs(15);
 
 /// A quorum counts as serving if none of its probers has waited longer than this.
 pub(crate) const PROMPT_ANSWER: Duration = Duration::from_secs(1);
@@ -47,6 +52,10 @@ pub(crate) struct Health {
     instances: BTreeMap<InstanceId, Instant>,
     routes: BTreeMap<Route, Instant>,
     members_since: Option<(BTreeSet<InstanceId>, Instant)>,
+    /// The members that run and are not paused, and since when.
+    live_since: Option<(BTreeSet<InstanceId>, Instant)>,
+    /// The last check at which Raft's rules allowed no voter to be elected.
+    deadlocked: Option<Instant>,
     probers: BTreeMap<InstanceId, Prober>,
     /// The last check that found a leader.
     led: Option<Instant>,
@@ -106,6 +115,13 @@ impl World {
             }
         }
         let members = self.oracle.members().all();
+        let is_live = |id: &InstanceId| {
+            self.instances.get(id).is_some_and(|it| it.is_running() && !it.is_paused())
+        };
+        let live: BTreeSet<_> = members.iter().copied().filter(is_live).collect();
+        if self.health.live_since.as_ref().is_none_or(|(known, _)| *known != live) {
+            self.health.live_since = Some((live, now()));
+        }
         if self.health.members_since.as_ref().is_none_or(|(known, _)| *known != members) {
             self.health.members_since = Some((members, now()));
         }
@@ -153,10 +169,58 @@ impl World {
         true
     }
 
+    /// Checks the second half of L3: if a healthy voter, the *hub*, is connected to all live
+    /// instances, and the healthy voters are a quorum, then every healthy instance serves.
+    fn check_all_serve(&mut self) {
+        let Health { instances, routes, members_since, live_since, .. } = &self.health;
+        let (Some((_, members_since)), Some((live, live_since))) = (members_since, live_since)
+        else {
+            return;
+        };
+        let members = self.oracle.members();
+        let voters: Vec<_> = members.voters().intersection(live).copied().collect();
+        let is_quorum = |matches: &dyn Fn(&InstanceId) -> bool| {
+            members
+                .is_sure_majority(&voters.iter().filter(|id| matches(id)).map(|id| id.0).collect())
+        };
+        // A voter is elected only by voters that it reaches, and whose logs are not ahead of its own.
+        let last = |id: &InstanceId| self.instances[id].disk().last_durable();
+        let can_win = |id: &InstanceId| {
+            let is_good = |other| both((*id, other)).iter().all(|it| routes.contains_key(it));
+            is_quorum(&|other| other == id || (is_good(*other) && last(other) <= last(id)))
+        };
+        if self.leader().is_none() && !voters.iter().any(can_win) {
+            self.health.deadlocked = Some(now());
+        }
+        let long_ago = |since: &Instant| now() - *since >= ALL_SERVE_MAX;
+        let is_healthy = |id: &InstanceId| instances.get(id).is_some_and(long_ago);
+        let is_hub = |hub: &&InstanceId| {
+            let mut its = live.iter().filter(|id| id != hub).flat_map(|id| both((**hub, *id)));
+            is_healthy(hub) && its.all(|route| routes.get(&route).is_some_and(long_ago))
+        };
+        let is_stable =
+            [members_since, live_since].into_iter().chain(&self.health.deadlocked).all(long_ago);
+        let Some(hub) = voters.iter().find(is_hub).filter(|_| is_stable && is_quorum(&is_healthy))
+        else {
+            return;
+        };
+        self.oracle.count(|stats| stats.hub_checks += 1);
+        let is_unserved =
+            |id: &&InstanceId| is_healthy(id) && self.health.wait_at(**id) > ALL_SERVE_MAX;
+        if let Some(id) = live.iter().find(is_unserved) {
+            let says = self.instances[id].status_text();
+            self.oracle
+                .fail(format!("L3: all instances serve if {hub:?} reaches all: {id:?}: {says}"));
+        }
+    }
+
     /// Checks L3: if a quorum has been healthy for long enough, the cluster must be serving.
     pub(crate) fn check_liveness(&mut self) {
         self.schedule(CHECK_EVERY_MS, CHECK_EVERY_MS, Event::CheckLiveness);
         self.update_health();
+        if self.injects_faults {
+            self.check_all_serve();
+        }
         let members = self.oracle.members();
         let is_majority = |of: &BTreeSet<u64>| members.is_sure_majority(of);
         let long_ago = |since: &Instant| now() - *since >= WAIT_MAX;

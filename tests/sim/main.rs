@@ -190,7 +190,7 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
     eprintln!(
         "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
          {} partial failures, {} disk faults, {} elections, {} snapshots, {} entries, {} links, \
-         {} messages",
+         {} messages, {} checks of all instances",
         all.len(),
         sum(|f| f.virtual_ms) / 1000,
         sum(|f| f.crashes),
@@ -203,6 +203,7 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
         sum(|f| f.entries),
         sum(|f| f.links),
         sum(|f| f.told),
+        sum(|f| f.hub_checks),
     );
     all
 }
@@ -262,7 +263,7 @@ fn a_leader_that_no_majority_reaches_is_replaced() {
 
 #[test]
 #[ignore = "long"]
-fn a_leader_serves_with_the_quorum_that_it_reaches() {
+fn a_leader_with_a_bare_quorum_gives_way_to_the_best_connected_voter() {
     for followers_connected in [true, false] {
         assert_scenario_passes(Scenario::BareQuorum { followers_connected }, 0..3);
     }

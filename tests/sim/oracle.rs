@@ -64,6 +64,8 @@ pub(crate) struct Stats {
     pub(crate) disk_faults: u64,
     /// Liveness checks that found a healthy quorum while some other voter was unhealthy.
     pub(crate) degraded_checks: u64,
+    /// Liveness checks that found a voter connected to all live instances.
+    pub(crate) hub_checks: u64,
     /// While there was a healthy quorum: the longest wait of a client, and the longest time without
     /// a leader.
     pub(crate) longest_wait_ms: u64,

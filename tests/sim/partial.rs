@@ -12,8 +12,9 @@ use crate::{
     network::{Firewall, Route},
     now,
     pipe::Impairment,
+    planted::Planted,
     plays::ms,
-    run::Scenario,
+    run::{Scenario, run},
     sim_disk::Pace,
     world::{Event, World},
 };
@@ -303,29 +304,40 @@ pub(crate) async fn random_lasting_failures(world: &mut World) {
     }
 }
 
-/// Declares a test with one seed for each failure, and a long test with more seeds of all.
+/// The random runs rely on the oracle alone, so it must notice a single instance that is left out.
+#[test]
+#[ignore = "long"]
+fn the_oracle_rejects_a_leader_that_leaves_one_instance_unserved() {
+    let scenario = Scenario::Partial(PartialFailure::OneLinkCut);
+    let failure = run(0, scenario, Planted::LeaderNeverYields).failure.unwrap_or_default();
+    assert!(failure.starts_with("L3: all instances serve if"), "{failure}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_leader_behind_a_wrong_mtu_gives_way() {
+    assert_scenario_passes(Scenario::Partial(PartialFailure::WrongMtu(Direction::Both)), 0..1);
+}
+
+/// Declares a test for each failure.
 macro_rules! survives {
     ($($test:ident: $failure:expr,)*) => {
         $(#[test]
-        #[ignore = "slow"]
-        fn $test() {
-            assert_scenario_passes(Scenario::Partial($failure), 0..1);
-        })*
-
-        #[test]
         #[ignore = "long"]
-        fn every_failure_is_survived_with_more_seeds() {
-            $(assert_scenario_passes(Scenario::Partial($failure), 1..8);)*
-        }
+        fn $test() {
+            assert_scenario_passes(Scenario::Partial($failure), 0..4);
+        })*
     };
 }
 
 survives! {
-    a_leader_behind_a_wrong_mtu_gives_way: PartialFailure::WrongMtu(Direction::Both),
-    a_leader_that_cannot_send_large_packets_gives_way: PartialFailure::WrongMtu(Direction::Outgoing),
+    a_leader_that_loses_large_packets_gives_way: PartialFailure::WrongMtu(Direction::Both),
+    a_leader_that_cannot_send_large_packets_gives_way:
+        PartialFailure::WrongMtu(Direction::Outgoing),
     a_leader_that_cannot_receive_large_packets_gives_way:
         PartialFailure::WrongMtu(Direction::Incoming),
-    a_leader_that_commits_nothing_for_no_known_cause_gives_way: PartialFailure::WrongJumboMtu,
+    a_leader_that_commits_nothing_for_no_known_cause_gives_way:
+        PartialFailure::WrongJumboMtu,
     a_leader_whose_port_is_closed_gives_way: PartialFailure::PortClosed,
     a_leader_whose_port_rejects_connections_gives_way: PartialFailure::PortRejected,
     equally_slow_disks_cause_no_election: PartialFailure::AllDisksSlow,

@@ -20,7 +20,7 @@ use crate::{
     bootstrap::Loss,
     disk::DIRS,
     faults::{Fault, both},
-    health::PROMPT_ANSWER,
+    health::{ALL_SERVE_MAX, PROMPT_ANSWER},
     now,
     sim_disk::Pace,
     world::{Event, World},
@@ -232,9 +232,9 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
     world.heal(Fault::Down(*gone));
 }
 
-/// L3: the leader of five instances reaches only two followers. These three must keep serving, even
-/// if the two followers cannot reach each other. The remaining two instances must report that they
-/// are not ready, because that sends their clients elsewhere.
+/// L3: the leader of five instances reaches only two followers. If these two reach each other, either
+/// can serve all five instances. Otherwise the best voter serves four, and the fifth instance must
+/// report that it is not ready, because that sends its clients elsewhere.
 pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
     if !world.all_serve().await {
         return;
@@ -247,17 +247,19 @@ pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
         world.cut_pairs(&[(followers[0], followers[1])]);
     }
     world.update_health();
-    for _ in 0..10 {
+    world.run_for(ALL_SERVE_MAX).await;
+    for _ in 0..3 {
         world.run_for(Duration::from_secs(2)).await;
-        for id in world.ids() {
-            let cluster = world.instances[&id].cluster().expect("no instance is stopped");
-            let (unready, wait) = (cluster.unready_reason(), world.health.wait_at(id));
-            let serves = unready.is_none() && wait <= PROMPT_ANSWER;
-            let as_expected = if cut_off.contains(&id) { unready.is_some() } else { serves };
-            if !as_expected {
-                let state = format!("{id:?} has waited for {wait:?}, and reports {unready:?}");
-                world.oracle.fail(format!("L3: all but {cut_off:?} are ready and answer: {state}"));
-            }
+        let state = |id: &InstanceId| {
+            let cluster = world.instances[id].cluster().expect("no instance is stopped");
+            (cluster.unready_reason(), world.health.wait_at(*id))
+        };
+        let states: Vec<_> = world.ids().iter().map(state).collect();
+        let ready = states.iter().filter(|(unready, _)| unready.is_none());
+        let expected = if followers_connected { 5 } else { 4 };
+        if ready.clone().count() != expected || ready.clone().any(|(_, wait)| *wait > PROMPT_ANSWER)
+        {
+            world.oracle.fail(format!("L3: {expected} instances are ready and answer: {states:?}"));
         }
     }
 }
@@ -397,7 +399,8 @@ pub(crate) async fn hands_over(world: &mut World) {
     });
     world.wait_for(ENDS_MAX, |_| answers.get().is_some()).await;
     let is_right = answers.get().is_some_and(|(to_gone, to_any)| {
-        let keeps = |why: &String| why.contains("keeps the leadership");
+        let keeps =
+            |why: &String| why.contains("does not respond") && why.contains("keeps the leadership");
         matches!(to_gone, Err(ChangeError::Refused(why)) if keeps(why)) && to_any.is_ok()
     });
     if !is_right {
