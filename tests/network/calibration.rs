@@ -1,6 +1,7 @@
 //! Checks the test network itself with bare sockets, so that other tests can rely on it.
 
 use std::{
+    io::{ErrorKind, Read as _, Write as _},
     net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     time::Duration,
 };
@@ -9,7 +10,7 @@ use emnetchain::clock;
 
 use crate::support::{
     PATIENCE, SILENCE,
-    net::{Access, Bottleneck, Net, SERVICE_NAME},
+    net::{Access, Bottleneck, Firewall, Net, SERVICE_NAME},
 };
 
 fn bind(net: &Net, site: u8, port: u16) -> UdpSocket {
@@ -235,4 +236,65 @@ fn an_uplink_and_jitter_delay_packets_in_order_and_traffic_is_counted() {
     assert_eq!([net.traffic(1).sent, net.traffic(2).received], [12_500; 2]);
     net.jitter(2, Duration::from_millis(600));
     assert!(burst() >= Duration::from_millis(400));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn large_packets_are_lost_silently_in_one_direction() {
+    let net = two_servers();
+    let [one, two] = [1, 2].map(|site| bind(&net, site, 1000));
+    let passes = |from: &UdpSocket, ip, to: &UdpSocket, length| {
+        from.send_to(&vec![0; length], (ip, 1000)).unwrap();
+        to.set_read_timeout(Some(3 * SILENCE)).unwrap();
+        to.recv(&mut [0; 1500]).is_ok()
+    };
+    net.lose_large(1400, 1, 2);
+    for (ip, fitting) in [(net.ip(2), 1372), (net.ipv6(2), 1352)] {
+        // After an ICMP message, the sender would fragment the second large packet.
+        let lengths = [fitting + 1, fitting + 1, fitting];
+        assert_eq!(lengths.map(|length| passes(&one, ip, &two, length)), [false, false, true]);
+    }
+    assert!(passes(&two, net.ip(1), &one, 1400));
+    net.heal(2);
+    assert!(passes(&one, net.ip(2), &two, 1400));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_closed_port_stops_only_incoming_connections() {
+    let net = two_servers();
+    let listeners = [1, 2].map(|site| net.host(site).within(|| TcpListener::bind("0.0.0.0:7000")));
+    let dial = |from, to| {
+        let address = (net.ip(to), 7000).into();
+        net.host(from).within(|| TcpStream::connect_timeout(&address, 3 * SILENCE))
+    };
+    let failures =
+        [(Firewall::Drop, ErrorKind::TimedOut), (Firewall::Reject, ErrorKind::ConnectionRefused)];
+    for (firewall, failure) in failures {
+        let mut established = dial(2, 1).unwrap();
+        let (mut accepted, _) = listeners[0].as_ref().unwrap().accept().unwrap();
+        net.close_port(1, 7000, firewall);
+        established.write_all(b"x").unwrap();
+        accepted.set_read_timeout(Some(SILENCE)).unwrap();
+        assert_eq!(accepted.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert_eq!(dial(2, 1).unwrap_err().kind(), failure);
+        dial(1, 2).unwrap();
+        net.heal(1);
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn a_throttled_path_leaves_other_paths_alone() {
+    let mut net = two_servers();
+    net.add(3, Access::Server);
+    let [one, two, three] = [1, 2, 3].map(|site| bind(&net, site, 1000));
+    let dead = Bottleneck { bits_per_second: 1_000_000, queue: PATIENCE, loss: 1.0 };
+    net.throttle_path(1, 2, dead);
+    assert_eq!(deliver(&one, (net.ip(2), 1000), &two, SILENCE), None);
+    for (from, site, to) in [(&one, 3, &three), (&three, 2, &two), (&two, 1, &one)] {
+        assert!(deliver(from, (net.ip(site), 1000), to, PATIENCE).is_some());
+    }
+    net.heal(2);
+    assert!(deliver(&one, (net.ip(2), 1000), &two, PATIENCE).is_some());
 }

@@ -38,12 +38,18 @@ static long wanted(const char *path) {
     return strstr(path, of) ? time : 0;
 }
 
+static long now_ms(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000 + now.tv_nsec / 1000000;
+}
+
 static void take_time(int file) {
     struct timespec piece = {0, 5000000};
     char link[64], path[512] = {0};
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     if (readlink(link, path, sizeof path - 1) < 0) return;
-    for (long taken = 0; taken < wanted(path); taken += 5) nanosleep(&piece, 0);
+    for (long began = now_ms(); now_ms() - began < wanted(path);) nanosleep(&piece, 0);
 }
 
 int fsync(int file) { take_time(file); return syscall(SYS_fsync, file); }

@@ -103,6 +103,8 @@ enum Leg {
 #[derive(Debug)]
 struct State {
     sites: Vec<SiteLine>,
+    /// By sender and receiver. Such a lane replaces the sender's uplink.
+    paths: BTreeMap<[u8; 2], Lane>,
     taps: Vec<Tap>,
     rng: TestRng,
 }
@@ -113,7 +115,8 @@ impl State {
         self.taps.retain(|tap| tap.record(packet));
         let from = &mut self.sites[usize::from(packet.sites()[0])];
         from.traffic.sent += packet.bytes().len() as u64;
-        let exit = from.uplink.pass(packet, now, &mut self.rng)?;
+        let lane = self.paths.get_mut(&packet.sites()).unwrap_or(&mut from.uplink);
+        let exit = lane.pass(packet, now, &mut self.rng)?;
         if exit > now {
             return Some((exit, Leg::Uplink));
         }
@@ -141,6 +144,7 @@ impl Lines {
         let device = core.within(open_device);
         let state = Arc::new(Mutex::new(State {
             sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
+            paths: BTreeMap::new(),
             taps: Vec::new(),
             rng: TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed)),
         }));
@@ -169,6 +173,15 @@ impl Lines {
     pub(super) fn set_uplink(&self, site: u8, bottleneck: Bottleneck) {
         let empty = Some((bottleneck, clock::now()));
         self.state.lock().unwrap().sites[usize::from(site)].uplink.bottleneck = empty;
+    }
+
+    pub(super) fn set_path(&self, sites: [u8; 2], bottleneck: Bottleneck) {
+        let lane = Lane { bottleneck: Some((bottleneck, clock::now())), ..Lane::default() };
+        self.state.lock().unwrap().paths.insert(sites, lane);
+    }
+
+    pub(super) fn clear_paths_to(&self, site: u8) {
+        self.state.lock().unwrap().paths.retain(|[_, to], _| *to != site);
     }
 
     pub(super) fn set_jitter(&self, site: u8, most: Duration) {

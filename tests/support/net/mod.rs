@@ -1,5 +1,5 @@
-//! The test network: hosts, NAT routers, delay, jitter, bottlenecks, loss, partitions, packet
-//! capture and a DNS name. It needs root.
+//! The test network: hosts, NAT routers, delay, jitter, bottlenecks, loss, partitions, firewalls,
+//! packet capture and a DNS name. It needs root.
 //!
 //! ```text
 //!  host ────────────────┐
@@ -65,6 +65,15 @@ const THREE_HOPS: &str = r#"table inet hops {
         iifname "site*" ip6 hoplimit 2-3 ip6 hoplimit set 1
     }
 }"#;
+
+/// What a firewall does with the packets to a closed port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Firewall {
+    /// It discards them, so the sender times out.
+    Drop,
+    /// It answers with a reset, as if nothing listened there.
+    Reject,
+}
 
 /// A small internet.
 #[derive(Debug)]
@@ -180,6 +189,12 @@ impl Net {
         self.lines().set_uplink(from, bottleneck);
     }
 
+    /// Puts a bottleneck before the packets from one site to another, in place of the sender's
+    /// uplink. [`Self::heal`] of the receiver removes it.
+    pub fn throttle_path(&self, from: u8, to: u8, bottleneck: Bottleneck) {
+        self.lines().set_path([from, to], bottleneck);
+    }
+
     /// Delays each packet to or from a site by a random time of up to `most`, without reordering.
     pub fn jitter(&self, site: u8, most: Duration) {
         self.lines().set_jitter(site, most);
@@ -274,19 +289,52 @@ impl Net {
 
     /// Drops the packets from one site to another.
     pub fn cut(&self, from: u8, to: u8) {
-        self.drop_at(to, &format!("ip saddr {}/24", ipv4(from, 0)));
-        self.drop_at(to, &format!("ip6 saddr {}", ipv6(from)));
+        self.drop_from(&[from], to, "");
+    }
+
+    /// Drops the packets between a site and each of the others, in both directions.
+    pub fn separate(&self, site: u8, others: &[u8]) {
+        others.iter().for_each(|other| self.cut(site, *other));
+        self.drop_from(others, site, "");
+    }
+
+    /// Drops the packets of more than `bytes` from one site to another, as a tunnel with a wrong
+    /// MTU does. Unlike with [`Self::limit_mtu`], no ICMP message tells the sender.
+    pub fn lose_large(&self, bytes: u16, from: u8, to: u8) {
+        // Segmentation offload would pass several small TCP segments on as one large packet.
+        self.host(from).shell("ip link set wan gso_max_segs 1");
+        self.drop_from(&[from], to, &format!("meta length > {bytes}"));
+    }
+
+    /// Closes a TCP port of a site's host, also for established connections. The host's outgoing
+    /// connections still work.
+    pub fn close_port(&self, site: u8, port: u16, firewall: Firewall) {
+        let verdict = match firewall {
+            Firewall::Drop => "drop",
+            Firewall::Reject => "reject with tcp reset",
+        };
+        self.filter(site, &[format!("tcp dport {port} {verdict}")]);
+    }
+
+    /// Makes a site's host get no answers from the DNS server.
+    pub fn lose_dns(&self, site: u8) {
+        self.filter(site, &["meta l4proto { tcp, udp } th sport 53 drop".to_owned()]);
     }
 
     /// Drops this percentage of the packets to a site, at random.
     pub fn lose(&self, percent: u8, to: u8) {
-        let kept = 100 - percent;
-        self.drop_at(to, &format!("meta l4proto != ipv6-icmp numgen random mod 100 >= {kept}"));
+        self.filter(to, &[format!("{} drop", random_share(percent))]);
     }
 
-    /// Ends the cuts and the loss of packets to a site.
+    /// As [`Self::lose`], but only for the packets from these sites.
+    pub fn lose_from(&self, percent: u8, from: &[u8], to: u8) {
+        self.drop_from(from, to, &random_share(percent));
+    }
+
+    /// Ends the cuts, losses, closed ports and throttled paths that affect packets to a site.
     pub fn heal(&self, site: u8) {
         self.host(site).nft("add table inet fault; delete table inet fault");
+        self.lines.get().inspect(|lines| lines.clear_paths_to(site));
     }
 
     /// Takes a site's line down: every packet is dropped silently in both directions, DNS included.
@@ -304,11 +352,22 @@ impl Net {
         self.core.nft(&format!("delete table inet unplugged{site}"));
     }
 
-    fn drop_at(&self, site: u8, selector: &str) {
+    /// Drops the packets from these sites that match an nftables expression.
+    fn drop_from(&self, from: &[u8], to: u8, matching: &str) {
+        let rules = from.iter().flat_map(|from| {
+            [format!("ip saddr {}/24", ipv4(*from, 0)), format!("ip6 saddr {}", ipv6(*from))]
+        });
+        self.filter(to, &Vec::from_iter(rules.map(|source| format!("{source} {matching} drop"))));
+    }
+
+    /// Adds rules for the packets that reach a site's host, until [`Self::heal`].
+    fn filter(&self, site: u8, rules: &[String]) {
+        let rules = rules.iter().map(|rule| format!("add rule inet fault in iifname wan {rule}\n"));
         self.host(site).nft(&format!(
             "add table inet fault
              add chain inet fault in {{ type filter hook input priority 0; }}
-             add rule inet fault in iifname wan {selector} drop"
+             {}",
+            String::from_iter(rules)
         ));
     }
 }
@@ -318,6 +377,11 @@ impl Drop for Net {
         let _ = self.dns.kill();
         let _ = self.dns.wait();
     }
+}
+
+/// Returns an nftables expression that matches this percentage of the packets, at random.
+fn random_share(percent: u8) -> String {
+    format!("meta l4proto != ipv6-icmp numgen random mod 100 >= {}", 100 - percent)
 }
 
 fn ipv4(site: u8, host: u8) -> Ipv4Addr {
