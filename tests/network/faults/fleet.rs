@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, Permissions},
+    net::IpAddr,
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
     process::{Command, ExitStatus},
@@ -19,7 +20,10 @@ use super::{
     replicas::{assert_equal_registries, tls_flags},
     slow::make_library,
 };
-use crate::support::{PATIENCE, Service, eventually, operator::read_status};
+use crate::{
+    program,
+    support::{Finish as _, PATIENCE, Service, eventually, operator::read_status},
+};
 
 /// Where CONNECT is answered.
 pub(crate) const CHAIN_PORT: u16 = 8081;
@@ -49,6 +53,8 @@ pub(crate) enum Protection {
 struct Instance {
     /// What it is always started with.
     arguments: Vec<String>,
+    /// The address of its machine.
+    ip: IpAddr,
     disk: Disk,
     service: Option<Service>,
 }
@@ -66,8 +72,23 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// This number of instances, all serving.
+    /// This number of instances, all serving. The membership has their IP addresses.
     pub(crate) fn start(count: u8, protection: Protection, disks: Disks, flags: &[&str]) -> Self {
+        Self::start_at(count, protection, disks, flags, |net, id| net.ip(id).to_string())
+    }
+
+    /// Three instances, all serving. The membership has their DNS names, as in Kubernetes.
+    pub(crate) fn start_named(protection: Protection) -> Self {
+        Self::start_at(3, protection, Disks::Plain, &[], |_, id| format!("host{id}.test"))
+    }
+
+    fn start_at(
+        count: u8,
+        protection: Protection,
+        disks: Disks,
+        flags: &[&str],
+        host: fn(&Net, u8) -> String,
+    ) -> Self {
         let dir = TempDir::new().unwrap();
         let net = Net::new();
         let mut fleet =
@@ -82,10 +103,10 @@ impl Fleet {
         if disks == Disks::Slowed {
             make_library(fleet.dir.path());
         }
-        let members = (1..=count).map(|id| format!("{id}={}:{RAFT_PORT}", fleet.net.ip(id)));
+        let members = (1..=count).map(|id| format!("{id}={}:{RAFT_PORT}", host(&fleet.net, id)));
         let members = members.collect::<Vec<_>>().join(",");
         if protection == Protection::Certificates {
-            let made = Command::new(env!("CARGO_BIN_EXE_EMNetChain"))
+            let made = Command::new(program())
                 .args(["cluster", "certs", "--initial-cluster", &members])
                 .arg(fleet.path("certs"))
                 .output()
@@ -93,9 +114,8 @@ impl Fleet {
             assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         }
         for id in 1..=count {
-            let raft = format!("{}:{RAFT_PORT}", fleet.net.ip(id));
             let mut arguments = vec!["--node-id".to_owned(), id.to_string()];
-            arguments.extend(["--raft-addr".to_owned(), raft]);
+            arguments.extend(["--raft-addr".to_owned(), format!("0.0.0.0:{RAFT_PORT}")]);
             arguments.extend(["--initial-cluster".to_owned(), members.clone()]);
             match protection {
                 Protection::None => arguments.push("--insecure-cluster".to_owned()),
@@ -115,8 +135,14 @@ impl Fleet {
     pub(crate) fn put(&mut self, id: u8, arguments: Vec<String>) {
         self.net.add(id, Access::Public);
         let disk = Disk::new(self.disks, &self.path("slow.so"));
-        self.instances.insert(id, Instance { arguments, disk, service: None });
+        let ip = self.net.ip(id);
+        self.instances.insert(id, Instance { arguments, ip, disk, service: None });
         self.newest = self.newest.max(id);
+    }
+
+    /// Gives the machine of a stopped instance a new address. The DNS keeps the old address.
+    pub(crate) fn renumber(&mut self, id: u8) {
+        self.instances.get_mut(&id).expect("it is one of them").ip = self.net.renumber(id, 9);
     }
 
     /// Forgets an instance for good; its process ends with what is returned.
@@ -152,10 +178,24 @@ impl Fleet {
         self.instances[&id].service.as_ref().expect("it runs")
     }
 
+    /// The instances that run, with their numbers.
+    pub(crate) fn running(&self) -> impl Iterator<Item = (u8, &Service)> {
+        self.instances.iter().filter_map(|(id, one)| Some((*id, one.service.as_ref()?)))
+    }
+
     /// Any instance that runs.
     pub(crate) fn any(&self) -> &Service {
-        let mut running = self.instances.values().filter_map(|one| one.service.as_ref());
-        running.next().expect("one of them runs")
+        self.running().next().expect("one of them runs").1
+    }
+
+    /// Runs `EMNetChain cluster WORDS` against an instance. Returns the exit code and the output.
+    pub(crate) fn operate(&self, id: u8, words: &[&str]) -> (i32, String) {
+        let mut command = Command::new(program());
+        command.arg("cluster").args(words).args(["--admin-token-file", &self.token()]);
+        command.arg("--http-addr").arg(self.at(id).address("HTTP").to_string()).env_clear();
+        let output = command.finish();
+        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        (output.status.code().expect("it exits"), said)
     }
 
     /// The disk of an instance.
@@ -177,17 +217,15 @@ impl Fleet {
     }
 
     fn try_start(&self, id: u8) -> Result<Service, (ExitStatus, String)> {
-        let Instance { arguments, disk, .. } = &self.instances[&id];
-        let address = |port: u16| format!("{}:{port}", self.net.ip(id));
-        let [chain, repair, http] = [CHAIN_PORT, REPAIR_PORT, HTTP_PORT].map(address);
-        let wrapper: Vec<String> =
-            self.net.host(id).wrapper().into_iter().chain(disk.wrapper()).collect();
-        Service::try_start_at(
-            [&chain, &repair, &http],
-            &wrapper.iter().map(String::as_str).collect::<Vec<_>>(),
-            &disk.data(),
-            arguments.iter().chain(&self.flags).cloned().collect(),
-        )
+        let Instance { arguments, ip, disk, .. } = &self.instances[&id];
+        // A real instance does not share its processors with its clients.
+        let mut command = self.net.host(id).command("nice");
+        command.args(["-n", "-10"]).args(disk.wrapper()).arg(program()).env_clear();
+        for (server, port) in [("chain", CHAIN_PORT), ("dis", REPAIR_PORT), ("http", HTTP_PORT)] {
+            command.arg(format!("--{server}-addr={ip}:{port}"));
+        }
+        command.arg("--data-dir").arg(disk.data()).args(arguments).args(&self.flags);
+        Service::try_start_as(command, &disk.data(), Vec::new())
     }
 
     /// Starts an instance that finds out that it cannot serve with what its disk has. Returns what
@@ -258,8 +296,7 @@ impl Fleet {
 
     /// Waits until all can answer clients.
     pub(crate) fn wait_ready(&self) {
-        for (id, instance) in &self.instances {
-            let Some(service) = &instance.service else { continue };
+        for (id, service) in self.running() {
             eventually(&format!("instance {id} is ready"), || {
                 (service.get("/readyz").0 == 200).then_some(())
             });

@@ -2,7 +2,12 @@
 
 use std::{os::unix::process::ExitStatusExt as _, thread, time::Duration};
 
-use super::{disk::cut_power, fleet::Fleet, slow::FOR_EVER};
+use super::{
+    disk::cut_power,
+    fleet::{Fleet, RAFT_PORT},
+    net::{Bottleneck, Firewall},
+    slow::FOR_EVER,
+};
 use crate::support::TestRng;
 
 /// What may happen to a cluster.
@@ -22,6 +27,12 @@ pub(crate) enum Fault {
     PartTwo,
     /// A fifth of what arrives at an instance is lost.
     Lose,
+    /// Large packets from one instance to the others are lost, or to it, or both ways.
+    LoseLarge,
+    /// A firewall closes one instance's Raft port. Its outgoing connections work.
+    ClosePort,
+    /// The paths from one instance to the others carry only 256 kbit/s.
+    ThinPaths,
     /// One instance after the other is stopped in order and started again.
     RollingRestart,
     /// The power of one instance's disk is cut.
@@ -51,13 +62,22 @@ pub(crate) enum Fault {
 /// What packets in a hundred [`Fault::Lose`] loses.
 const LOST_PERCENT: u8 = 20;
 
-/// How long slow syncs take. Those of 500 ms are for one instance only: if all take as long, a
+/// The largest packets that [`Fault::LoseLarge`] may let pass. Few batches of legacy requests
+/// exceed a real tunnel's 1,400 bytes, so the lower limit makes sure that entries are lost.
+const PACKET_BYTES_MAX: [u16; 2] = [1400, 300];
+
+/// The line of [`Fault::ThinPaths`].
+pub(crate) const THIN: Bottleneck =
+    Bottleneck { bits_per_second: 256_000, queue: Duration::from_millis(200), loss: 0.0 };
+
+/// How long slow syncs take. Those from 500 ms on are for one instance only: if all take as long, a
 /// client gives up before it can be answered.
-const SYNCS: [Duration; 4] = [
+const SYNCS: [Duration; 5] = [
     Duration::from_millis(20),
     Duration::from_millis(100),
     Duration::from_millis(150),
     Duration::from_millis(500),
+    Duration::from_millis(1500),
 ];
 
 /// Within what time clients are answered again.
@@ -78,6 +98,9 @@ impl Fault {
             | Self::PartOneWay
             | Self::PartTwo
             | Self::Lose
+            | Self::LoseLarge
+            | Self::ClosePort
+            | Self::ThinPaths
             | Self::RollingRestart
             | Self::CutPower
             | Self::SlowDisk
@@ -117,9 +140,13 @@ impl Fault {
                 last(chance);
                 fleet.at(victim).signal("CONT");
             }
-            Self::Part | Self::PartOneWay | Self::PartTwo | Self::Lose => {
-                self.break_network(fleet, chance, victim, other);
-            }
+            Self::Part
+            | Self::PartOneWay
+            | Self::PartTwo
+            | Self::Lose
+            | Self::LoseLarge
+            | Self::ClosePort
+            | Self::ThinPaths => self.break_network(fleet, chance, victim, other),
             Self::RollingRestart => {
                 for id in ids {
                     let mut service = fleet.take(id);
@@ -235,7 +262,7 @@ impl Fault {
     fn break_network(self, fleet: &Fleet, chance: &mut TestRng, victim: u8, other: u8) {
         let others = fleet.others(victim);
         match self {
-            Self::Part => others.iter().for_each(|other| cut_both_ways(fleet, victim, *other)),
+            Self::Part => fleet.net.separate(victim, &others),
             Self::PartOneWay => {
                 let is_deaf = chance.below(2) == 0;
                 for other in others {
@@ -243,18 +270,30 @@ impl Fault {
                     fleet.net.cut(from, to);
                 }
             }
-            Self::PartTwo => cut_both_ways(fleet, victim, other),
+            Self::PartTwo => fleet.net.separate(victim, &[other]),
             Self::Lose => fleet.net.lose(LOST_PERCENT, victim),
+            Self::LoseLarge => {
+                let bytes = chance.pick(&PACKET_BYTES_MAX);
+                let (out, back) = chance.pick(&[(true, false), (false, true), (true, true)]);
+                for other in others {
+                    let paths = [out.then_some((victim, other)), back.then_some((other, victim))];
+                    for (from, to) in paths.into_iter().flatten() {
+                        fleet.net.lose_large(bytes, from, to);
+                    }
+                }
+            }
+            Self::ClosePort => {
+                let firewall = chance.pick(&[Firewall::Drop, Firewall::Reject]);
+                fleet.net.close_port(victim, RAFT_PORT, firewall);
+            }
+            Self::ThinPaths => {
+                others.into_iter().for_each(|other| fleet.net.throttle_path(victim, other, THIN));
+            }
             other => unreachable!("{other:?} is none of the network"),
         }
         last(chance);
         fleet.ids().into_iter().for_each(|id| fleet.net.heal(id));
     }
-}
-
-fn cut_both_ways(fleet: &Fleet, one: u8, other: u8) {
-    fleet.net.cut(one, other);
-    fleet.net.cut(other, one);
 }
 
 /// Cuts the power of these at once. They start again, in this order, with what their disks have.

@@ -1,9 +1,7 @@
 //! What operators do to a cluster under load: they take a new instance in, and an old one out.
 
-use std::process::Command;
-
 use super::fleet::{Fleet, RAFT_PORT};
-use crate::support::{Finish as _, eventually};
+use crate::support::eventually;
 
 impl Fleet {
     /// Takes a new instance in, which votes in the end. Returns its number.
@@ -35,14 +33,9 @@ impl Fleet {
     /// it was done before, when its answer was lost.
     fn insist(&self, words: &[&str], done_before: &str) -> String {
         eventually(&format!("`cluster {}` is done", words.join(" ")), || {
-            let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
-            command.arg("cluster").args(words).args(["--admin-token-file", &self.token()]);
-            command.arg("--http-addr").arg(self.any().address("HTTP").to_string()).env_clear();
-            let output = command.finish();
-            let said =
-                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            let (code, said) = self.operate(self.running().next()?.0, words);
             let was_done = !done_before.is_empty() && said.contains(done_before);
-            (output.status.success() || was_done).then_some(said)
+            (code == 0 || was_done).then_some(said)
         })
     }
 }

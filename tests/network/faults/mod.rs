@@ -18,9 +18,9 @@
     reason = "a test fails by panicking, and says why"
 )]
 
-mod disk;
-mod fleet;
-mod kinds;
+pub(crate) mod disk;
+pub(crate) mod fleet;
+pub(crate) mod kinds;
 mod members;
 pub(crate) mod name;
 mod runs;

@@ -167,6 +167,13 @@ fn lost_packets() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
+fn half_working_paths() {
+    let faults = &[Fault::LoseLarge, Fault::ClosePort, Fault::ThinPaths];
+    run(&Plan::new("half_working_paths", faults, 6));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn rolling_restarts() {
     run(&Plan::new("rolling_restarts", &[Fault::RollingRestart], 2));
 }
@@ -174,9 +181,9 @@ fn rolling_restarts() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn everything_to_five_instances() {
-    let faults =
-        &[Fault::Kill, Fault::Freeze, Fault::Part, Fault::PartOneWay, Fault::PartTwo, Fault::Lose];
-    run(&Plan { instances: 5, ..Plan::new("everything_to_five", faults, 6) });
+    use Fault::{ClosePort, Freeze, Kill, Lose, LoseLarge, Part, PartOneWay, PartTwo, ThinPaths};
+    let faults = &[Kill, Freeze, Part, PartOneWay, PartTwo, Lose, LoseLarge, ClosePort, ThinPaths];
+    run(&Plan { instances: 5, ..Plan::new("everything_to_five", faults, 9) });
 }
 
 #[test]
