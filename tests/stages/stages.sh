@@ -23,7 +23,7 @@ STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions n
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
-    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*'
+    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
     api-reference compat-earlier dist features firefox instructions notices packages platforms
 )

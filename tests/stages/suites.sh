@@ -2,12 +2,14 @@
 # Divides the ignored tests of a program among stages. A suite is a top-level module that has its
 # own folder and contains ignored tests. Suites measure time or take over the machine, so each runs
 # alone, as `ignored-PROGRAM-SUITE`. `ignored-PROGRAM` runs the program's other ignored tests.
+# A suite's module `long` holds the tests that CI has no time for, and runs as SUITE-long.
 
 # suites PROGRAM
 suites() {
     local file
     for file in tests/"$1"/*/mod.rs; do
         if grep -rqs --include='*.rs' '^ *#\[ignore' "${file%/*}"; then basename "${file%/*}"; fi
+        if [ -f "${file%/*}/long.rs" ]; then basename "${file%/*}-long"; fi
     done
 }
 
@@ -21,7 +23,8 @@ ignored_stages() {
 # anywhere in a name, so they could run a test twice or skip it.
 select_tests() {
     awk -F:: -v suites=" $(suites "$1" | xargs) " -v wanted="${2:-}" \
-        '(NF > 1 && index(suites, " " $1 " ") ? $1 : "") == wanted'
+        '{ suite = $1 (NF > 2 && $2 == "long" ? "-long" : "") }
+         (NF > 1 && index(suites, " " suite " ") ? suite : "") == wanted'
 }
 
 # ignored_functions PATTERN: prints the names of the tests whose reason to be ignored matches.

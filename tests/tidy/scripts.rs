@@ -108,6 +108,7 @@ fn each_ignored_test_belongs_to_exactly_one_stage() {
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("mod.rs"), text).unwrap();
     }
+    fs::write(dir.path().join("tests/app/disk/long.rs"), "").unwrap();
     let script = r#"
         set -euo pipefail
         source "$0"
@@ -118,8 +119,10 @@ fn each_ignored_test_belongs_to_exactly_one_stage() {
     let mut bash = Command::new("bash");
     bash.args(["-c", script]).arg(root().join("tests/stages/suites.sh")).current_dir(&dir);
     bash.args(["disk", "disk::a", "file::disk::b", "helper::c", "slow_disk::disk::d"]);
+    bash.args(["disk::long", "disk::long::e"]);
     let expected = "ignored-app: disk file::disk::b helper::c\n\
-                    ignored-app-disk: disk::a\n\
+                    ignored-app-disk: disk::a disk::long\n\
+                    ignored-app-disk-long: disk::long::e\n\
                     ignored-app-slow_disk: slow_disk::disk::d\n";
     assert_eq!(run(&mut bash), (0, expected.to_owned()));
 }
