@@ -92,7 +92,7 @@ impl<'a> FailureDetector<'a> {
         let is_impaired = |id: InstanceId| {
             silence_of(&states, id.0).is_none_or(|silence| silence > FRESH)
                 || self.local.stalls().of_follower(id) > FRESH
-                || !self.connectivity.is_connected(id)
+                || self.connectivity.cannot_forward(id, self.instance)
         };
         let is_unheard = |id: &InstanceId| {
             states.state == ServerState::Leader && *id != self.instance && is_impaired(*id)

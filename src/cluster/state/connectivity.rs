@@ -14,7 +14,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::{clock, ids::InstanceId, mutex};
+use crate::base::{clock, ids::InstanceId, limits::DISK_WAIT_MAX, mutex};
 
 /// How much later than its interval the response to a probe may arrive. A slow link therefore counts
 /// as working each time that a response arrives, and only a silent link stays failed.
@@ -176,7 +176,10 @@ impl Connectivity {
     }
 
     /// Records a peer's report, which came with its probe or with its response.
-    pub(in crate::cluster) fn record_report(&self, id: InstanceId, report: PeerReport) {
+    pub(in crate::cluster) fn record_report(&self, id: InstanceId, mut report: PeerReport) {
+        // No disk is waited for longer, and larger times could overflow the timeouts.
+        report.sync_time = report.sync_time.min(DISK_WAIT_MAX);
+        report.commit_time = report.commit_time.min(DISK_WAIT_MAX);
         self.with_path(id, |path| path.report = Some((report, clock::now())));
     }
 
@@ -203,9 +206,14 @@ impl Connectivity {
         })
     }
 
-    /// Returns whether a peer and this instance reach each other.
-    pub(in crate::cluster) fn is_connected(&self, id: InstanceId) -> bool {
-        self.with_path(id, |path| path.connected_since.is_some())
+    /// Returns whether a peer cannot forward requests to `me` as its leader. A short gap in its
+    /// probes, as after a pause, does not count while this instance is connected to a quorum.
+    pub(in crate::cluster) fn cannot_forward(&self, id: InstanceId, me: InstanceId) -> bool {
+        let (has_quorum, now) = (self.lock().own.serves > 0, clock::now());
+        self.with_path(id, |path| {
+            let is_lasting = path.report(now).is_some_and(|it| it.faults.contains_key(&me));
+            is_lasting || (!has_quorum && path.connected_since.is_none())
+        })
     }
 
     /// Returns whether a peer is connected to this instance, and answers calls without delay.

@@ -119,7 +119,7 @@ async fn those_that_are_not_reached_are_named_with_the_reason_and_the_way_out() 
 async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     runtime::follow_seed(23);
     let wires = Wires::default();
-    let three = found(&wires, &[1, 2, 3]).await;
+    let three = found_without_reports(&wires, &[1, 2, 3]).await;
     lead(&three, 1).await;
     let says = |it: &Instance| it.unready_reason().unwrap_or_default();
     // The leader cannot open connections to it, and is reached from there.

@@ -12,6 +12,7 @@ mod handshake;
 mod hangups;
 mod incarnations;
 mod latency;
+mod leadership;
 mod outcomes;
 mod regions;
 mod snapshots;
@@ -458,9 +459,20 @@ async fn serve(
 
 /// Starts these, all of one list, and waits until they serve.
 async fn found(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
+    found_with(wires, ids, |given| given).await
+}
+
+/// Like [`found`], with instances that exchange no reports, as in releases before rules version 12.
+/// Their leader does not give way to a better connected voter.
+async fn found_without_reports(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
+    let rules = RulesOptions { newest: Rules::V11, ..RulesOptions::default() };
+    found_with(wires, ids, |given| Given { rules, ..given }).await
+}
+
+async fn found_with(wires: &Wires, ids: &[u64], change: impl Fn(Given) -> Given) -> Vec<Instance> {
     let mut instances = Vec::new();
     for id in ids {
-        instances.push(Instance::start(wires, Given::with(*id, ids)).await);
+        instances.push(Instance::start(wires, change(Given::with(*id, ids))).await);
     }
     until("all serve", || instances.iter().all(Instance::serves)).await;
     instances
