@@ -241,6 +241,9 @@ pub(crate) async fn play(world: &mut World, failure: PartialFailure) {
         return;
     }
     world.start_liveness_checks();
+    // The leader declares an instance lost only if it has sessions.
+    (0..10).for_each(|_| world.add_client());
+    world.cancel(|event| matches!(event, Event::Join));
     let settling = world.rng.between(7_000, 8_000);
     world.run_for(ms(settling)).await;
     let (term, incarnations) = (world.term(), world.incarnations());
