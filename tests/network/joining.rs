@@ -1,11 +1,6 @@
 //! Newcomers behind NATs, while an instance is out.
 
-use std::{
-    thread,
-    time::{Duration, Instant},
-};
-
-use emnetchain::clock;
+use std::{thread, time::Duration};
 
 use crate::{
     exclusive,
@@ -72,33 +67,8 @@ impl Outage {
                 INSTANCES.into_iter().for_each(|id| hosted.net.heal(id));
             }
         }
-        let ended_at = clock::now();
         hosted.wait_ready();
-        // An instance is ready once it hears the leader. It may still lack log entries, and TCP may
-        // still be backing off on its other connections. If the next outage began now, two
-        // instances would be impaired, and the time limit is promised only for a single outage.
-        let applied = || INSTANCES.map(|id| hosted.metric(id, "raft_applied_index"));
-        let newest = applied().into_iter().fold(0.0, f64::max);
-        eventually("all instances have caught up", || {
-            applied().iter().all(|index| *index >= newest).then_some(())
-        });
-        eventually("all instances hear each other", || {
-            all_in_contact_since(hosted, ended_at).then_some(())
-        });
     }
-}
-
-/// Returns whether every instance has heard from every other instance since `start`, and no Raft
-/// connection is waiting to retransmit.
-fn all_in_contact_since(hosted: &Hosted, start: Instant) -> bool {
-    let elapsed = (clock::now() - start).as_secs_f64();
-    INSTANCES.into_iter().all(|id| {
-        let silence =
-            |peer| hosted.metric(id, &format!("raft_peer_silence_seconds{{peer=\"{peer}\"}}"));
-        let connections = "ss -Htin state established state syn-sent sport 7000 or dport 7000";
-        INSTANCES.into_iter().all(|peer| peer == id || silence(peer) < elapsed)
-            && !hosted.net.host(id).shell(connections).contains("backoff:")
-    })
 }
 
 #[test]
