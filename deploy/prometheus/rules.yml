@@ -107,6 +107,34 @@ groups:
           summary: "{{ $labels.job }}: the leader changed {{ $value | humanize }} times in 15 minutes"
           runbook: deploy/RUNBOOK.md#the-leader-keeps-changing
 
+      - alert: EMNetChainPeerUnreachable
+        # An instance exports this only for a peer that is running.
+        expr: emnetchain_raft_peer_fault{fault="unreachable"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect to instance {{ $labels.peer }}, although both are running"
+          runbook: deploy/RUNBOOK.md#partial-failures
+
+      - alert: EMNetChainLargePacketsLost
+        expr: emnetchain_raft_peer_fault{fault="large_packets"} == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "large packets from {{ $labels.instance }} to instance {{ $labels.peer }} are lost; check the MTU"
+          runbook: deploy/RUNBOOK.md#partial-failures
+
+      - alert: EMNetChainLeaderStalled
+        # If the instance knows a fault of its network, the two alerts above name that cause.
+        expr: |
+          increase(emnetchain_raft_handovers_total{reason="stalled"}[15m]) > 0
+          unless on (job, instance) last_over_time(emnetchain_raft_peer_fault[15m])
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} gave up the leadership, because its commits or its disk had stalled"
+          runbook: deploy/RUNBOOK.md#partial-failures
+
       - alert: EMNetChainProposalsFailing
         expr: rate(emnetchain_raft_proposals_retried_total[5m]) > 0.1
         for: 5m

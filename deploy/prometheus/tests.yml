@@ -166,6 +166,39 @@ tests:
               summary: "emnetchain: instance 2 is 20000 log entries behind the leader"
               runbook: deploy/RUNBOOK.md#a-member-lags
 
+  - name: the network between the instances half works
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_raft_peer_fault{job="emnetchain",instance="a",peer="2",fault="large_packets"}', values: '_ 1x3 stale'}
+      - {series: 'emnetchain_raft_peer_fault{job="emnetchain",instance="b",peer="3",fault="unreachable"}', values: '_ 1x3 stale'}
+      - {series: 'emnetchain_raft_handovers_total{job="emnetchain",instance="a",reason="stalled"}', values: '0 1x20'}
+      - {series: 'emnetchain_raft_handovers_total{job="emnetchain",instance="c",reason="stalled"}', values: '0 1x20'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: EMNetChainLargePacketsLost
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: a, peer: "2", fault: large_packets, severity: warning}
+            exp_annotations:
+              summary: "large packets from a to instance 2 are lost; check the MTU"
+              runbook: deploy/RUNBOOK.md#partial-failures
+      - eval_time: 3m
+        alertname: EMNetChainPeerUnreachable
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: b, peer: "3", fault: unreachable, severity: warning}
+            exp_annotations:
+              summary: "b cannot connect to instance 3, although both are running"
+              runbook: deploy/RUNBOOK.md#partial-failures
+      - eval_time: 8m
+        alertname: EMNetChainLeaderStalled
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: c, reason: stalled, severity: warning}
+            exp_annotations:
+              summary: "c gave up the leadership, because its commits or its disk had stalled"
+              runbook: deploy/RUNBOOK.md#partial-failures
+      - {eval_time: 8m, alertname: EMNetChainLargePacketsLost, exp_alerts: []}
+      - {eval_time: 8m, alertname: EMNetChainPeerUnreachable, exp_alerts: []}
+      - {eval_time: 20m, alertname: EMNetChainLeaderStalled, exp_alerts: []}
+
   - name: an upgrade is left half done
     interval: 1m
     input_series:
