@@ -4,6 +4,7 @@
 //! has been connected to all live instances for 15 s, every healthy instance must have answered.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     time::Duration,
@@ -55,7 +56,7 @@ pub(crate) struct Health {
     /// The members that run and are not paused, and since when.
     live_since: Option<(BTreeSet<InstanceId>, Instant)>,
     /// The last check at which Raft's rules allowed no voter to be elected.
-    deadlocked: Option<Instant>,
+    deadlocked: Cell<Option<Instant>>,
     probers: BTreeMap<InstanceId, Prober>,
     /// The last check that found a leader.
     led: Option<Instant>,
@@ -171,8 +172,8 @@ impl World {
 
     /// Checks the second half of L3: if a healthy voter, the *hub*, is connected to all live
     /// instances, and the healthy voters are a quorum, then every healthy instance serves.
-    fn check_all_serve(&mut self) {
-        let Health { instances, routes, members_since, live_since, .. } = &self.health;
+    fn check_all_serve(&self) {
+        let Health { instances, routes, members_since, live_since, deadlocked, .. } = &self.health;
         let (Some((_, members_since)), Some((live, live_since))) = (members_since, live_since)
         else {
             return;
@@ -190,7 +191,7 @@ impl World {
             is_quorum(&|other| other == id || (is_good(*other) && last(other) <= last(id)))
         };
         if self.leader().is_none() && !voters.iter().any(can_win) {
-            self.health.deadlocked = Some(now());
+            deadlocked.set(Some(now()));
         }
         let long_ago = |since: &Instant| now() - *since >= ALL_SERVE_MAX;
         let is_healthy = |id: &InstanceId| instances.get(id).is_some_and(long_ago);
@@ -199,7 +200,7 @@ impl World {
             is_healthy(hub) && its.all(|route| routes.get(&route).is_some_and(long_ago))
         };
         let is_stable =
-            [members_since, live_since].into_iter().chain(&self.health.deadlocked).all(long_ago);
+            [members_since, live_since].into_iter().chain(&deadlocked.get()).all(long_ago);
         let Some(hub) = voters.iter().find(is_hub).filter(|_| is_stable && is_quorum(&is_healthy))
         else {
             return;
