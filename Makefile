@@ -10,8 +10,8 @@ DEMO_PROGRAM = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/EMNetChain
 RELEASE = $(abspath $(or $(CARGO_TARGET_DIR),target))/release
 
 .PHONY: help run demo demo-wifi npm-package program manual docs verify fmt clippy doc deny test fix header \
-	test-all stages compat advisories mutants dist soak together matrix links messages transfers browsers \
-	crowd bench performance instructions
+	test-all stages compat advisories mutants dist soak together partial matrix links messages transfers \
+	browsers crowd bench performance instructions
 
 define HELP
 Try it
@@ -41,6 +41,7 @@ Before a release
 
 Parts of `make soak` (root, and an idle machine)
   make together      run Rust, Python and web clients for an hour under crashes, partitions and full disks
+  make partial       keep each partial failure of a cluster up for ten minutes, and count the elections
   make matrix        print a Markdown table of which kinds of NAT can link, and how quickly
   make links         the same table, plus the time to form a chain and to recover from a failure
   make messages      broadcast for five minutes while nodes crash, and measure the latency
@@ -87,10 +88,11 @@ dist:
 	@.ci/dist
 
 # Runs the long form of network tests, which checks the promised times: the machine should be idle.
+# The arguments are the tests' filter, and how many tests run at once if that is more than one.
 define long_form
 	$(CARGO) build --locked --release
 	EMNETCHAIN_SOAK=1 EMNETCHAIN_TEST_PROGRAM=$(RELEASE)/EMNetChain \
-		$(CARGO) test --locked --test network -- $(1) --ignored --nocapture --test-threads 1
+		$(CARGO) test --locked --test network -- $(1) --ignored --nocapture --test-threads $(or $(2),1)
 endef
 
 # An unoptimised crowd could not reconnect its members in time.
@@ -100,7 +102,8 @@ crowd:
 	$(CARGO) build --locked --release --example crowd
 
 soak: crowd
-	$(call long_form,--skip crowds:: --skip faults:: --skip dist::)
+	$(call long_form,--skip crowds:: --skip faults:: --skip dist:: --skip partial::)
+	$(MAKE) partial
 	tests/releases/run baseline
 	EMNETCHAIN_SOAK=1 $(CARGO) test --locked --test releases --test protocol -- --ignored --nocapture \
 		--test-threads 1 counter:: backend::load::
@@ -109,6 +112,10 @@ soak: crowd
 
 together: crowd
 	$(call long_form,soak::everything_together)
+
+# Each test mostly waits for ten minutes, so many can run at once.
+partial:
+	$(call long_form,partial::,12)
 
 matrix:
 	$(call long_form,links::matrix::all_pairs)

@@ -4,7 +4,8 @@
 //! Run as root:
 //! `cargo test --test network -- --ignored --nocapture --test-threads 4 --skip faults::`.
 //! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
-//! [`links`] links neighbours behind every kind of NAT, and [`web`] runs browsers there.
+//! [`partial`] measures the service while a path or a disk half works, [`links`] links neighbours
+//! behind every kind of NAT, and [`web`] runs browsers there.
 
 #![cfg(target_os = "linux")]
 #![allow(
@@ -33,6 +34,7 @@ mod links;
 mod lives;
 mod lobby;
 mod manual;
+mod partial;
 mod readme;
 mod recovery;
 mod regions;

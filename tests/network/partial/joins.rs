@@ -1,0 +1,85 @@
+//! Measures when an instance serves: clients keep joining there, and the test records each WELCOME.
+
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    net::{SocketAddr, TcpStream},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU32, Ordering},
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use emnetchain::clock;
+use serde_json::json;
+
+/// How long a client waits for each answer. It is longer than a join takes on the slowest disks.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time between two clients. It adds to every gap.
+const INTERVAL: Duration = Duration::from_millis(400);
+
+/// After this many clients, only every third is started. That makes the long form cheap.
+const DENSE_CLIENTS: u32 = 150;
+
+/// The clients of one instance. They stop when this is dropped.
+pub(super) struct Joins {
+    welcomes: Arc<Mutex<Vec<Instant>>>,
+    _stop: mpsc::Sender<()>,
+}
+
+impl Joins {
+    /// Starts clients at a fixed rate. They overlap, so a stuck client does not delay the next.
+    pub(super) fn start(server: SocketAddr) -> Self {
+        let welcomes = Arc::<Mutex<Vec<Instant>>>::default();
+        let (_stop, stopped) = mpsc::channel();
+        let shared = Arc::clone(&welcomes);
+        thread::spawn(move || {
+            let ticks = (0..)
+                .take_while(|_| stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout));
+            for _ in ticks.filter(|tick: &u32| *tick < DENSE_CLIENTS || tick.is_multiple_of(3)) {
+                let welcomes = Arc::clone(&shared);
+                thread::spawn(move || {
+                    visit(server, || welcomes.lock().unwrap().push(clock::now()))
+                });
+            }
+        });
+        Self { welcomes, _stop }
+    }
+
+    pub(super) fn has_served_since(&self, since: Instant) -> bool {
+        self.welcomes.lock().unwrap().iter().any(|at| *at > since)
+    }
+
+    /// Returns the longest time without a WELCOME between `since` and now.
+    pub(super) fn gap(&self, since: Instant) -> Duration {
+        let mut times = self.welcomes.lock().unwrap().clone();
+        times.retain(|at| *at > since);
+        times.extend([since, clock::now()]);
+        times.sort();
+        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+    }
+}
+
+/// Joins as a new client of protocol 2, calls `welcomed`, and leaves. Returns `None` on a failure.
+pub(super) fn visit(server: SocketAddr, welcomed: impl FnOnce()) -> Option<()> {
+    static NEXT: AtomicU32 = AtomicU32::new(1);
+    let number = NEXT.fetch_add(1, Ordering::Relaxed);
+    let socket = |port| format!("{}:{port}", std::net::Ipv4Addr::from_bits(127 << 24 | number));
+    let connect = json!({
+        "msg": "CONNECT", "v": 2, "head": socket(1), "tail": socket(2), "chain": "visitors",
+        "secret": format!("{number:022}"), "seq": 1,
+    });
+    let stream = TcpStream::connect_timeout(&server, ANSWER_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(ANSWER_TIMEOUT)).ok()?;
+    let mut lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let mut exchange = |request: String, answer: &str| {
+        (&stream).write_all((request + "\n").as_bytes()).ok()?;
+        lines.find(|line| line.contains(answer)).map(drop)
+    };
+    exchange(connect.to_string(), r#""msg":"WELCOME""#)?;
+    welcomed();
+    exchange(json!({"msg": "LEAVE"}).to_string(), r#""msg":"BYE""#)
+}
