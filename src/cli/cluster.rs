@@ -131,7 +131,10 @@ fn summary(status: &Status) -> String {
                 None => "serving".to_owned(),
             },
         ),
-        ("leader", status.leader.map_or_else(|| "none".to_owned(), |leader| leader.0.to_string())),
+        (
+            "leader",
+            status.leader.map_or_else(|| "none in contact".to_owned(), |id| id.0.to_string()),
+        ),
         ("term", status.term.to_string()),
         (
             "rules",

@@ -27,7 +27,7 @@ use crate::{
         node::bootstrap::Bootstrap,
         rpc::transport::{Alone, Transport},
         state::{gate::RaftGate, timeouts::Timeouts},
-        tcp::{NodeName, RpcServer, Security, TcpTransport},
+        tcp::{NodeName, RpcServer, Security, SourceAddresses, TcpTransport},
     },
     config::Config,
     ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
@@ -75,11 +75,12 @@ impl Instance {
         let bootstrap = config.founding(raft_addr);
         let me = NodeName { cluster, node: config.node_id };
         let security = security::load(config, raft_addr, me, &metrics, &mut background)?;
+        let peer_sources = SourceAddresses::default();
         let options = ClusterOptions {
             cluster,
             instance: config.node_id,
             store: log.store(),
-            transport: transport(me, security.as_ref(), &metrics),
+            transport: transport(me, security.as_ref(), &peer_sources, &metrics),
             guard,
             inbox,
             log_bounds: LogBounds::default(),
@@ -102,7 +103,7 @@ impl Instance {
         let banner = listeners.banner();
         let alone = matches!(bootstrap, Bootstrap::Alone(_)) && cluster.status().members.len() <= 1;
         let Listeners { servers, http, raft, .. } = listeners;
-        let mut raft = raft_server(raft, security.clone(), &metrics);
+        let mut raft = raft_server(raft, security.clone(), peer_sources, &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         tasks::run_cluster(&mut background, &cluster, raft, service);
         let advertiser = Advertiser::new(&servers, &cluster, resolver, live.automatic, live.relay);
@@ -177,10 +178,18 @@ async fn open_stores(
 }
 
 /// Returns the transport to other instances.
-fn transport(me: NodeName, security: Option<&Security>, metrics: &Metrics) -> Arc<dyn Transport> {
+fn transport(
+    me: NodeName,
+    security: Option<&Security>,
+    sources: &SourceAddresses,
+    metrics: &Metrics,
+) -> Arc<dyn Transport> {
     metrics.raft_insecure.set(i64::from(matches!(security, Some(Security::Insecure))));
     match security {
-        Some(security) => Arc::new(TcpTransport::new(me, security.clone(), metrics.clone())),
+        Some(security) => {
+            let tcp = TcpTransport::new(me, security.clone(), metrics.clone());
+            Arc::new(tcp.with_sources(sources.clone()))
+        }
         None => Arc::new(Alone),
     }
 }
@@ -189,10 +198,11 @@ fn transport(me: NodeName, security: Option<&Security>, metrics: &Metrics) -> Ar
 fn raft_server(
     listener: Option<TcpListener>,
     security: Option<Security>,
+    sources: SourceAddresses,
     metrics: &Metrics,
 ) -> Option<RpcServer> {
     let (listener, security) = listener.zip(security)?;
-    Some(RpcServer::new(listener, security, metrics.clone()))
+    Some(RpcServer::new(listener, security, metrics.clone()).with_sources(sources))
 }
 
 /// Returns which rules versions this instance supports, and when it upgrades. Test builds can

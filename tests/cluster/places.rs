@@ -42,10 +42,7 @@ fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster
     let way_out = format!("EMNetChain cluster add {moved}={new}");
     wait_until_it_says(cluster.at(moved), &[&looked_for, &way_out]);
     let log = cluster.at(moved).expect_log("no member has called this instance yet");
-    assert!(
-        !log.contains("is reachable but sends no heartbeats"),
-        "nor does another sentence: {log}"
-    );
+    assert!(!log.contains("its heartbeats do not arrive"), "nor does another sentence: {log}");
 
     // It reaches the other voter that is left, and could win its vote.
     cluster.kill(leader);

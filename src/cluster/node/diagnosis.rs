@@ -18,6 +18,9 @@ use crate::{
 /// Writes at startup take less than this, unless something is wrong.
 const SLOW_WRITE: Duration = Duration::from_secs(3);
 
+/// The start of the transport's error when a member's name does not resolve.
+const UNRESOLVED: &str = "its name cannot be resolved";
+
 impl Cluster {
     /// Returns why the cluster cannot serve clients through this instance; `None` if it can.
     pub fn unready_reason(&self) -> Option<String> {
@@ -34,7 +37,9 @@ impl Cluster {
         // Unlike in an outage, the others are reachable and yet never connect.
         let is_heard = self.members().keys().any(|id| self.is_reached(*id));
         let mismatch = self.local_member().address_mismatch().filter(|_| is_heard);
-        let Some((known, started)) = mismatch else { return Some(reason) };
+        let Some((known, started)) = mismatch else {
+            return Some(self.unfound_reason(&voters).unwrap_or(reason));
+        };
         let me = self.instance.0;
         let text = if self.handshaker.place().is_old() {
             format!(
@@ -50,6 +55,25 @@ impl Cluster {
         };
         let also = if self.reaches_quorum(&voters) { String::new() } else { format!("; {reason}") };
         Some(text + &also)
+    }
+
+    /// Describes an instance that reaches a quorum, while no member reaches it. Such an instance
+    /// hears no leader, however healthy the cluster is.
+    fn unfound_reason(&self, voters: &[InstanceId]) -> Option<String> {
+        let is_reaching = self.reaches_quorum(voters) && voters != [self.instance];
+        (is_reaching && !self.handshaker.place().is_called()).then(|| {
+            format!(
+                "no member has connected to this instance since it started, although it reaches \
+                 them{}",
+                self.inbound_advice()
+            )
+        })
+    }
+
+    /// Says what to check if other members cannot connect to this instance.
+    fn inbound_advice(&self) -> String {
+        let address = self.address(self.instance);
+        format!("; check that {address} leads here (a stale DNS answer, a firewall)")
     }
 
     /// Describes a leader that other members follow, and that this instance does not hear.
@@ -118,12 +142,11 @@ impl Cluster {
             )),
             Some(_) if !is_cut_off(heard) => None,
             Some(leader) => Some(match self.handshaker.peers().reach(leader) {
-                Reachability::Reached => {
-                    format!(
-                        "the leader, instance {}, is reachable but sends no heartbeats",
-                        leader.0
-                    )
-                }
+                Reachability::Reached => format!(
+                    "the leader, instance {}, is reachable, but its heartbeats do not arrive{}",
+                    leader.0,
+                    self.inbound_advice()
+                ),
                 Reachability::Refused(why) => refused_leader(leader, &self.address(leader), &why),
                 // A restarted instance still remembers the leader from before it stopped.
                 Reachability::Untried | Reachability::Lost(_) => self.no_leader_reason(&voters),
@@ -165,7 +188,25 @@ impl Cluster {
         if voters.is_empty() {
             return "the cluster has no leader that contacts this instance".to_owned();
         }
+        let is_unresolved = |id: &InstanceId| {
+            let reach = self.handshaker.peers().reach(*id);
+            matches!(reach, Reachability::Lost(why) if why.starts_with(UNRESOLVED))
+        };
+        // Behind that name, a leader may be serving.
+        if voters.iter().any(is_unresolved) {
+            return format!(
+                "this instance hears no leader, and cannot look up every voter{}; check the DNS, \
+                 and that the named hosts exist",
+                self.list_unreachable(voters)
+            );
+        }
         if !self.reaches_quorum(voters) {
+            let is_untried = |id: &InstanceId| {
+                *id != self.instance && self.handshaker.peers().reach(*id) == Reachability::Untried
+            };
+            if voters.iter().any(is_untried) {
+                return "this instance is still connecting to the other voters".to_owned();
+            }
             return format!(
                 "the cluster has no leader, because no majority of its {} voters is reachable{}",
                 voters.len(),
@@ -203,7 +244,7 @@ impl Cluster {
                 Reachability::Reached => continue,
                 Reachability::Untried => "not tried yet".to_owned(),
                 Reachability::Lost(why) => {
-                    is_lost = true;
+                    is_lost |= !why.starts_with(UNRESOLVED);
                     explain(&why)
                 }
                 Reachability::Refused(why) => why,
@@ -225,10 +266,16 @@ impl Cluster {
 /// Describes a leader that can connect to this instance, but not the other way round.
 fn unreachable_leader(leader: InstanceId, address: &str, why: &str) -> String {
     let id = leader.0;
+    let advice = match why {
+        UNRESOLVED => "; check the DNS".to_owned(),
+        _ => format!(
+            "; if it runs elsewhere, run `EMNetChain cluster transfer-leader` there, and then \
+             `EMNetChain cluster add {id}=HOST:PORT` here"
+        ),
+    };
     format!(
-        "the leader, instance {id}, sends heartbeats, but is unreachable at {address}: {why}; if \
-         it runs elsewhere, start it at {address} again, or stop it and run `EMNetChain cluster \
-         add {id}=HOST:PORT` at another member"
+        "the leader, instance {id}, sends heartbeats, but is unreachable at {address}: \
+         {why}{advice}"
     )
 }
 
@@ -240,6 +287,7 @@ fn refused_leader(leader: InstanceId, address: &str, why: &str) -> String {
 /// Translates an operating system or TLS error for operators.
 fn explain(why: &str) -> String {
     let known = [
+        (UNRESOLVED, UNRESOLVED),
         ("Connection refused", "nothing listens there (connection refused)"),
         ("certificate expired", "its certificate has expired"),
         ("CertificateExpired", "it does not accept this instance's certificate: it has expired"),
@@ -252,7 +300,6 @@ fn explain(why: &str) -> String {
         ("NotValidForName", "its certificate belongs to another instance or cluster"),
         ("No route to host", "no route to the host"),
         ("Network is unreachable", "no route to the host"),
-        ("failed to lookup address", "its name cannot be resolved"),
         ("unexpected end of file", "it closes the connection"),
         ("early eof", "it closes the connection"),
         ("Connection reset", "it closes the connection"),
@@ -285,6 +332,7 @@ mod tests {
             ("invalid peer certificate: BadSignature", "from another CA"),
             ("received fatal alert: DecryptError", "another CA"),
             ("no connection in time", "no answer from there"),
+            ("its name cannot be resolved: Connection refused", "its name cannot be resolved"),
             ("something else", "something else"),
         ] {
             assert!(explain(why).contains(expected), "{why}: {}", explain(why));

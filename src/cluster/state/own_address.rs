@@ -49,6 +49,11 @@ impl OwnAddress {
         self.0.called.store(true, Ordering::Release);
     }
 
+    /// Returns whether a member has called this instance since it started.
+    pub(in crate::cluster) fn is_called(&self) -> bool {
+        self.0.called.load(Ordering::Acquire)
+    }
+
     /// Returns whether members have had the time to call this instance.
     pub fn is_old(&self) -> bool {
         clock::now().saturating_duration_since(self.0.since) > CALLED_WITHIN
@@ -59,7 +64,7 @@ impl OwnAddress {
     /// with.
     pub fn differing(&self, listed: Option<&str>, known: &str) -> Option<String> {
         let listening = *self.0.listening.get()?;
-        if self.0.called.load(Ordering::Acquire) {
+        if self.is_called() {
             return None;
         }
         differing(listening, listed, known)

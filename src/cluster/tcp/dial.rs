@@ -15,7 +15,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{NodeName, Security, TLS_TIMEOUT, set_options};
+use super::{NodeName, Security, SourceAddresses, TLS_TIMEOUT, set_options};
 use crate::{
     base::ids::InstanceId,
     cluster::rpc::transport::{Lane, Stream, Transport},
@@ -34,43 +34,59 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct TcpTransport {
     me: NodeName,
     security: Security,
+    sources: SourceAddresses,
     metrics: Metrics,
 }
 
 impl TcpTransport {
     /// Returns the transport of the instance `me`.
     pub fn new(me: NodeName, security: Security, metrics: Metrics) -> Self {
-        Self { me, security, metrics }
+        Self { me, security, sources: SourceAddresses::default(), metrics }
     }
 
-    async fn open(self, to: InstanceId, address: String) -> io::Result<Box<dyn Stream>> {
-        let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(&address)).await;
-        let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-        for address in resolved.map_err(|_| late("the name was not resolved in time"))?? {
-            if !self.security.permits(address) {
-                last = io::Error::new(
-                    io::ErrorKind::PermissionDenied,
-                    format!("{address} is on another machine, and there is no TLS"),
-                );
-                continue;
+    /// Makes it fall back to these addresses when a peer's name fails.
+    pub(crate) fn with_sources(self, sources: SourceAddresses) -> Self {
+        Self { sources, ..self }
+    }
+
+    async fn open(self, to: InstanceId, name: String, lane: Lane) -> io::Result<Box<dyn Stream>> {
+        let (mut addresses, mut last) = match resolve(&name).await {
+            Ok(addresses) => (addresses, unresolved("it has no address")),
+            Err(error) => (Vec::new(), error),
+        };
+        // A probe asks who answers at exactly this name.
+        let fallback = match lane {
+            Lane::Probe => None,
+            Lane::Append | Lane::Calls | Lane::Snapshot => {
+                self.sources.add_fallback(to, &name, &mut addresses)
             }
-            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-            let connected = connected.unwrap_or_else(|_| Err(late("no connection in time")));
-            match connected {
+        };
+        for address in addresses {
+            let is_fallback = Some(address) == fallback;
+            match self.open_at(to, address).await {
                 Ok(stream) => {
-                    let securing = timeout(TLS_TIMEOUT, self.secure(stream, to));
-                    match securing
-                        .await
-                        .unwrap_or_else(|_| Err(late("the TLS handshake did not complete in time")))
-                    {
-                        Ok(stream) => return Ok(stream),
-                        Err(error) => last = error,
+                    if is_fallback {
+                        self.sources.log_use(to, &name, address);
                     }
+                    return Ok(stream);
                 }
+                // The operator needs to know why the name has failed.
+                Err(_) if is_fallback => {}
                 Err(error) => last = error,
             }
         }
         Err(last)
+    }
+
+    async fn open_at(&self, to: InstanceId, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        if !self.security.permits(address) {
+            let why = format!("{address} is on another machine, and there is no TLS");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+        let stream = connected.unwrap_or_else(|_| Err(late("no connection in time")))?;
+        let secured = timeout(TLS_TIMEOUT, self.secure(stream, to)).await;
+        secured.unwrap_or_else(|_| Err(late("the TLS handshake did not complete in time")))
     }
 
     async fn secure(&self, stream: TcpStream, to: InstanceId) -> io::Result<Box<dyn Stream>> {
@@ -138,6 +154,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for AuthenticatedStream<S> {
     }
 }
 
+async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
+    let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(name)).await;
+    let found = resolved.map_err(|_| unresolved("the DNS does not answer"))?;
+    Ok(found.map_err(unresolved)?.collect())
+}
+
+/// The readiness report recognises this text, because the resolver's own differs between systems.
+fn unresolved(why: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, format!("its name cannot be resolved: {why}"))
+}
+
 fn late(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, what)
 }
@@ -147,12 +174,12 @@ impl Transport for TcpTransport {
         &self,
         target: InstanceId,
         member: &Member,
-        _: Lane,
+        lane: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (this, address) = (self.clone(), member.raft_addr.clone());
         Box::pin(async move {
             let connects = this.metrics.raft_connects.clone();
-            let opened = this.open(target, address).await;
+            let opened = this.open(target, address, lane).await;
             let outcome = if opened.is_ok() { "open" } else { "failed" };
             connects.with_label_values(&[outcome]).inc();
             opened
@@ -161,9 +188,6 @@ impl Transport for TcpTransport {
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
         let address = address.to_owned();
-        Box::pin(async move {
-            let resolved = timeout(RESOLVE_TIMEOUT, lookup_host(&address)).await;
-            resolved.map_or_else(|_| Vec::new(), |found| found.into_iter().flatten().collect())
-        })
+        Box::pin(async move { resolve(&address).await.unwrap_or_default() })
     }
 }

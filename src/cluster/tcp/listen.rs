@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{
-    Security, TLS_TIMEOUT, names, set_options,
+    Security, SourceAddresses, TLS_TIMEOUT, names, set_options,
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
@@ -71,6 +71,7 @@ struct AcceptChecks {
     metrics: Metrics,
     /// See [`RpcServer::report_replacement`].
     assigned: Option<watch::Sender<NodeName>>,
+    sources: SourceAddresses,
 }
 
 impl RpcServer {
@@ -82,8 +83,15 @@ impl RpcServer {
             told: Mutex::default(),
             metrics,
             assigned: None,
+            sources: SourceAddresses::default(),
         };
         Self { listener, door }
+    }
+
+    /// Makes it record the source address of each authenticated peer in this table.
+    pub(crate) fn with_sources(mut self, sources: SourceAddresses) -> Self {
+        self.door.sources = sources;
+        self
     }
 
     /// Advances `assigned`, which holds this instance's name, when an authenticated peer dials
@@ -242,6 +250,7 @@ impl AcceptChecks {
         }
         let greeted = service.handshake(&mut stream, proven).await;
         let guest = greeted.map_err(|error| Self::ended(address, &error))?;
+        self.sources.record(guest.peer, address.ip());
         Ok((stream, guest))
     }
 

@@ -13,6 +13,7 @@ mod compat;
 mod dial;
 mod listen;
 mod names;
+mod sources;
 mod tls;
 
 mod slots;
@@ -30,6 +31,7 @@ pub use super::rpc::transport::NodeName;
 pub use compat::*;
 pub use dial::TcpTransport;
 pub use listen::{RpcServer, RpcServerError};
+pub(crate) use sources::SourceAddresses;
 pub use tls::{Tls, TlsFiles, check_files, check_readable};
 
 /// Longest time for the TLS handshake of a connection, on either side.

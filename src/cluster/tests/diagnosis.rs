@@ -125,7 +125,9 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     // The leader cannot open connections to it, and is reached from there.
     wires.set_cut(1, 2, true);
     until("it says so", || {
-        says(&three[1]) == "the leader, instance 1, is reachable but sends no heartbeats"
+        says(&three[1])
+            == "the leader, instance 1, is reachable, but its heartbeats do not arrive; check that \
+                host-2:7000 leads here (a stale DNS answer, a firewall)"
     })
     .await;
     assert_eq!(three[1].no_quorum_reason(), None, "it may do what it is asked");

@@ -25,6 +25,7 @@ macro_rules! row_tests {
 mod joins;
 mod long;
 mod monitored;
+mod names;
 mod rig;
 mod room;
 mod rows;
