@@ -107,15 +107,14 @@ pub(super) fn transfer_target_stalls_in_a_star() -> Row {
     Row { instances: 5, begin, ..DEFAULT }
 }
 
-/// The leader's own stall makes it try a transfer. The target's disk recovers just in time for a
-/// campaign, which the target cannot win.
+/// The leader's own stall may make it try a transfer, to a target that cannot win an election.
 pub(super) fn all_disks_stall_in_a_star() -> Row {
-    Row { instances: 5, begin: |rig| stall_star(rig, STALL), ..DEFAULT }
+    Row { instances: 5, begin: |rig| stall_star(rig, 0), ..DEFAULT }
 }
 
-/// The target has given the transfer up when its disk recovers, so nobody campaigns.
-pub(super) fn all_disks_stall_longer_in_a_star() -> Row {
-    Row { instances: 5, begin: |rig| stall_star(rig, 2 * STALL), ..DEFAULT }
+/// The followers' disks stall just before the leader notices its own stall, so they look healthy.
+pub(super) fn all_disks_stall_in_turn_in_a_star() -> Row {
+    Row { instances: 5, begin: |rig| stall_star(rig, 800), ..DEFAULT }
 }
 
 /// The leader has lost its quorum. Its trickle of entries must not keep the lagging follower from
@@ -203,10 +202,13 @@ fn form_star(rig: &Rig, centre: u8) {
     }
 }
 
-fn stall_star(rig: &mut Rig, time: Duration) {
+/// Stalls the leader's disk, and after a delay all other disks too.
+fn stall_star(rig: &mut Rig, delay_ms: u64) {
     form_star(rig, rig.leader);
-    rig.slow_down(&rig.fleet.ids(), FOR_EVER);
-    thread::sleep(time);
+    rig.slow_down(&[rig.leader], FOR_EVER);
+    pause(delay_ms);
+    rig.slow_down(&rig.followers, FOR_EVER);
+    thread::sleep(STALL);
     rig.slow_down(&rig.fleet.ids(), Duration::ZERO);
     // No cluster can serve without a disk.
     rig.measure_from_now();
