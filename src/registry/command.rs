@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BoundKeys, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed, JoinPolicy,
-    LinkSignal, OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder, Rules,
-    SecretHash, Serial, SignIn,
+    BoundKeys, ChainOperation, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed,
+    JoinPolicy, LinkSignal, OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder,
+    Rules, SecretHash, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -207,6 +207,11 @@ pub enum Command {
     /// A full instance has turned away the CONNECT of the member with this secret.
     #[serde(with = "crate::base::codec::Only::<9>")]
     TurnedAway(Box<SecretHash>),
+    /// An operator changes a chain's join policy, or removes one or all of its clients, if the
+    /// operation's condition holds. From rules version 12 on, instances propose this in place of
+    /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
+    #[serde(with = "crate::base::codec::Only::<12>")]
+    Operate(Box<ChainOperation>),
     /// Increments a counter of the test-only rules version 13.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<13>")]
@@ -276,6 +281,11 @@ impl Command {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
             return Rules(13);
+        }
+        if matches!(self, Self::Operate(_))
+            || matches!(self, Self::SignInChecked(it) if it.relies_on_shared_token)
+        {
+            return Rules::V12;
         }
         let has_grace = |keys: BoundKeys| keys.grace_ms > 0;
         if matches!(self, Self::SignInWithKeys(it) if has_grace(it.keys))
@@ -365,6 +375,7 @@ impl Command {
             | Self::DropChain(_)
             | Self::DropTerms { .. }
             | Self::Expel(_)
+            | Self::Operate(_)
             | Self::Order(_)
             | Self::SetAbandonedRetention(_)
             | Self::Found { .. }

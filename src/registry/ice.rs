@@ -89,6 +89,8 @@ pub struct ApplyOutcome {
     /// The id and the result of each [`super::RoomOrder`]. A success holds the new version if the
     /// order wrote the state, and 0 otherwise.
     pub order_results: Vec<(u64, Result<u64, RoomError>)>,
+    /// The id of each [`super::ChainOperation`], and the verdict on it.
+    pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,
     pub(crate) room_changes: Vec<RoomChange>,
     /// The contents of the certificate for each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,

@@ -70,6 +70,7 @@ mod identity;
 mod index;
 mod invariant;
 mod members;
+mod operation;
 mod order;
 mod policy;
 pub(crate) mod query;
@@ -103,6 +104,10 @@ pub(crate) use identity::{AddressedSignal, Certification, KeyBinding};
 pub use identity::{IdentifiedSignIn, IssuerSeed};
 pub use invariant::Violation;
 pub use members::MemberChange;
+pub use operation::{
+    ChainOperation, OperationAction, OperationOutcome, OperationRefusal, OperationVerdict,
+    PolicyFields,
+};
 pub use order::{BanTarget, OrderAction, RoomOrder};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
@@ -159,6 +164,7 @@ pub struct Registry {
     certifications: Vec<Certification>,
     feed: feed::FeedDraft,
     order_results: Vec<(u64, Result<u64, RoomError>)>,
+    operation_verdicts: Vec<(u64, OperationVerdict)>,
 }
 
 /// Two registries are equal if their images are equal. The other fields are derived from the image,
@@ -249,6 +255,7 @@ impl Registry {
             member_changes: std::mem::take(&mut self.member_changes),
             feed: std::mem::take(&mut self.feed).events,
             order_results: std::mem::take(&mut self.order_results),
+            operation_verdicts: std::mem::take(&mut self.operation_verdicts),
             room_changes: std::mem::take(&mut self.room_changes),
             certifications: std::mem::take(&mut self.certifications),
         }
@@ -375,7 +382,7 @@ impl Registry {
             Command::ReportPath(report) => self.report_path(*report),
             Command::SetIssuer(seed) => drop(self.image.meta.issuer.get_or_insert(*seed)),
             Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys), None),
-            Command::SignInChecked(it) => self.sign_in(&it.request, it.keys, Some(it)),
+            Command::SignInChecked(it) => self.sign_in_checked(it),
             Command::Order(order) => {
                 let result = self.execute_order(order);
                 self.order_results.push((order.id, result));
@@ -387,6 +394,7 @@ impl Registry {
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),
+            Command::Operate(operation) => self.execute_operation(operation),
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => self.mark(),
         }

@@ -98,7 +98,7 @@ impl Rules {
     pub const V10: Self = Self(10);
     /// Keeps a silent member for the grace that it has asked for.
     pub const V11: Self = Self(11);
-    /// Decides changes to join policies and the removal of chains in the log.
+    /// Checks the condition of an operator's change in the log, instead of on a replica.
     pub const V12: Self = Self(12);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);

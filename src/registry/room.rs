@@ -233,12 +233,16 @@ pub struct CheckedSignIn {
     /// The grants of the token, if it is valid.
     #[serde(with = "codec::Since::<8>")]
     pub grants: Grants,
+    /// Whether the access token is missing rather than invalid, and the CONNECT has a shared token.
+    /// If that is the token of the chain's join policy, no access token is needed.
+    #[serde(with = "codec::Since::<12>")]
+    pub relies_on_shared_token: bool,
 }
 
 impl CheckedSignIn {
     /// Creates a checked CONNECT without grants.
     pub fn new(request: SignIn, keys: Option<BoundKeys>, access: TokenAccess) -> Self {
-        Self { request, keys, access, grants: Grants::default() }
+        Self { request, keys, access, grants: Grants::default(), relies_on_shared_token: false }
     }
 }
 

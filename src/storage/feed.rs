@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::{
     base::{ids::HistoryId, mutex},
-    registry::{ApplyOutcome, ChainScope, FeedEvent, Image, Registry, RoomError},
+    registry::{ApplyOutcome, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
 };
 
 /// At 1,000 joins a second, these keep 30 s of eight events a join, with the longest texts.
@@ -23,7 +23,7 @@ const HEAP_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// The events that a reader looks at, and the members that it lists, while it holds a lock.
 const STEP_MAX: usize = 512;
 
-/// The results of orders that are kept. Each is fetched as soon as its entry is applied.
+/// How many results of one kind are kept. Each is fetched as soon as its entry is applied.
 const RESULTS_MAX: usize = 4096;
 
 /// A log entry, and an event's ordinal in it from 1 on. Ordinal 0 lies before the entry.
@@ -118,7 +118,29 @@ struct FeedRing {
     head: FeedPosition,
     /// One for each scope that has a reader, so that an event wakes only those whom it concerns.
     bells: BTreeMap<ChainScope, watch::Sender<()>>,
-    results: VecDeque<(u64, Result<u64, RoomError>)>,
+    order_results: RecentResults<Result<u64, RoomError>>,
+    operation_verdicts: RecentResults<OperationVerdict>,
+}
+
+/// The latest results of commands that have no session, each with the id of its command.
+#[derive(Debug)]
+struct RecentResults<T>(VecDeque<(u64, T)>);
+
+impl<T> Default for RecentResults<T> {
+    fn default() -> Self {
+        Self(VecDeque::new())
+    }
+}
+
+impl<T: Clone> RecentResults<T> {
+    fn take_from(&mut self, results: &mut Vec<(u64, T)>) {
+        self.0.extend(results.drain(..));
+        self.0.drain(..self.0.len().saturating_sub(RESULTS_MAX));
+    }
+
+    fn get(&self, id: u64) -> Option<T> {
+        self.0.iter().rfind(|(of, _)| *of == id).map(|(_, result)| result.clone())
+    }
 }
 
 /// The ring of one instance; clones share it.
@@ -162,12 +184,16 @@ impl Feed {
             ring.events.push_back(((entry, ordinal), event));
         }
         ring.head = (entry + 1, 0);
-        ring.results.extend(outcome.order_results.drain(..));
-        ring.results.drain(..ring.results.len().saturating_sub(RESULTS_MAX));
+        ring.order_results.take_from(&mut outcome.order_results);
+        ring.operation_verdicts.take_from(&mut outcome.operation_verdicts);
     }
 
     pub(super) fn order_result(&self, id: u64) -> Option<Result<u64, RoomError>> {
-        mutex::lock(&self.0).results.iter().rfind(|(of, _)| *of == id).map(|(_, result)| *result)
+        mutex::lock(&self.0).order_results.get(id)
+    }
+
+    pub(super) fn operation_verdict(&self, id: u64) -> Option<OperationVerdict> {
+        mutex::lock(&self.0).operation_verdicts.get(id)
     }
 
     /// `registry` must be as of the last entry that was appended.

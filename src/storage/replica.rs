@@ -20,7 +20,9 @@ use super::{
 use crate::registry::Command;
 use crate::{
     base::{clock, ids::Timestamp, limits::HISTORY_EVENTS, mutex},
-    registry::{ChainScope, EventLog, Image, Registry, RegistryAndLog, RoomError},
+    registry::{
+        ChainScope, EventLog, Image, OperationVerdict, Registry, RegistryAndLog, RoomError,
+    },
     storage::raft_types::SnapshotMeta,
 };
 
@@ -104,6 +106,11 @@ impl RegistryView {
     /// Returns the result of a back end's order that was applied here lately.
     pub(crate) fn order_result(&self, id: u64) -> Option<Result<u64, RoomError>> {
         self.feed.order_result(id)
+    }
+
+    /// Returns the verdict on an operator's operation that was applied here recently.
+    pub(crate) fn operation_verdict(&self, id: u64) -> Option<OperationVerdict> {
+        self.feed.operation_verdict(id)
     }
 
     /// Returns the digest of the registry, and the entry that it is as of.

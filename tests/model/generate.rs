@@ -16,8 +16,9 @@ use emnetchain::{
         SessionId, Socket, Source, TailAddr,
     },
     registry::{
-        BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal, Message, News,
-        PathReport, Policy, Profile, Rules, SecretHash, Serial, SignIn, Terms, Then,
+        BoundKeys, ChainOperation, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal,
+        Message, News, OperationAction, PathReport, Policy, PolicyFields, Profile, Rules,
+        SecretHash, Serial, SignIn, Terms, Then,
     },
 };
 
@@ -252,6 +253,7 @@ pub(crate) struct Generator {
     raise_at: Option<u64>,
     is_raised: bool,
     has_graces: bool,
+    has_operations: bool,
     /// Whether the sequence uses the older of its possible rules versions: 4 with `ice`, or 7 with
     /// `keys`.
     is_frozen: bool,
@@ -282,6 +284,7 @@ impl Generator {
             raise_at,
             is_raised: false,
             has_graces: false,
+            has_operations: false,
             is_frozen: seed % 3 == 2,
             pending: Vec::new(),
             random,
@@ -343,12 +346,14 @@ impl Generator {
                 0 => Rules::V8,
                 1 => Rules::V9,
                 2 => Rules::V10,
-                _ => Rules::V11,
+                3 => Rules::V11,
+                _ => Rules::V12,
             };
             let with_keys = if self.is_frozen { Rules::V7 } else { latest };
             let newest = if self.weights.keys { with_keys } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
             self.has_graces = rules >= Rules::V11;
+            self.has_operations = rules >= Rules::V12;
             self.pending.push(Command::Raise { rules });
         }
         if let Some(command) = self.pending.pop() {
@@ -369,6 +374,10 @@ impl Generator {
             if self.is_raised && self.weights.ice { self.add_ice(command) } else { command };
         let command =
             if self.is_raised && self.weights.keys { self.add_keys(command) } else { command };
+        while self.has_operations && self.extra.percent(40) {
+            let operation = self.operation();
+            self.pending.push(Command::Operate(Box::new(operation)));
+        }
         let late = wait_ms == 0 && self.random.percent(4);
         let behind_ms = if late { 1 + self.random.under(20_000) } else { 0 };
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
@@ -551,6 +560,23 @@ impl Generator {
             seq,
             profile: Profile { key: key.to_owned(), ..Profile::default() },
         }))
+    }
+
+    /// Returns an operation of rules version 12, whose condition may or may not hold.
+    fn operation(&mut self) -> ChainOperation {
+        let (extra, mut fields) = (&mut self.extra, PolicyFields::default());
+        fields.token = extra.pick(&[None, None, Some(None), Some(Some(TOKEN))]);
+        fields.connected_max = extra.pick(&[None, None, Some(None), Some(Some(2))]);
+        let mut flag = || extra.pick(&[None, None, Some(false), Some(true)]);
+        (fields.takes_legacy, fields.requires_encryption, fields.is_strict) =
+            (flag(), flag(), flag());
+        let (chain, action) = match extra.under(20) {
+            0 => (extra.pick(&["", "blue"]), OperationAction::DropClients),
+            1..5 => ("blue", OperationAction::DeletePolicy),
+            5..11 => ("blue", OperationAction::CreatePolicy(fields)),
+            _ => ("blue", OperationAction::ChangePolicy(fields)),
+        };
+        ChainOperation::new(ChainName(chain.into()), extra.next(), action)
     }
 
     /// Sets or drops the join policy of the chain "blue". The default chain never has a policy.

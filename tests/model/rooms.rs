@@ -1,6 +1,6 @@
-//! A model of rooms: a second implementation of rules 33 to 38 and 40, for one chain. It takes the
-//! member list from the registry, because the main model checks that list. It predicts everything
-//! else: refusals, removals, bans, closing and the room's state.
+//! A model of rooms: a second implementation of rules 33 to 38, 40 and 42, for one chain. It takes
+//! the member list from the registry, because the main model checks that list. It predicts
+//! everything else: refusals, removals, bans, closing and the room's state.
 
 #![allow(
     clippy::unwrap_used,
@@ -17,8 +17,9 @@ use emnetchain::{
         Timestamp,
     },
     registry::{
-        ApplyOutcome, BanTarget, CheckedSignIn, Command, Effect, Expulsion, Grants, IceEffect,
-        Message, Notification, OrderAction, Policy, Profile, Proposal, Refusal, Registry,
+        ApplyOutcome, BanTarget, ChainOperation, CheckedSignIn, Command, Effect, Expulsion, Grants,
+        IceEffect, Message, Notification, OperationAction, OperationOutcome, OperationRefusal,
+        OperationVerdict, OrderAction, Policy, PolicyFields, Profile, Proposal, Refusal, Registry,
         RoomAction, RoomCommand, RoomError, RoomNotice, RoomOrder, Rules, SecretHash, Serial,
         SignIn, StateBytes, TokenAccess,
     },
@@ -27,6 +28,9 @@ use emnetchain::{
 use crate::{chance::TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
+
+/// Every client presents this shared token, whether or not the chain has it.
+const SHARED_TOKEN: SecretHash = SecretHash([99; 32]);
 
 #[derive(Clone, Debug)]
 struct Client {
@@ -63,6 +67,7 @@ struct World {
     replaced: Vec<(Option<u8>, u64)>,
     /// Whether the back end has closed the room, so that a host cannot open it.
     is_held: bool,
+    has_shared_token: bool,
     mirror: Mirror,
     state: (u64, Vec<u8>),
     highest_version: u64,
@@ -81,6 +86,10 @@ impl World {
 
     fn is_v8(&self) -> bool {
         self.registry.rules() >= Rules::V8
+    }
+
+    fn is_v12(&self) -> bool {
+        self.registry.rules() >= Rules::V12
     }
 
     fn is_v10(&self) -> bool {
@@ -163,6 +172,41 @@ impl World {
         }
     }
 
+    fn operate(&mut self, chain: &str, action: OperationAction) -> OperationVerdict {
+        let operation = ChainOperation::new(ChainName(chain.into()), 0, action);
+        self.apply(Command::Operate(Box::new(operation))).operation_verdicts.remove(0).1
+    }
+
+    /// Removes a client. The removal is refused in another chain, and when it is repeated; the ban
+    /// of a refused removal must not take effect (rule 42).
+    fn remove_as_operator(&mut self, random: &mut TestRng) {
+        let secret = 1 + random.under(6) as u8;
+        let Some(Client { id, user, .. }) = self.clients.get(&secret).cloned() else { return };
+        let removal =
+            |ban_ms| OperationAction::RemoveMember(Expulsion::new(id, String::new(), ban_ms));
+        let ban_ms = random.pick(&[0, 5_000, 60_000]);
+        assert_eq!(self.operate("other", removal(90_000)), Err(OperationRefusal::NoSuchMember));
+        let name = user.map(|user| user.to_string().into());
+        let outcome = OperationOutcome::MemberRemoved { member: Serial(id), user: name, ban_ms };
+        assert_eq!(self.operate("", removal(ban_ms)), Ok(outcome));
+        assert_eq!(self.operate("", removal(90_000)), Err(OperationRefusal::NoSuchMember));
+        let is_hit = |of: &u8, it: &mut Client| *of == secret || user.is_some() && it.user == user;
+        let removed = Vec::from_iter(self.clients.extract_if(.., is_hit));
+        self.keep_out(&removed, ban_ms, false);
+    }
+
+    /// Gives the chain a join policy with [`SHARED_TOKEN`], or deletes that policy.
+    fn toggle_shared_token(&mut self) {
+        let mut fields = PolicyFields::default();
+        fields.token = Some(Some(SHARED_TOKEN));
+        let action = match self.has_shared_token {
+            true => OperationAction::DeletePolicy,
+            false => OperationAction::CreatePolicy(fields),
+        };
+        self.operate("", action).unwrap();
+        self.has_shared_token ^= true;
+    }
+
     /// Returns the ids and ranks of the members.
     fn members(&self) -> Vec<(u64, u64)> {
         let members = self.registry.chain_members(&ChainName::default(), Serial(0));
@@ -211,7 +255,7 @@ impl World {
             session,
             source: Source::of([10, 0, 0, secret].into()),
             chain: ChainName::default(),
-            token: None,
+            token: Some(SHARED_TOKEN),
             needs_terms: false,
             head: HeadAddr(socket(1)),
             tail: TailAddr(socket(2)),
@@ -228,7 +272,10 @@ impl World {
         let request = self.request(secret, random);
         let session = request.session;
         let (kind, size) = (random.under(6) as u8, 2 + random.under(6));
-        let (user, is_invalid) = ((kind < 3).then_some(kind), kind == 3);
+        // An access token is required, and the client has only the shared token (rule 33).
+        let is_missing = kind == 4 && self.is_v12();
+        let (user, is_invalid) =
+            ((kind < 3).then_some(kind), kind == 3 || is_missing && !self.has_shared_token);
         let grants =
             Grants::new(random.pick(&[None, None, Some(true), Some(false)]), random.percent(25));
         let grants = if self.is_v8() && user.is_some() { grants } else { Grants::default() };
@@ -236,10 +283,11 @@ impl World {
         let expected = self.expected_refusal(secret, (user, grants), is_invalid, size).to_owned();
         let granted =
             user.map(|it| TokenAccess::Granted { user: it.to_string().into(), size: Some(size) });
-        let outcome = self.apply(match granted.or(is_invalid.then_some(TokenAccess::ResumeOnly)) {
+        let lacking = (is_invalid || is_missing).then_some(TokenAccess::ResumeOnly);
+        let outcome = self.apply(match granted.or(lacking) {
             Some(access) => {
                 let mut checked = CheckedSignIn::new(request, None, access);
-                checked.grants = grants;
+                (checked.grants, checked.relies_on_shared_token) = (grants, is_missing);
                 Command::SignInChecked(Box::new(checked))
             }
             None => Command::SignIn(Box::new(request)),
@@ -496,6 +544,10 @@ pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
             world.pass(random.pick(&[RETENTION_MS - 5_000, RETENTION_MS]));
         } else if world.is_v8() && random.percent(10) {
             world.order(&mut random);
+        } else if world.is_v12() && random.percent(8) {
+            world.remove_as_operator(&mut random);
+        } else if world.is_v12() && random.percent(5) {
+            world.toggle_shared_token();
         } else {
             world.step(&mut random);
         }

@@ -80,6 +80,7 @@ impl Run {
             }
         }
         equal("the model's signals", &outcome.ice_effects, &expected.ice_effects)?;
+        equal("the model's verdicts", &outcome.operation_verdicts, &expected.verdicts)?;
         equal("the model's deadline", &self.registry.next_deadline(), &self.model.next_deadline())?;
         let is_refused = matches!(
             outcome.ice_effects[..],

@@ -1,31 +1,45 @@
 //! `POST /api/v1/chain/*`: creates, changes and deletes join policies, and removes one or all
 //! clients of a chain. Access rules and error statuses are those of [`super::admin`].
+//!
+//! A handler checks only the form of its request. Everything that depends on the chain's state is
+//! decided by the registry when it applies the operation, and the response reports that verdict.
 
 use axum::{extract::State, http::StatusCode, response::Response};
 
 use super::{
     HttpSources,
     admin::{command_failure, with_change_errors},
-    chains::quoted,
+    chains::{ApiError, quoted},
     json::{JsonBody, done, error_response},
+    room::unavailable,
     route::ApiRoute,
 };
 use crate::{
     base::{
         ids::{ChainName, MemberId},
         limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
+        runtime,
     },
+    cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
-    registry::{Command, Expulsion, JoinPolicy, RegistryAndLog, Rules, Serial},
+    registry::{
+        ChainOperation, Command, Expulsion, JoinPolicy, OperationAction, OperationOutcome,
+        OperationRefusal, OperationVerdict, PolicyFields, Registry, Rules,
+    },
     server::hash_of,
 };
 
 pub(super) fn routes() -> Vec<ApiRoute> {
     let routes = [
         ApiRoute::action("/api/v1/chain/create", "createJoinPolicy", create)
-            .summary("Create a chain's join policy"),
+            .summary("Create a chain's join policy")
+            .description("The chain must have no join policy when the change takes effect."),
         ApiRoute::action("/api/v1/chain/change", "changeJoinPolicy", change)
-            .summary("Change a chain's join policy"),
+            .summary("Change a chain's join policy")
+            .description(
+                "Omitted fields keep the values that they have when the change takes effect. The \
+                 response describes the resulting policy.",
+            ),
         ApiRoute::action("/api/v1/chain/delete", "deleteJoinPolicy", delete)
             .summary("Delete a chain's join policy")
             .description(
@@ -37,7 +51,10 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             .description("Its join policy stays, and its state is deleted. Needs server 0.4.0."),
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
             .summary("Remove a member from a chain")
-            .description("Every node of the chain is notified. Needs server 0.4.0."),
+            .description(
+                "Every node of the chain is notified. If the member was already removed, the \
+                 response is 409, and the ban does not take effect. Needs server 0.4.0.",
+            ),
     ];
     routes.map(with_change_errors).into()
 }
@@ -46,112 +63,123 @@ async fn create(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
-    set_policy(&sources, body, true).await
+    operate(&sources, &body.name, |chain| body.fields(chain).map(OperationAction::CreatePolicy))
+        .await
 }
 
 async fn change(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
-    set_policy(&sources, body, false).await
+    operate(&sources, &body.name, |chain| body.fields(chain).map(OperationAction::ChangePolicy))
+        .await
 }
 
 async fn delete(
     State(sources): State<HttpSources>,
     JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    let Some(chain) = ChainName::parse(&name) else { return JoinPolicyError::Name.response() };
-    let Some(policy) = sources.read(|look| look.registry.terms_of(&chain).cloned()) else {
-        return JoinPolicyError::NotMade(quoted(&chain)).response();
-    };
-    let (name, operand) = (quoted(&chain), chain.shown());
-    let mut done = format!(
-        "deleted the join policy of chain {name}; its clients stay in it (`EMNetChain chain drop \
-         {operand}` removes them)"
-    );
-    if policy.token.is_some() {
-        done += "; WARNING: the chain is public now: anyone can join it without the token, unless \
-                 the instances run with --chains listed";
-    }
-    submit(&sources, Command::DropTerms { chain }, done).await
+    operate(&sources, &name, |_| Ok(OperationAction::DeletePolicy)).await
 }
 
 async fn drop_clients(
     State(sources): State<HttpSources>,
     JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    let Some(chain) = ChainName::parse(&name) else { return JoinPolicyError::Name.response() };
-    match sources.read(|look| describe_drop(look, &chain)) {
-        Ok(done) => submit(&sources, Command::DropChain(chain), done).await,
-        Err(error) => error.response(),
-    }
+    operate(&sources, &name, |_| Ok(OperationAction::DropClients)).await
 }
 
 async fn remove_member(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<RemovalRequest>,
 ) -> Response {
-    match sources.read(|look| body.resolve(look)) {
-        Ok((order, done)) => submit(&sources, Command::Expel(Box::new(order)), done).await,
-        Err(error) => error.response(),
-    }
+    operate(&sources, &body.name, |chain| body.order(chain).map(OperationAction::RemoveMember))
+        .await
 }
 
-impl RemovalRequest {
-    /// Validates the request, and returns its order with the success message.
-    fn resolve(self, look: RegistryAndLog<'_>) -> Result<(Expulsion, String), JoinPolicyError> {
-        if look.registry.rules() < Rules::V7 {
-            return Err(JoinPolicyError::OldRules("removing a member", Rules::V7.0));
-        }
-        let chain = ChainName::parse(&self.name).ok_or(JoinPolicyError::Name)?;
-        let is_there = |id: &MemberId| {
-            look.registry.account_of(Serial(id.0)).is_some_and(|account| account.chain == chain)
+/// Has the registry decide the action that `parse` returns for the chain `name`, and responds with
+/// the verdict.
+async fn operate(
+    sources: &HttpSources,
+    name: &str,
+    parse: impl FnOnce(&ChainName) -> Result<OperationAction, JoinPolicyError>,
+) -> Response {
+    let outcome = async {
+        let chain = ChainName::parse(name).ok_or(JoinPolicyError::Name)?;
+        let action = parse(&chain)?;
+        let outcome = match sources.verdict_on(&chain, &action).await {
+            Ok(Ok(outcome)) => Ok(describe_outcome(&chain, outcome)),
+            Ok(Err(refusal)) => Err(JoinPolicyError::of(&chain, &action, refusal).into()),
+            Err(failure) => Err(failure),
         };
-        let member = self.member.parse().ok().filter(is_there);
-        let member = member.ok_or_else(|| JoinPolicyError::NoMember(quoted(&chain)))?;
-        let order = Expulsion::new(member.0, self.reason, self.ban_seconds.saturating_mul(1000));
-        if !order.is_within_limits() {
-            return Err(JoinPolicyError::Removal);
+        tracing::info!(chain = chain.shown(), ?outcome, "chain change requested");
+        outcome
+    };
+    outcome.await.map_or_else(|(status, why)| error_response(status, why), done)
+}
+
+impl HttpSources {
+    /// Replicates an operation, and returns the registry's verdict on it.
+    async fn verdict_on(
+        &self,
+        chain: &ChainName,
+        action: &OperationAction,
+    ) -> Result<OperationVerdict, ApiError> {
+        let upgraded = || self.replica.as_ref().filter(|it| it.read(Registry::rules) >= Rules::V12);
+        if upgraded().is_none() {
+            self.catch_up().await?;
         }
-        let who = match look.registry.user_of(Serial(member.0)) {
-            Some(user) => format!("its user {user:?}"),
-            None => "its secret (it has no user, so a new secret evades this)".to_owned(),
-        };
-        let (name, seconds) = (quoted(&chain), self.ban_seconds);
-        Ok((
-            order,
-            format!("removed {member} from chain {name}; {who} may not return for {seconds} s"),
-        ))
+        // Catching up may have brought the upgrade.
+        let Some(replica) = upgraded() else { return self.decide_on_replica(chain, action).await };
+        let id = runtime::random().map_err(unavailable)? as u64;
+        let operation = ChainOperation::new(chain.clone(), id, action.clone());
+        self.replicate(Command::Operate(Box::new(operation))).await?;
+        replica.operation_verdict(id).ok_or_else(|| {
+            let why = "this instance had fallen too far behind to see the result";
+            command_failure(&ChangeError::Unknown(why.to_owned()))
+        })
+    }
+
+    /// Decides an operation on the replica, which must have caught up, and replicates the resulting
+    /// command. Rules before version 12 allow nothing better. A concurrent change can still reach
+    /// the log between the decision and the command.
+    async fn decide_on_replica(
+        &self,
+        chain: &ChainName,
+        action: &OperationAction,
+    ) -> Result<OperationVerdict, ApiError> {
+        let decision = self.read(|look| {
+            check_rules(action, look.registry.rules()).map(|()| look.registry.decide(chain, action))
+        });
+        match decision? {
+            Ok((command, outcome)) => self.replicate(command).await.map(|()| Ok(outcome)),
+            Err(refusal) => Ok(Err(refusal)),
+        }
+    }
+
+    async fn replicate(&self, command: Command) -> Result<(), ApiError> {
+        self.backend.order(command).await.map_err(|error| command_failure(&error))
     }
 }
 
-/// Returns the success message for dropping a chain, or why it cannot be dropped.
-fn describe_drop(look: RegistryAndLog<'_>, chain: &ChainName) -> Result<String, JoinPolicyError> {
-    if look.registry.rules() < Rules::V3 {
-        return Err(JoinPolicyError::OldRules("dropping a chain", Rules::V3.0));
-    }
-    let (name, has_policy) = (quoted(chain), look.registry.terms_of(chain).is_some());
-    let clients = match look.registry.clients_of(chain) {
-        0 if look.registry.room(chain).is_some() => "any state and closing".to_owned(),
-        0 => return Err(JoinPolicyError::Empty(name)),
-        1 => "1 client".to_owned(),
-        count => format!("{count} clients"),
+/// Checks that the rules in force have every feature that an action uses.
+fn check_rules(action: &OperationAction, in_force: Rules) -> Result<(), JoinPolicyError> {
+    let require = |feature, rules: Rules| {
+        if in_force < rules { Err(JoinPolicyError::OldRules(feature, rules.0)) } else { Ok(()) }
     };
-    let then = if has_policy {
-        "its join policy is unchanged"
-    } else {
-        "it has no join policy, so clients can join again"
-    };
-    Ok(format!("removed {clients} from chain {name}; {then}"))
-}
-
-async fn set_policy(sources: &HttpSources, body: JoinPolicyRequest, is_new: bool) -> Response {
-    match sources.read(|look| body.resolve(look, is_new)) {
-        Ok(policy) => {
-            let done = describe(&policy);
-            submit(sources, Command::SetTerms(Box::new(policy)), done).await
+    match action {
+        OperationAction::CreatePolicy(fields) | OperationAction::ChangePolicy(fields) => {
+            if fields.requires_encryption == Some(true) {
+                require("requiring encryption", Rules::V4)?;
+            }
+            if fields.is_strict == Some(true) {
+                require("a strict chain", Rules::V7)?;
+            }
+            Ok(())
         }
-        Err(error) => error.response(),
+        OperationAction::DeletePolicy => Ok(()),
+        OperationAction::DropClients => require("dropping a chain", Rules::V3),
+        OperationAction::RemoveMember(_) => require("removing a member", Rules::V7),
     }
 }
 
@@ -194,75 +222,56 @@ enum JoinPolicyError {
 }
 
 impl JoinPolicyError {
-    fn response(&self) -> Response {
-        error_response(StatusCode::CONFLICT, self)
+    fn of(chain: &ChainName, action: &OperationAction, refusal: OperationRefusal) -> Self {
+        let name = quoted(chain);
+        match refusal {
+            OperationRefusal::PolicyExists => Self::Known(name),
+            OperationRefusal::NoPolicy if *action == OperationAction::DeletePolicy => {
+                Self::NotMade(name)
+            }
+            OperationRefusal::NoPolicy => Self::Unknown(name),
+            OperationRefusal::TooManyPolicies => Self::Full,
+            OperationRefusal::LegacyWithEncryption => Self::LegacyWithEncryption,
+            OperationRefusal::LegacyWithStrict => Self::LegacyWithStrict,
+            OperationRefusal::EmptyChain => Self::Empty(name),
+            OperationRefusal::NoSuchMember => Self::NoMember(name),
+        }
     }
 }
 
-/// Replicates `command`, and responds with the message `then` once it is applied.
-async fn submit(sources: &HttpSources, command: Command, then: String) -> Response {
-    let outcome = sources.backend.order(command).await;
-    tracing::info!(done = then, ?outcome, "chain change requested");
-    match outcome.map_err(|error| command_failure(&error)) {
-        Ok(()) => done(then),
-        Err((status, why)) => error_response(status, why),
+impl From<JoinPolicyError> for ApiError {
+    fn from(error: JoinPolicyError) -> Self {
+        (StatusCode::CONFLICT, error.to_string())
+    }
+}
+
+impl RemovalRequest {
+    /// Validates the request, and returns its order.
+    fn order(&self, chain: &ChainName) -> Result<Expulsion, JoinPolicyError> {
+        let member: MemberId =
+            self.member.parse().map_err(|_| JoinPolicyError::NoMember(quoted(chain)))?;
+        let ban_ms = self.ban_seconds.saturating_mul(1000);
+        let order = Expulsion::new(member.0, self.reason.clone(), ban_ms);
+        order.is_within_limits().then_some(order).ok_or(JoinPolicyError::Removal)
     }
 }
 
 impl JoinPolicyRequest {
-    /// Validates the request, and merges it with the current policy or the defaults.
-    fn resolve(
-        self,
-        look: RegistryAndLog<'_>,
-        is_new: bool,
-    ) -> Result<JoinPolicy, JoinPolicyError> {
-        let chain = ChainName::parse(&self.name).ok_or(JoinPolicyError::Name)?;
-        let (known, name) = (look.registry.terms_of(&chain).cloned(), quoted(&chain));
-        let before = match (known, is_new) {
-            (Some(_), true) => return Err(JoinPolicyError::Known(name)),
-            (None, false) => return Err(JoinPolicyError::Unknown(name)),
-            (None, true) if look.registry.all_terms().count() >= TERMS_MAX => {
-                return Err(JoinPolicyError::Full);
-            }
-            (Some(before), false) => before,
-            (None, true) => {
-                let takes_legacy = self.token.as_deref().unwrap_or_default().is_empty();
-                JoinPolicy {
-                    chain: chain.clone(),
-                    token: None,
-                    connected_max: None,
-                    takes_legacy,
-                    requires_encryption: false,
-                    is_strict: false,
-                }
-            }
-        };
-        let token = match self.token {
-            None => before.token,
-            Some(token) if token.is_empty() => None,
-            Some(token) if is_token(&token) => Some(hash_of(&chain, &token)),
+    /// Validates the request, and returns the fields that it sets.
+    fn fields(&self, chain: &ChainName) -> Result<PolicyFields, JoinPolicyError> {
+        let token = match self.token.as_deref() {
+            None => None,
+            Some("") => Some(None),
+            Some(token) if is_token(token) => Some(Some(hash_of(chain, token))),
             Some(_) => return Err(JoinPolicyError::Token),
         };
-        let connected_max = match self.max {
-            None => before.connected_max,
-            Some(max) => Some(max).filter(|max| *max > 0),
-        };
-        let takes_legacy = self.legacy.unwrap_or(before.takes_legacy);
-        let requires_encryption = self.require_encryption.unwrap_or(before.requires_encryption);
-        if requires_encryption && self.legacy == Some(true) {
-            return Err(JoinPolicyError::LegacyWithEncryption);
-        }
-        if requires_encryption && look.registry.rules() < Rules::V4 {
-            return Err(JoinPolicyError::OldRules("requiring encryption", Rules::V4.0));
-        }
-        let is_strict = self.strict.unwrap_or(before.is_strict);
-        if is_strict && self.legacy == Some(true) {
-            return Err(JoinPolicyError::LegacyWithStrict);
-        }
-        if is_strict && look.registry.rules() < Rules::V7 {
-            return Err(JoinPolicyError::OldRules("a strict chain", Rules::V7.0));
-        }
-        Ok(JoinPolicy { chain, token, connected_max, takes_legacy, requires_encryption, is_strict })
+        Ok(PolicyFields {
+            token,
+            connected_max: self.max.map(|max| Some(max).filter(|max| *max > 0)),
+            takes_legacy: self.legacy,
+            requires_encryption: self.require_encryption,
+            is_strict: self.strict,
+        })
     }
 }
 
@@ -273,7 +282,48 @@ fn is_token(text: &str) -> bool {
     TOKEN_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
 }
 
-fn describe(policy: &JoinPolicy) -> String {
+/// Returns the message of a successful operation.
+fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
+    let name = quoted(chain);
+    match outcome {
+        OperationOutcome::PolicySet(policy) => describe_policy(&policy),
+        OperationOutcome::PolicyDeleted(policy) => {
+            let mut done = format!(
+                "deleted the join policy of chain {name}; its clients stay in it (`EMNetChain \
+                 chain drop {}` removes them)",
+                chain.shown()
+            );
+            if policy.token.is_some() {
+                done += "; WARNING: the chain is public now: anyone can join it without the \
+                         token, unless the instances run with --chains listed";
+            }
+            done
+        }
+        OperationOutcome::ClientsDropped { clients, has_policy } => {
+            let clients = match clients {
+                0 => "any state and closing".to_owned(),
+                1 => "1 client".to_owned(),
+                count => format!("{count} clients"),
+            };
+            let then = if has_policy {
+                "its join policy is unchanged"
+            } else {
+                "it has no join policy, so clients can join again"
+            };
+            format!("removed {clients} from chain {name}; {then}")
+        }
+        OperationOutcome::MemberRemoved { member, user, ban_ms } => {
+            let who = match user {
+                Some(user) => format!("its user {user:?}"),
+                None => "its secret (it has no user, so a new secret evades this)".to_owned(),
+            };
+            let (member, seconds) = (MemberId(member.0), ban_ms / 1000);
+            format!("removed {member} from chain {name}; {who} may not return for {seconds} s")
+        }
+    }
+}
+
+fn describe_policy(policy: &JoinPolicy) -> String {
     let with = if policy.token.is_some() { "only with the token" } else { "without a token" };
     let most = match policy.connected_max {
         Some(most) => format!("at most {most} at a time"),

@@ -305,12 +305,17 @@ impl RoomManager {
 
 impl HttpSources {
     /// Returns the replica, if this instance serves under these rules or later ones.
-    fn replica_at(&self, rules: Rules) -> Result<&RegistryView, ApiError> {
+    async fn replica_at(&self, rules: Rules) -> Result<&RegistryView, ApiError> {
         if let Some(why) = self.trouble() {
             return Err(unavailable(why));
         }
         let view = self.replica.as_ref().ok_or_else(|| unavailable("this server has no rooms"))?;
-        if view.read(Registry::rules) < rules {
+        let is_in_force = || view.read(Registry::rules) >= rules;
+        if !is_in_force() {
+            // The replica may only have missed the upgrade.
+            self.catch_up().await?;
+        }
+        if !is_in_force() {
             let why =
                 format!("this needs rules version {}; run `EMNetChain cluster upgrade`", rules.0);
             return Err((StatusCode::NOT_IMPLEMENTED, why));
@@ -318,10 +323,15 @@ impl HttpSources {
         Ok(view)
     }
 
-    /// Returns the replica once it has all that any instance has acknowledged or shown.
+    /// Waits until the replica has everything that any instance has acknowledged or shown.
+    pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
+        self.backend.order(Command::Tick).await.map_err(unavailable)
+    }
+
+    /// Returns the replica, after [`Self::catch_up`].
     pub(super) async fn caught_up(&self) -> Result<&RegistryView, ApiError> {
-        let view = self.replica_at(Rules::V5)?;
-        self.backend.order(Command::Tick).await.map_err(unavailable)?;
+        let view = self.replica_at(Rules::V5).await?;
+        self.catch_up().await?;
         Ok(view)
     }
 
@@ -331,7 +341,7 @@ impl HttpSources {
 
     async fn order(&self, chain: &ChainName, action: OrderAction) -> Result<u64, ApiError> {
         let (view, id) =
-            (self.replica_at(Rules::V8)?, runtime::random().map_err(unavailable)? as u64);
+            (self.replica_at(Rules::V8).await?, runtime::random().map_err(unavailable)? as u64);
         let command = Command::Order(Box::new(RoomOrder::new(chain.clone(), id, action)));
         self.backend.order(command).await.map_err(|error| command_failure(&error))?;
         // A snapshot may have taken the place of its entry.

@@ -27,6 +27,18 @@ impl CheckedSignIn {
 }
 
 impl Registry {
+    /// Handles a CONNECT whose access token the instance has checked.
+    pub(in crate::registry) fn sign_in_checked(&mut self, checked: &CheckedSignIn) {
+        let is_exempt = checked.relies_on_shared_token && self.has_shared_token(&checked.request);
+        self.sign_in(&checked.request, checked.keys, (!is_exempt).then_some(checked));
+    }
+
+    /// Returns whether the chain's join policy has a token, and the CONNECT presents that token.
+    pub(crate) fn has_shared_token(&self, request: &SignIn) -> bool {
+        request.token.is_some()
+            && self.terms_of(&request.chain).is_some_and(|policy| policy.token == request.token)
+    }
+
     /// Returns whether a secret may resume without a valid access token. Its client must exist, and
     /// must have a session or a live partner, or have been active within the retention.
     pub(crate) fn may_resume(&self, secret: &SecretHash) -> bool {

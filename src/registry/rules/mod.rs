@@ -21,6 +21,7 @@ mod identity;
 pub(super) mod join_policy;
 pub(super) mod late;
 pub(super) mod members;
+mod operation;
 mod order;
 pub(super) mod pending;
 pub(super) mod probe;

@@ -11,6 +11,7 @@
 //! `UPDATE_GOLDENFILES=1 cargo test registry` rewrites the expected outputs. Review the diff
 //! afterwards.
 
+mod operation;
 pub(crate) mod recovery;
 mod room;
 
@@ -200,7 +201,7 @@ impl Script {
 
     /// `sign-in NAME [on=SESSION] [chain=NAME] [token=TEXT] [listed=true] [from=IP] [secret=NAME]
     /// [seq=N] [key=TEXT] [head=SOCKET] [tail=SOCKET] [probes=yes] [ice=yes] [keys=NUMBER]
-    /// [user=NAME [size=N] | access=none]`: CONNECT by protocol 2; `seq` rises by itself.
+    /// [user=NAME [size=N] | access=none|shared]`: CONNECT by protocol 2; `seq` rises by itself.
     fn sign_in(&mut self, args: &mut ArgumentConsumer<'_>) -> Result<Applied, Box<dyn Error>> {
         let name = args.next_pos().ok_or("whose?")?;
         let session = self.session(args, name);
@@ -240,13 +241,14 @@ impl Script {
                 let request = IdentifiedSignIn::new(request, keys.with_grace_ms(seconds * 1000));
                 Command::SignInWithKeys(Box::new(request))
             }
-            (None, Some(access)) => {
+            (None, Some((access, relies_on_shared_token))) => {
                 let grants = room::grants(args)?;
                 Command::SignInChecked(Box::new(CheckedSignIn {
                     request,
                     keys: None,
                     access,
                     grants,
+                    relies_on_shared_token,
                 }))
             }
             (None, None) => Command::SignIn(Box::new(request)),
@@ -490,6 +492,7 @@ impl goldenscript::Runner for Script {
                 self.apply(operator_command(&line.name, args.next_pos().ok_or("operand?")?)?)
             }
             "set-data" | "set-state" | "remove" | "close" => self.in_room(&line.name, &mut args)?,
+            "operate" => return self.operate(&mut args),
             "order" => return self.order(&mut args),
             "room" => return Ok(self.room(args.next_pos().unwrap_or_default())),
             "transports" => return Ok(self.transports()),
@@ -591,6 +594,7 @@ fn scripts() {
     assert!(run_scripts("rules-8", Rules::V7) > 5);
     assert!(run_scripts("rules-10", Rules::V10) > 1);
     assert!(run_scripts("rules-11", Rules::V10) > 4);
+    assert!(run_scripts("rules-12", Rules::V11) > 2);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

@@ -6,14 +6,15 @@ use crate::base::limits::{
     ROOM_STATE_BYTES_MAX,
 };
 
-/// `user=NAME [size=N]` stands for a valid access token, and `access=none` for an invalid one.
+/// `user=NAME [size=N]` stands for a valid access token, `access=none` for an invalid one, and
+/// `access=shared` for a missing one beside a shared token. Also returns whether it is the last.
 pub(super) fn access(
     args: &mut ArgumentConsumer<'_>,
-) -> Result<Option<TokenAccess>, Box<dyn Error>> {
+) -> Result<Option<(TokenAccess, bool)>, Box<dyn Error>> {
     let size = args.take_key("size").map(str::parse).transpose()?;
     let granted =
-        args.take_key("user").map(|user| TokenAccess::Granted { user: user.into(), size });
-    Ok(granted.or(args.take_key("access").map(|_| TokenAccess::ResumeOnly)))
+        args.take_key("user").map(|user| (TokenAccess::Granted { user: user.into(), size }, false));
+    Ok(granted.or(args.take_key("access").map(|it| (TokenAccess::ResumeOnly, it == "shared"))))
 }
 
 /// `[moderate=true|false] [exclusive=true]`.
@@ -202,10 +203,8 @@ fn one_user_leaves_few_replaced_nodes_and_no_removal() {
         let Command::SignIn(request) = numbered_sign_in(number) else { unreachable!("it is") };
         let access = TokenAccess::Granted { user: "ada".into(), size: None };
         let checked = CheckedSignIn {
-            request: *request,
-            keys: None,
-            access,
             grants: Grants::new(None, true),
+            ..CheckedSignIn::new(*request, None, access)
         };
         script.apply(Command::SignInChecked(Box::new(checked)));
     }

@@ -72,7 +72,9 @@ impl Session {
         let HeldConnect { request, capabilities, keys, token, .. } = *held;
         let rules = self.registration.rules();
         let (applicant, secret) = (self.applicant(&request), request.secret);
-        let command = match (self.check_access(&request, token), keys) {
+        let relies_on_shared_token =
+            rules >= Rules::V12 && token.is_none() && request.token.is_some();
+        let command = match (self.check_access(&request, token, rules), keys) {
             (Err(why), _) => {
                 // It would wait for a new token, and never learn that it is out.
                 if let Some(notice) = self.read_replica(|it| it.dismissal_of(&request, keys))
@@ -90,7 +92,9 @@ impl Session {
                 return self.reject_with(error_reply(Code::NotReady, None, text)).await;
             }
             (Ok(Some((access, grants))), keys) if rules >= Rules::V7 => {
-                Command::SignInChecked(Box::new(CheckedSignIn { request, keys, access, grants }))
+                let checked =
+                    CheckedSignIn { request, keys, access, grants, relies_on_shared_token };
+                Command::SignInChecked(Box::new(checked))
             }
             (Ok(Some((TokenAccess::Granted { .. }, _))), _) => {
                 let text = "access tokens need rules version 7; the operator must run \
@@ -120,23 +124,25 @@ impl Session {
         &self,
         request: &SignIn,
         token: Option<Secret>,
+        rules: Rules,
     ) -> Result<Option<(TokenAccess, Grants)>, AccessRefusal> {
         let options = self.server.rooms.options();
-        let has_chain_token = || {
-            let own = self.read_replica(|registry| registry.terms_of(&request.chain)?.token);
-            own.is_some() && own == request.token
-        };
+        let has_shared_token = || self.read_replica(|it| Some(it.has_shared_token(request)));
+        let resume_only = Some((TokenAccess::ResumeOnly, Grants::default()));
         let verdict = match token {
             Some(token) => options.verify(&token.0).and_then(|it| it.of_node(&request.chain)),
-            None if options.requires_token && !has_chain_token() => Err(AccessRefusal::Missing),
-            None => return Ok(None),
+            None if !options.requires_token => return Ok(None),
+            // The policy may have lost its token since, so the registry must learn that the client
+            // has nothing else. Older rules cannot express that.
+            None if has_shared_token() == Some(true) => {
+                return Ok(resume_only.filter(|_| rules >= Rules::V12));
+            }
+            None => Err(AccessRefusal::Missing),
         };
         let may_resume = || self.read_replica(|it| Some(it.may_resume(&request.secret)));
         let (outcome, access) = match verdict {
             Ok(access) => ("valid", Ok(Some(access))),
-            Err(_) if may_resume() == Some(true) => {
-                ("resumed", Ok(Some((TokenAccess::ResumeOnly, Grants::default()))))
-            }
+            Err(_) if may_resume() == Some(true) => ("resumed", Ok(resume_only)),
             Err(why) => (why.as_str(), Err(why)),
         };
         self.server.metrics.access_tokens.with_label_values(&[outcome]).inc();

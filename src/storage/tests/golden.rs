@@ -243,6 +243,38 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_12() {
+    use crate::registry::{
+        ChainOperation, CheckedSignIn, Expulsion, OperationAction, PolicyFields, TokenAccess,
+    };
+
+    let mut page = crate::base::codec::golden::Page::open("../rules-12/storage.txt");
+    let all = PolicyFields {
+        token: Some(Some(sign_in().secret)),
+        connected_max: Some(Some(300)),
+        takes_legacy: Some(false),
+        requires_encryption: Some(true),
+        is_strict: Some(false),
+    };
+    let some = PolicyFields { token: Some(None), is_strict: Some(true), ..PolicyFields::default() };
+    let removal = Expulsion::new(300, "idle".to_owned(), 60_000);
+    for (name, action) in [
+        ("create-policy", OperationAction::CreatePolicy(all)),
+        ("change-policy", OperationAction::ChangePolicy(some)),
+        ("delete-policy", OperationAction::DeletePolicy),
+        ("drop-clients", OperationAction::DropClients),
+        ("remove-member", OperationAction::RemoveMember(removal)),
+    ] {
+        let operation = ChainOperation::new(terms().chain, 4711, action);
+        page.holds(&format!("command-{name}"), &Command::Operate(Box::new(operation)));
+    }
+    let mut checked = CheckedSignIn::new(sign_in(), None, TokenAccess::ResumeOnly);
+    checked.relies_on_shared_token = true;
+    page.holds("command-sign-in-with-shared-token", &Command::SignInChecked(Box::new(checked)));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_11() {
     use crate::registry::{BoundKeys, ChainMembership, IdentifiedSignIn};
 
@@ -347,7 +379,7 @@ fn golden_bytes_of_version_8() {
         page.holds(name, &Command::Order(Box::new(RoomOrder::new(chain.clone(), 77, action))));
     }
     let access = TokenAccess::Granted { user, size: None };
-    let request = CheckedSignIn { request: sign_in(), keys: None, access, grants };
+    let request = CheckedSignIn { grants, ..CheckedSignIn::new(sign_in(), None, access) };
     page.holds("sign-in-with-grants", &Command::SignInChecked(Box::new(request)));
     page.holds("end-handshake", &Command::EndHandshake(session()));
     page.holds("mark-page", &Command::MarkPage(session()));

@@ -10,6 +10,7 @@ mod planted;
 mod protocol_2;
 mod rules;
 mod version11;
+mod version12;
 mod version3;
 mod version4;
 mod version5;
@@ -28,8 +29,8 @@ use emnetchain::{
         Socket, Source, TailAddr, Timestamp,
     },
     registry::{
-        Command, DepartureReason, Effect, IceEffect, Message, Policy, ProbeState, Refusal, Rules,
-        Terms, Then, Why,
+        Command, DepartureReason, Effect, IceEffect, Message, OperationVerdict, Policy, ProbeState,
+        Refusal, Rules, Terms, Then, Why,
     },
 };
 
@@ -176,6 +177,7 @@ pub(crate) struct Model {
     has_returned: bool,
     effects: Vec<Effect>,
     ice_effects: Vec<IceEffect>,
+    verdicts: Vec<(u64, OperationVerdict)>,
     /// A planted bug, which tests that the sequences can detect it.
     planted: Planted,
     /// The indexes in `effects` of each two messages that tell new partners of each other.
@@ -194,6 +196,8 @@ pub(crate) struct ModelOutcome {
     pub(crate) departures: Vec<(Name, DepartureReason)>,
     /// Whether a run has returned (10).
     pub(crate) has_returned: bool,
+    /// The id of each operation, and its verdict (42).
+    pub(crate) verdicts: Vec<(u64, OperationVerdict)>,
 }
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
@@ -220,7 +224,8 @@ impl Model {
         let departures = std::mem::take(&mut self.departures);
         let ice_effects = std::mem::take(&mut self.ice_effects);
         let has_returned = std::mem::take(&mut self.has_returned);
-        ModelOutcome { effects, ice_effects, pairs, departures, has_returned }
+        let verdicts = std::mem::take(&mut self.verdicts);
+        ModelOutcome { effects, ice_effects, pairs, departures, has_returned, verdicts }
     }
 
     /// Creates a model with a planted bug.
@@ -374,6 +379,10 @@ impl Model {
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
+            Command::Operate(operation) => {
+                let verdict = self.operate(operation);
+                self.verdicts.push((operation.id, verdict));
+            }
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Behind(_) => self.extend_recovery(),
             Command::TurnedAway(secret) => self.turned_away(secret),

@@ -217,6 +217,7 @@ impl Told {
             Command::AcceptProbes(_)
             | Command::DropChain(_)
             | Command::Late(_)
+            | Command::Operate(_)
             | Command::ReportPath(_)
             | Command::Room(_)
             | Command::Signal(_)

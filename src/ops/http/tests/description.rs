@@ -10,14 +10,20 @@ use crate::ops::api::{Account, LastSent, Run, Side};
 const PATH: &str = "/api/v1/openapi.json";
 const TOKEN: &str = "authorization: Bearer secret\r\n";
 
-struct Reply {
-    status: String,
+pub(super) struct Reply {
+    pub(super) status: String,
     head: String,
-    body: String,
+    pub(super) body: String,
 }
 
 /// Sends a request with a JSON body.
-async fn send(bench: &Bench, method: &str, target: &str, headers: &str, body: &str) -> Reply {
+pub(super) async fn send(
+    bench: &Bench,
+    method: &str,
+    target: &str,
+    headers: &str,
+    body: &str,
+) -> Reply {
     let request = format!(
         "{method} {target} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{headers}\
          content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",

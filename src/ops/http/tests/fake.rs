@@ -24,11 +24,18 @@ use crate::{
 pub(super) struct Fake {
     story: Mutex<Story>,
     changes: AtomicUsize,
+    /// Commands that are committed, but are applied here only together with the next command.
+    missed: Mutex<Vec<Command>>,
 }
 
 impl Fake {
     pub(super) fn new() -> Self {
-        Self { story: Mutex::new(story()), changes: AtomicUsize::new(0) }
+        Self { story: Mutex::new(story()), changes: AtomicUsize::new(0), missed: Mutex::default() }
+    }
+
+    /// Commits a command at another instance, so that this replica is behind.
+    pub(super) fn miss(&self, command: Command) {
+        self.missed.lock().unwrap().push(command);
     }
 
     /// Returns how often it was changed since this was last asked.
@@ -95,7 +102,8 @@ impl Backend for Fake {
         self.changes.fetch_add(1, Ordering::Relaxed);
         let mut story = self.story.lock().unwrap();
         let at = story.registry.now();
-        story.registry.apply(&Proposal { at, batch: None, commands: vec![command] });
+        let commands = self.missed.lock().unwrap().drain(..).chain([command]).collect();
+        story.registry.apply(&Proposal { at, batch: None, commands });
         std::future::ready(Ok(())).boxed()
     }
 

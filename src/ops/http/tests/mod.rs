@@ -5,6 +5,7 @@ mod backups;
 mod description;
 mod fake;
 mod fuzz;
+mod stale_replica;
 mod views;
 
 use hyper::server::conn::http1;
@@ -29,10 +30,14 @@ struct Bench {
 
 impl Bench {
     fn start(options: HttpOptions) -> Self {
+        Self::with_backend(options, Arc::new(Fake::new()))
+    }
+
+    fn with_backend(options: HttpOptions, backend: Arc<dyn Backend>) -> Self {
         let free = HttpAddr::At((Ipv4Addr::LOCALHOST, 0).into());
         let server = HttpServer::bind(free, options).unwrap().unwrap();
         let (address, metrics) = (server.address(), Metrics::new());
-        let (sources, readiness, secret) = sources(metrics.clone(), Arc::new(Fake::new()));
+        let (sources, readiness, secret) = sources(metrics.clone(), backend);
         let mut task = JoinSet::new();
         task.spawn(server.serve(sources));
         Self { address, metrics, readiness, secret, _task: task }

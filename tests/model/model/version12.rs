@@ -1,0 +1,69 @@
+//! What rules version 12 adds: an operator's operations (42). The removal of a member is in the
+//! model of rooms.
+
+use emnetchain::registry::{
+    ChainOperation, OperationAction, OperationOutcome, OperationRefusal, OperationVerdict,
+    PolicyFields, Terms,
+};
+
+use super::Model;
+
+impl Model {
+    pub(super) fn operate(&mut self, operation: &ChainOperation) -> OperationVerdict {
+        let chain = &operation.chain;
+        let known = self.terms.get(chain).cloned();
+        match (&operation.action, known) {
+            (OperationAction::CreatePolicy(_), Some(_)) => Err(OperationRefusal::PolicyExists),
+            (OperationAction::CreatePolicy(fields), None) => {
+                let blank = Terms {
+                    chain: chain.clone(),
+                    token: None,
+                    connected_max: None,
+                    takes_legacy: !matches!(fields.token, Some(Some(_))),
+                    requires_encryption: false,
+                    is_strict: false,
+                };
+                self.set_fields(blank, fields)
+            }
+            (OperationAction::ChangePolicy(fields), Some(terms)) => self.set_fields(terms, fields),
+            (OperationAction::DeletePolicy, Some(terms)) => {
+                self.terms.remove(chain);
+                Ok(OperationOutcome::PolicyDeleted(terms))
+            }
+            (OperationAction::ChangePolicy(_) | OperationAction::DeletePolicy, None) => {
+                Err(OperationRefusal::NoPolicy)
+            }
+            (OperationAction::DropClients, terms) => {
+                let clients = self.clients.iter().filter(|it| it.chain == *chain).count() as u64;
+                if clients == 0 {
+                    return Err(OperationRefusal::EmptyChain);
+                }
+                self.drop_chain(chain);
+                Ok(OperationOutcome::ClientsDropped { clients, has_policy: terms.is_some() })
+            }
+            _ => unreachable!("rooms have a model of their own"),
+        }
+    }
+
+    fn set_fields(&mut self, mut terms: Terms, fields: &PolicyFields) -> OperationVerdict {
+        overwrite(&mut terms.token, fields.token);
+        overwrite(&mut terms.connected_max, fields.connected_max);
+        overwrite(&mut terms.takes_legacy, fields.takes_legacy);
+        overwrite(&mut terms.requires_encryption, fields.requires_encryption);
+        overwrite(&mut terms.is_strict, fields.is_strict);
+        match (fields.takes_legacy, terms.requires_encryption, terms.is_strict) {
+            (Some(true), true, _) => Err(OperationRefusal::LegacyWithEncryption),
+            (Some(true), false, true) => Err(OperationRefusal::LegacyWithStrict),
+            _ => {
+                self.terms.insert(terms.chain.clone(), terms.clone());
+                Ok(OperationOutcome::PolicySet(terms))
+            }
+        }
+    }
+}
+
+fn overwrite<T>(field: &mut T, given: Option<T>) {
+    if let Some(value) = given {
+        *field = value;
+    }
+}
