@@ -26,9 +26,15 @@ pub(super) async fn replicate(
         // The main loop has ended, and reports why itself.
         return pending().await;
     }
+    // The replica has just caught up, so it shows whether the first write is needed. At a reload it
+    // may lack another instance's write, so only the registry can tell.
+    let mut replicated = Some(cluster.view().read(Registry::abandoned_retention_ms));
     loop {
-        let wanted = *retention.borrow_and_update();
-        if let Err(error) = write(&cluster, wanted).await {
+        let wanted = retention.borrow_and_update().as_millis();
+        let wanted = u64::try_from(wanted).expect("the key allows ten years at most");
+        if replicated.take() != Some(wanted)
+            && let Err(error) = write(&cluster, wanted).await
+        {
             return error.to_string();
         }
         if retention.changed().await.is_err() {
@@ -37,11 +43,7 @@ pub(super) async fn replicate(
     }
 }
 
-async fn write(cluster: &Cluster, retention: Duration) -> Result<(), ClusterError> {
-    let ms = u64::try_from(retention.as_millis()).expect("the key allows ten years at most");
-    if cluster.view().read(Registry::abandoned_retention_ms) != ms {
-        let written = cluster.write_with_retry(Command::SetAbandonedRetention(ms)).await?;
-        cluster.wait_applied(written.index).await?;
-    }
-    Ok(())
+async fn write(cluster: &Cluster, ms: u64) -> Result<(), ClusterError> {
+    let written = cluster.write_with_retry(Command::SetAbandonedRetention(ms)).await?;
+    cluster.wait_applied(written.index).await
 }
