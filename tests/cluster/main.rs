@@ -20,6 +20,7 @@ mod identity;
 mod late;
 mod membership;
 mod online_backup;
+mod operations;
 mod outages;
 mod places;
 mod runbook;
