@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::{
     replicas::Cluster,
-    support::{Service, backend::keys_file, free_address},
+    support::{Service, backend::keys_file, eventually, free_address, operator::operate},
 };
 
 /// Where an instance serves. These addresses stay the same across restarts.
@@ -98,7 +98,13 @@ impl LaggingCluster {
             std::fs::write(lagging.config_file(id), config).unwrap();
             lagging.start_instance(id);
         }
-        lagging.cluster.wait_ready();
+        // On a busy machine, a new cluster may give up on its first upgrade and serve older rules.
+        eventually("the newest rules are in force", || {
+            let leader = lagging.cluster.leader();
+            let status = lagging.cluster.status(leader);
+            let is_upgraded = status["rules"] == status["newest_rules"];
+            (is_upgraded || operate(lagging.cluster.at(leader), &["upgrade"]).0 == 0).then_some(())
+        });
         lagging
     }
 
