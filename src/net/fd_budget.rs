@@ -14,6 +14,10 @@ const OWN: usize = 40;
 /// The client listeners that [`OWN`] covers: one of each kind.
 const OWN_LISTENERS: usize = 4;
 
+/// The most spare descriptors that the HTTP API takes: for 1,024 watches, and for 4,096 requests
+/// that wait for their turn.
+const SPARE_MAX: usize = 1024 + 4096;
+
 /// The number of descriptors that connections may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FdBudget {
@@ -33,10 +37,11 @@ impl FdBudget {
         Self::of(descriptors_max())
     }
 
-    /// Returns the descriptors that no share needs, as far as streams of the watch may take them.
+    /// Returns the descriptors that no share needs, as far as the HTTP API may take them.
     pub(crate) fn spare() -> usize {
         let Self { clients, operators, members, strangers } = Self::of_this_process();
-        descriptors_max().saturating_sub(OWN + clients + operators + members + strangers).min(1024)
+        let shared = OWN + clients + operators + members + strangers;
+        descriptors_max().saturating_sub(shared).min(SPARE_MAX)
     }
 
     /// Returns the clients' share with this many listeners. Each extra listener takes two

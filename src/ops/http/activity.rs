@@ -11,20 +11,27 @@
 //!
 //! The accept loop evicts, and the connection's task begins handling, perhaps on another thread.
 //! Both change the stage under one lock, so a request is either evicted or handled, never both.
+//!
+//! The connection also holds its place and its turn in the [queue](super::queue). It keeps the
+//! place after a response, until it is idle or closes.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use axum::{
     Extension,
     body::HttpBody as _,
-    extract::{Request, State},
-    http::{HeaderValue, Method, header},
+    extract::Request,
+    http::{HeaderValue, Method, StatusCode, header},
     middleware::Next,
     response::Response,
 };
-use prometheus::IntGauge;
-use tokio::{select, sync::watch, time::sleep_until};
+use tokio::{
+    select,
+    sync::{OwnedSemaphorePermit, watch},
+    time::{sleep, sleep_until},
+};
 
+use super::{json::error_response, queue::RequestQueue};
 use crate::{
     base::clock::{self, Instant},
     telemetry::metrics::GaugeGuard,
@@ -35,13 +42,16 @@ use crate::{
 /// Other clients get no such time, or anybody could occupy all connections.
 const API_GRACE: Duration = Duration::from_secs(1);
 
+/// How often a request whose body is overdue checks whether another request needs its turn.
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionStage {
     /// It is new, and its socket may hold a whole request.
     Unread,
     /// The client is to send a request or its body, or to read a response.
     Waiting { idle_from: Instant, deadline: Instant },
-    /// A handler has the whole request. Handlers have their own timeouts.
+    /// The request waits for its turn, or a handler has all of it. Handlers have their own timeouts.
     Handling,
     /// It carries a backup or a watch, which have their own limits, and closes afterwards.
     Streaming { deadline: Instant },
@@ -49,24 +59,43 @@ enum ConnectionStage {
     Evicted,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct ActivityState {
     stage: ConnectionStage,
     /// A response from this time on is the connection's last.
     retires_at: Instant,
+    place: Option<OwnedSemaphorePermit>,
+    turn: Option<OwnedSemaphorePermit>,
+    /// Whether the last request was refused, and its client may still be sending the body.
+    may_have_unread_body: bool,
 }
 
 /// The activity of one connection; clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct ConnectionActivity {
     lifetime: Duration,
+    queue: Arc<RequestQueue>,
     state: watch::Sender<ActivityState>,
 }
 
 impl ConnectionActivity {
-    pub(super) fn new(lifetime: Duration) -> Self {
-        let (stage, retires_at) = (ConnectionStage::Unread, clock::now() + lifetime);
-        Self { lifetime, state: watch::Sender::new(ActivityState { stage, retires_at }) }
+    pub(super) fn new(lifetime: Duration, queue: Arc<RequestQueue>) -> Self {
+        let state = watch::Sender::new(ActivityState {
+            stage: ConnectionStage::Unread,
+            retires_at: clock::now() + lifetime,
+            place: None,
+            turn: None,
+            may_have_unread_body: false,
+        });
+        Self { lifetime, queue, state }
+    }
+
+    /// Changes something other than the stage. No task waits for that, so none is woken.
+    fn update(&self, change: impl FnOnce(&mut ActivityState)) {
+        self.state.send_if_modified(|state| {
+            change(state);
+            false
+        });
     }
 
     fn stage(&self) -> ConnectionStage {
@@ -116,11 +145,48 @@ impl ConnectionActivity {
 
     /// Has the connection close after its next response.
     pub(super) fn retire(&self) {
-        // No task waits for this change, so none is woken.
-        self.state.send_if_modified(|state| {
-            state.retires_at = clock::now();
-            false
-        });
+        self.update(|state| state.retires_at = clock::now());
+    }
+
+    /// Waits for a request's turn. Returns false at once if the queue has no place for it.
+    async fn enter_queue(&self) -> bool {
+        if !self.has_place() {
+            let Some(place) = self.queue.take_place() else { return false };
+            self.update(|state| state.place = Some(place));
+        }
+        self.begin_handling().await;
+        let turn = self.queue.take_turn().await;
+        self.update(|state| state.turn = Some(turn));
+        true
+    }
+
+    /// Gives up the connection's place and turn.
+    pub(super) fn leave_queue(&self) {
+        self.update(|state| (state.place, state.turn) = (None, None));
+    }
+
+    /// Leaves the queue once the connection is idle. A request whose body is overdue keeps its turn
+    /// until the queue is busy, and is then evicted.
+    async fn give_way(&self, idle_from: Instant) {
+        if self.has_place() {
+            sleep_until(idle_from.into()).await;
+            while self.state.borrow().turn.is_some() {
+                if self.queue.is_busy() && self.evict() {
+                    return;
+                }
+                sleep(OVERDUE_CHECK_INTERVAL).await;
+            }
+            self.leave_queue();
+        }
+        pending().await
+    }
+
+    pub(super) fn has_place(&self) -> bool {
+        self.state.borrow().place.is_some()
+    }
+
+    pub(super) fn may_have_unread_body(&self) -> bool {
+        self.state.borrow().may_have_unread_body
     }
 
     pub(super) fn takes_requests(&self) -> bool {
@@ -133,7 +199,9 @@ impl ConnectionActivity {
 
     /// Has the connection close if it is still idle; returns whether it does.
     pub(super) fn evict(&self) -> bool {
-        self.move_if(ConnectionStage::Evicted, ConnectionStage::is_idle)
+        let is_evicted = self.move_if(ConnectionStage::Evicted, ConnectionStage::is_idle);
+        self.queue.metrics.http_evictions.inc_by(is_evicted.into());
+        is_evicted
     }
 
     pub(super) fn is_evicted(&self) -> bool {
@@ -148,8 +216,13 @@ impl ConnectionActivity {
             match stage {
                 ConnectionStage::Evicted => return,
                 ConnectionStage::Unread | ConnectionStage::Handling => _ = state.changed().await,
-                ConnectionStage::Waiting { deadline, .. }
-                | ConnectionStage::Streaming { deadline } => select! {
+                ConnectionStage::Waiting { idle_from, deadline } => select! {
+                    biased;
+                    _ = state.changed() => {}
+                    () = sleep_until(deadline.into()) => return,
+                    () = self.give_way(idle_from) => {}
+                },
+                ConnectionStage::Streaming { deadline } => select! {
                     biased;
                     _ = state.changed() => {}
                     () = sleep_until(deadline.into()) => return,
@@ -186,16 +259,23 @@ impl StreamDeadline {
     }
 }
 
-/// Middleware for authorised requests, which records on the connection when each begins and ends.
+/// Middleware for authorised requests. It records on the connection when each begins and ends, and
+/// queues the requests that may take long.
 pub(super) async fn track(
-    State(changes_pending): State<IntGauge>,
     Extension(activity): Extension<ConnectionActivity>,
     request: Request,
     next: Next,
 ) -> Response {
     let is_api = request.uri().path().starts_with("/api/");
     let is_change = is_api && request.method() == Method::POST;
-    let _counted = is_change.then(|| GaugeGuard::raise(changes_pending));
+    let queue = &activity.queue;
+    let _counted = is_change.then(|| GaugeGuard::raise(queue.metrics.http_changes_pending.clone()));
+    let is_digest = request.uri().path() == "/status" && request.uri().query() == Some("digest");
+    let is_queued = is_api || is_digest;
+    if is_queued && !activity.enter_queue().await {
+        activity.retire();
+        return too_many_requests(queue.places_max());
+    }
     let grace = if is_api { API_GRACE } else { Duration::ZERO };
     if request.body().is_end_stream() {
         activity.begin_handling().await;
@@ -204,7 +284,23 @@ pub(super) async fn track(
         activity.wait_for_client(grace);
     }
     let response = next.run(request).await;
+    let was_busy = queue.is_busy();
+    activity.update(|state| state.turn = None);
+    // Otherwise the clients that have places could keep them, and the rest would be refused.
+    if is_queued && was_busy {
+        activity.retire();
+    }
     activity.wait_for_client(grace);
+    response
+}
+
+fn too_many_requests(limit: usize) -> Response {
+    let why = format!(
+        "this instance holds at most {limit} API requests and watches at once; nothing changed, \
+         so retry"
+    );
+    let mut response = error_response(StatusCode::SERVICE_UNAVAILABLE, why);
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     response
 }
 
@@ -215,8 +311,13 @@ pub(super) async fn close_when_due(
     request: Request,
     next: Next,
 ) -> Response {
+    let has_body = !request.body().is_end_stream();
     let mut response = next.run(request).await;
-    if activity.state.borrow().retires_at <= clock::now() {
+    let status = response.status();
+    let is_refused = status.is_client_error() || status.is_server_error();
+    activity.update(|state| state.may_have_unread_body = has_body && is_refused);
+    if status == StatusCode::PAYLOAD_TOO_LARGE || activity.state.borrow().retires_at <= clock::now()
+    {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     response

@@ -2,27 +2,34 @@
 //!
 //! At the limit, a new connection evicts the oldest idle connection of the source (or IPv6 /48)
 //! that has the most idle connections. A flood therefore evicts its own connections, and a
-//! supervisor or Prometheus is still served. If the connections are busy, new connections wait in
-//! the kernel's backlog, and the busy connections close after their responses, so that all take
-//! turns. [`super::activity`] decides what is idle.
+//! supervisor or Prometheus is still served. [`super::activity`] decides what is idle.
+//!
+//! Requests that may take long cannot occupy all connections: see [`super::queue`]. So the accept
+//! loop waits only for health checks, scrapes and the status page's files.
 
-use std::{future::poll_fn, mem::MaybeUninit, net::IpAddr, pin::pin, time::Duration};
+use std::{future::poll_fn, mem::MaybeUninit, net::IpAddr, pin::pin, sync::Arc, time::Duration};
 
-use axum::{Extension, Router};
-use hyper::server::conn::http1;
+use axum::Router;
+use hyper::{
+    Request,
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
 use socket2::SockRef;
 use tokio::{
+    io::{self, AsyncWriteExt as _},
     net::TcpStream,
     select,
     task::{AbortHandle, JoinSet},
     time::timeout,
 };
 
-use super::{HttpOptions, access::RemoteIp, activity::ConnectionActivity};
+use super::{HttpOptions, access::RemoteIp, activity::ConnectionActivity, queue::RequestQueue};
 use crate::{
     base::{clock, ids::Source},
     net::{eviction::EvictionQueue, fd_budget::FdBudget},
@@ -42,12 +49,14 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a new connection waits for a busy connection to finish, if few connections are idle.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// How long the rest of a refused body is read and discarded.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The open connections.
 pub(super) struct Connections {
     options: HttpOptions,
     metrics: Metrics,
-    /// The streams of the watch that may come on top of the limit.
-    spare: usize,
+    queue: Arc<RequestQueue>,
     tasks: JoinSet<()>,
     /// The connections that take requests, the oldest first.
     open: Vec<OpenConnection>,
@@ -61,39 +70,42 @@ struct OpenConnection {
 
 impl Connections {
     pub(super) fn new(options: HttpOptions, metrics: Metrics) -> Self {
-        Self { options, metrics, spare: FdBudget::spare(), tasks: JoinSet::new(), open: Vec::new() }
+        let queue = RequestQueue::new(options.connections_max, FdBudget::spare(), metrics.clone());
+        Self { options, metrics, queue, tasks: JoinSet::new(), open: Vec::new() }
     }
 
-    /// Waits until there is room for another connection.
+    /// Waits until there is room for another connection. One eviction is enough even above the
+    /// limit, which falls as connections give up their places: the total then does not grow.
     pub(super) async fn make_room(&mut self) {
         let patient_until = clock::now() + PATIENCE;
         loop {
             while self.tasks.try_join_next().is_some() {}
-            self.open.retain(|open| !open.task.is_finished() && open.activity.takes_requests());
-            let streams = usize::try_from(self.metrics.watch_streams.get()).unwrap_or_default();
-            let limit = self.options.connections_max.saturating_add(streams.min(self.spare));
-            // Streams alone must not keep a health check out: they may never end.
-            if self.tasks.len() < limit || self.open.is_empty() {
+            let has_room = self.tasks.len() < self.queue.connection_limit();
+            // Thousands of requests may wait, so not every new connection pays for this scan.
+            if !has_room || self.open.len() > 2 * self.tasks.len() {
+                self.open.retain(|open| !open.task.is_finished() && open.activity.takes_requests());
+            }
+            if has_room {
                 return;
             }
-            if self.evict_idle(clock::now() < patient_until) {
-                self.metrics.http_evictions.inc();
+            let evictable = Vec::from_iter(self.open.iter().filter(|it| !it.activity.has_place()));
+            if Self::evict_idle(&evictable, clock::now() < patient_until) {
                 self.tasks.join_next().await;
-            } else {
-                self.open.iter().for_each(|open| open.activity.retire());
-                drop(timeout(RECHECK_INTERVAL, self.tasks.join_next()).await);
+                return;
             }
+            evictable.iter().for_each(|open| open.activity.retire());
+            drop(timeout(RECHECK_INTERVAL, self.tasks.join_next()).await);
         }
     }
 
-    fn evict_idle(&self, is_patient: bool) -> bool {
+    fn evict_idle(connections: &[&OpenConnection], is_patient: bool) -> bool {
         let mut idle = EvictionQueue::default();
-        for open in self.open.iter().filter(|open| open.activity.is_idle()) {
+        for open in connections.iter().filter(|open| open.activity.is_idle()) {
             idle.enter(open.source, &open.activity);
         }
         // A few idle connections among busy connections are no flood. They may be a scrape whose
         // response is on its way, and a busy connection will be free in a moment.
-        if is_patient && 4 * idle.len() < self.open.len() {
+        if is_patient && 4 * idle.len() < connections.len() {
             return false;
         }
         let oldest = idle.oldest_of_largest().and_then(|arrival| idle.leave(arrival));
@@ -102,11 +114,12 @@ impl Connections {
 
     pub(super) fn serve(&mut self, stream: TcpStream, from: IpAddr, router: Router) {
         let counted = GaugeGuard::raise(self.metrics.connections.with_label_values(&["http"]));
-        let activity = ConnectionActivity::new(self.options.connection_life_max);
-        let router = router.layer(Extension(RemoteIp(from))).layer(Extension(activity.clone()));
-        let serving = serve_connection(stream, router, activity.clone(), self.options);
+        let options = self.options;
+        let activity = ConnectionActivity::new(options.connection_life_max, self.queue.clone());
+        let own = activity.clone();
         let task = self.tasks.spawn(async move {
-            serving.await;
+            serve_connection(stream, from, router, &own, options).await;
+            own.leave_queue();
             drop(counted);
         });
         self.open.push(OpenConnection { source: Source::of(from), task, activity });
@@ -116,8 +129,9 @@ impl Connections {
 /// Serves one connection until it closes, is evicted or times out.
 async fn serve_connection(
     mut stream: TcpStream,
+    from: IpAddr,
     router: Router,
-    activity: ConnectionActivity,
+    activity: &ConnectionActivity,
     options: HttpOptions,
 ) {
     // An event must not wait for the acknowledgement of the one before.
@@ -128,13 +142,20 @@ async fn serve_connection(
     if SockRef::from(&stream).peek(&mut [MaybeUninit::uninit()]).is_ok() {
         drop(stream.readable().await);
     }
-    {
+    // A layer for these extensions would copy every route for every connection.
+    let routes = TowerToHyperService::new(router);
+    let service = service_fn(|mut request: Request<Incoming>| {
+        request.extensions_mut().insert(RemoteIp(from));
+        request.extensions_mut().insert(activity.clone());
+        routes.call(request)
+    });
+    let has_finished = {
         let mut connection = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(options.request_deadline)
                 .max_buf_size(HEAD_BYTES_MAX)
-                .serve_connection(TokioIo::new(&mut stream), TowerToHyperService::new(router))
+                .serve_connection(TokioIo::new(&mut stream), service)
         );
         let serving = poll_fn(|context| {
             let polled = connection.as_mut().poll(context);
@@ -144,13 +165,26 @@ async fn serve_connection(
         // Disconnects and timeouts are routine, so they are not logged.
         select! {
             biased;
-            _ = serving => return,
+            _ = serving => true,
+            () = activity.ended() => false,
+        }
+    };
+    if has_finished && activity.may_have_unread_body() {
+        activity.leave_queue();
+        select! {
+            _ = timeout(LINGER_TIMEOUT, discard_input(&mut stream)) => {}
             () = activity.ended() => {}
         }
-    }
-    if activity.is_evicted() {
+    } else if !has_finished && activity.is_evicted() {
         send_eviction(&stream);
     }
+}
+
+/// Reads until the client closes. Many clients read the response only after they have sent the
+/// whole body, and closing with unread bytes would reset the connection before that.
+async fn discard_input(stream: &mut TcpStream) -> io::Result<u64> {
+    stream.shutdown().await?;
+    io::copy(stream, &mut io::sink()).await
 }
 
 /// Tells an evicted client that a request which it may be sending just now has no effect.

@@ -3,7 +3,8 @@
 //! Each submodule contributes its routes to `route_table`, from which both the router and the
 //! OpenAPI description are built. [`access`] authorises every request.
 //!
-//! `connections` limits the connections and their lifetime, without cutting off a request.
+//! `connections` limits the connections and their lifetime, without cutting off a request. `queue`
+//! keeps requests to the API from delaying health checks and metrics.
 
 pub mod access;
 pub mod admin;
@@ -20,6 +21,7 @@ mod join_policy;
 mod json;
 mod openapi;
 mod page;
+mod queue;
 mod room;
 mod route;
 mod scrape;
@@ -91,8 +93,9 @@ pub struct HttpOptions {
     /// The age from which a connection is closed after its next response. It is also the time that
     /// a client has to send a request's body, or to read a response.
     pub connection_life_max: Duration,
-    /// Maximum number of connections; a further one evicts an idle connection, or waits. The
-    /// default is 128, or an eighth of the file descriptor limit if that is less.
+    /// Maximum number of connections; a further one evicts an idle connection. The default is 128,
+    /// or an eighth of the file descriptor limit if that is less. Requests to the API may use spare
+    /// descriptors on top of that.
     pub connections_max: usize,
     /// The routes that need no authentication.
     pub open: access::Open,
@@ -317,10 +320,7 @@ fn router(sources: HttpSources, open: access::Open) -> Router {
     };
     router_of(route_table())
         .fallback(not_found)
-        .layer(middleware::from_fn_with_state(
-            sources.metrics.http_changes_pending.clone(),
-            activity::track,
-        ))
+        .layer(middleware::from_fn(activity::track))
         .layer(middleware::from_fn_with_state(control, access::authorise))
         .layer(middleware::map_response(errors::to_json))
         .layer(middleware::from_fn(activity::close_when_due))

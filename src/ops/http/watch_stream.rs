@@ -69,6 +69,9 @@ const LIST_ALLOWANCE_MAX: Duration = Duration::from_secs(300);
 /// The least time between two writes of changes, so that a busy stream costs few system calls.
 const WRITE_INTERVAL: Duration = Duration::from_millis(3);
 
+/// How many streams may be open, if there are enough descriptors.
+const STREAMS_MAX: usize = 1024;
+
 /// The events of a list in one chunk.
 const CHUNK_EVENTS: usize = 128;
 
@@ -106,7 +109,8 @@ pub(super) struct WatchLimits {
 impl WatchLimits {
     pub(super) fn new() -> Self {
         // Without spare descriptors, they leave half of the port's connections to others.
-        let streams = FdBudget::spare().max(FdBudget::of_this_process().operators / 2);
+        let spare = FdBudget::spare().min(STREAMS_MAX);
+        let streams = spare.max(FdBudget::of_this_process().operators / 2);
         let [streams, costly_lists] =
             [streams, COSTLY_LISTS_MAX].map(|n| Arc::new(Semaphore::new(n)));
         Self { streams, costly_lists, is_turn_wanted: Arc::default() }

@@ -291,6 +291,10 @@ metrics! {
     http_changes_pending: IntGauge = "emnetchain_http_changes_pending";
     /// Idle connections to the HTTP port that were closed to make room for a new connection.
     http_evictions: IntCounter = "emnetchain_http_evictions_total";
+    /// Requests to the HTTP API that are waiting for their turn.
+    http_requests_waiting: IntGauge = "emnetchain_http_requests_waiting";
+    /// Requests to the HTTP API that got 503 because the instance could hold no more requests.
+    http_refusals: IntCounter = "emnetchain_http_refusals_total";
     /// Nodes that the registry remembers as replaced by a newer node of the same exclusive user. It
     /// remembers at most 100,000.
     replaced_nodes: IntGauge = "emnetchain_replaced_nodes";

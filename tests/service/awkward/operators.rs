@@ -2,10 +2,16 @@
 
 use std::{io::Write, net::TcpStream, thread, time::Duration};
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{honest::Honest, kernel::crowd_turn};
-use crate::support::Service;
+use crate::support::{
+    Service,
+    backend::{HttpConnection, keys_file, manage, watch},
+    eventually,
+    slow::{FOR_EVER, Syncs, make_library},
+};
 
 /// Proves that connections which never finish their request, more of them than there may be, keep
 /// neither operators from their figures nor clients from their links.
@@ -37,4 +43,92 @@ fn begin(service: &Service) -> TcpStream {
     let mut stream = TcpStream::connect(service.address("HTTP")).unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\n").unwrap();
     stream
+}
+
+/// Starts an instance with this descriptor limit, whose syncs the test can hold up.
+fn start_with_slow_disk(files_max: usize) -> (Service, Syncs, TempDir) {
+    let dir = TempDir::new().unwrap();
+    let syncs = Syncs::new(&make_library(dir.path()), dir.path());
+    let (script, preload) = (format!(r#"ulimit -n {files_max}; exec "$@""#), syncs.wrapper());
+    let wrapper = ["/bin/sh", "-c", &script, "sh"].into_iter();
+    let wrapper = Vec::from_iter(wrapper.chain(preload.iter().map(String::as_str)));
+    let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
+    let service = Service::try_start_through(&wrapper, &dir.path().join("data"), flags).unwrap();
+    service.wait_ready();
+    (service, syncs, dir)
+}
+
+/// Closes `count` rooms, each on a connection of its own.
+fn close_rooms(service: &Service, count: usize) -> Vec<HttpConnection> {
+    let token = manage("*");
+    Vec::from_iter((0..count).map(|number| {
+        let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
+        let body = json!({"chain": format!("room{number}")});
+        connection.send("POST /api/v1/room/close", &token, &body).unwrap();
+        connection
+    }))
+}
+
+/// The disk commits nothing until the health checks have been answered. So they cannot have waited
+/// for a change, however fast the machine is.
+fn expect_health_while_changes_are_pending(service: &Service, pending: usize) {
+    assert_eq!(service.get("/livez").0, 200);
+    assert!([200, 503].contains(&service.get("/readyz").0));
+    assert_eq!(service.get("/status").0, 200);
+    service.expect_metric("emnetchain_http_changes_pending", pending as f64);
+}
+
+#[test]
+fn health_checks_overtake_600_changes_which_all_succeed() {
+    let _turn = crowd_turn();
+    let (service, syncs, _dir) = start_with_slow_disk(4096);
+    syncs.take(FOR_EVER);
+    let mut pool = close_rooms(&service, 600);
+    expect_health_while_changes_are_pending(&service, 600);
+    service.expect_metric("emnetchain_http_requests_waiting", 480.0);
+    syncs.take(Duration::ZERO);
+    pool.iter_mut().for_each(|connection| assert_eq!(connection.receive().unwrap().0, 200));
+    service.expect_metric("emnetchain_rooms", 600.0);
+}
+
+#[test]
+fn without_spare_descriptors_health_checks_pass_watches_and_excess_changes_are_refused() {
+    let _turn = crowd_turn();
+    let (service, syncs, _dir) = start_with_slow_disk(1024);
+    let watches = Vec::from_iter((0..64).map(|_| watch(&service, "quiet", "")));
+    assert!(watches.iter().all(|watch| watch.status == 200));
+    syncs.take(FOR_EVER);
+    let mut pool = close_rooms(&service, 300);
+    expect_health_while_changes_are_pending(&service, 56);
+    service.expect_metric("emnetchain_http_refusals_total", 244.0);
+    syncs.take(Duration::ZERO);
+    let responses = pool.iter_mut().map(|connection| connection.receive().unwrap());
+    let refusals = Vec::from_iter(responses.filter(|(status, _)| *status != 200));
+    assert_eq!(refusals.len(), 244);
+    for (status, body) in refusals {
+        let error = body["error"].as_str().unwrap();
+        assert!(status == 503 && error.contains("at most 120"), "{status} {error}");
+    }
+    service.expect_metric("emnetchain_rooms", 56.0);
+}
+
+#[test]
+fn stalled_bodies_and_idle_connections_give_their_turns_to_other_requests() {
+    let _turn = crowd_turn();
+    let (service, _syncs, _dir) = start_with_slow_disk(1024);
+    let list = || {
+        let mut connection = HttpConnection::open(service.address("HTTP")).ok()?;
+        connection.send("GET /api/v1/chains", "", &Value::Null).ok()?;
+        (connection.receive().ok()?.0 == 200).then_some(connection)
+    };
+    let head = "POST /api/v1/room/close HTTP/1.1\r\nhost: localhost\r\n\
+                content-type: application/json\r\ncontent-length: 2\r\n\r\n{";
+    let _stalled = Vec::from_iter((0..120).map(|_| {
+        let mut stream = TcpStream::connect(service.address("HTTP")).unwrap();
+        stream.write_all(head.as_bytes()).unwrap();
+        stream
+    }));
+    assert_eq!(service.get("/livez").0, 200);
+    // More than there are places, and each stays open.
+    let _idle = Vec::from_iter((0..130).map(|_| eventually("a request gets a turn", list)));
 }

@@ -53,8 +53,9 @@ fn http() {
     let fake = Arc::new(Fake::new());
     let (sources, _readiness, _secret) = sources(Metrics::new(), Arc::clone(&fake) as _);
     let router = router(sources, access::Open::default());
-    let (life, routes) =
-        (ConnectionActivity::new(Duration::from_secs(3600)), TowerToHyperService::new(router));
+    let queue = queue::RequestQueue::new(128, 0, Metrics::new());
+    let life = ConnectionActivity::new(Duration::from_secs(3600), queue);
+    let routes = TowerToHyperService::new(router);
     let target = Target::new("http", 512 * 1024).inputs_below(2048);
     target.run(2000, |input, chance| {
         // Enough callers that none of them uses up its guesses of the token.
@@ -72,6 +73,7 @@ fn http() {
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         drop(runtime.block_on(connection));
+        life.leave_queue();
         let Answer(answer) = answer;
         let before = fake.changes();
         let knows = has(input, SECRET);
