@@ -193,6 +193,10 @@ impl ConnectionActivity {
         self.stage().takes_requests()
     }
 
+    pub(super) fn is_unread(&self) -> bool {
+        self.stage() == ConnectionStage::Unread
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.stage().is_idle()
     }

@@ -25,14 +25,14 @@ use tokio::{
     io::{self, AsyncWriteExt as _},
     net::TcpStream,
     select,
-    task::{AbortHandle, JoinSet},
+    task::{AbortHandle, JoinSet, yield_now},
     time::timeout,
 };
 
 use super::{HttpOptions, access::RemoteIp, activity::ConnectionActivity, queue::RequestQueue};
 use crate::{
     base::{clock, ids::Source},
-    net::{eviction::EvictionQueue, fd_budget::FdBudget},
+    net::eviction::EvictionQueue,
     platform::sockets,
     telemetry::metrics::{GaugeGuard, Metrics},
 };
@@ -69,8 +69,9 @@ struct OpenConnection {
 }
 
 impl Connections {
-    pub(super) fn new(options: HttpOptions, metrics: Metrics) -> Self {
-        let queue = RequestQueue::new(options.connections_max, FdBudget::spare(), metrics.clone());
+    /// Requests to the API may use `spare` descriptors beyond the limit.
+    pub(super) fn new(options: HttpOptions, spare: usize, metrics: Metrics) -> Self {
+        let queue = RequestQueue::new(options.connections_max, spare, metrics.clone());
         Self { options, metrics, queue, tasks: JoinSet::new(), open: Vec::new() }
     }
 
@@ -89,6 +90,11 @@ impl Connections {
                 return;
             }
             let evictable = Vec::from_iter(self.open.iter().filter(|it| !it.activity.has_place()));
+            // New connections make room by themselves if they finish, or take a place.
+            if evictable.iter().any(|open| open.activity.is_unread()) {
+                yield_now().await;
+                continue;
+            }
             if Self::evict_idle(&evictable, clock::now() < patient_until) {
                 self.tasks.join_next().await;
                 return;

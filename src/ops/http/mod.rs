@@ -47,7 +47,7 @@ use axum::{
 use tokio::{
     net::TcpListener,
     sync::{Semaphore, watch},
-    task::{spawn_blocking, yield_now},
+    task::spawn_blocking,
     time,
 };
 use tracing::warn;
@@ -216,11 +216,15 @@ impl HttpServer {
 
     /// Serves until the future is dropped, which closes the listener and all connections.
     pub async fn serve(self, sources: HttpSources) {
+        self.serve_with_spare(sources, FdBudget::spare()).await;
+    }
+
+    async fn serve_with_spare(self, sources: HttpSources, spare: usize) {
         let metrics = sources.metrics.clone();
         let accepted = metrics.accepted.with_label_values(&["http"]);
         let pauses = metrics.accept_pauses.with_label_values(&["http"]);
         let router = router(sources, self.options.open);
-        let mut connections = Connections::new(self.options, metrics);
+        let mut connections = Connections::new(self.options, spare, metrics);
         let mut is_pausing = false;
         loop {
             let (stream, peer) = match self.listener.accept().await {
@@ -237,10 +241,10 @@ impl HttpServer {
             };
             is_pausing = false;
             accepted.inc();
+            // Without a yield, so that a burst is accepted whole. If each change ran before the next
+            // accept, a health check in the backlog would wait for the CPU time of them all.
             connections.make_room().await;
             connections.serve(stream, peer.ip(), router.clone());
-            // Let the new connection run, and perhaps finish, before accepting the next.
-            yield_now().await;
         }
     }
 }

@@ -247,7 +247,7 @@ async fn a_probe_gets_through_while_readers_take_all_places() {
 async fn one_ipv6_site_takes_no_place_of_another_reader() {
     let options = HttpOptions { connections_max: 8, ..HttpOptions::default() };
     let metrics = Metrics::new();
-    let mut connections = Connections::new(options, metrics.clone());
+    let mut connections = Connections::new(options, 0, metrics.clone());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let flood = (0..50).map(|number| format!("2001:db8:7:{number:x}::1"));
     let mut clients = Vec::new();

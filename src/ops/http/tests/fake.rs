@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::sync::RwLock;
 
 use super::{
     backups::backup,
@@ -26,11 +27,18 @@ pub(super) struct Fake {
     changes: AtomicUsize,
     /// Commands that are committed, but are applied here only together with the next command.
     missed: Mutex<Vec<Command>>,
+    /// A drain does not finish while a test holds this for writing.
+    pub(super) drain_lock: RwLock<()>,
 }
 
 impl Fake {
     pub(super) fn new() -> Self {
-        Self { story: Mutex::new(story()), changes: AtomicUsize::new(0), missed: Mutex::default() }
+        Self {
+            story: Mutex::new(story()),
+            changes: AtomicUsize::new(0),
+            missed: Mutex::default(),
+            drain_lock: RwLock::new(()),
+        }
     }
 
     /// Commits a command at another instance, so that this replica is behind.
@@ -109,7 +117,7 @@ impl Backend for Fake {
 
     fn drain(&self) -> BoxFuture<'_, String> {
         self.changes.fetch_add(1, Ordering::Relaxed);
-        std::future::ready("drained".to_owned()).boxed()
+        self.drain_lock.read().map(|_| "drained".to_owned()).boxed()
     }
 
     fn backup(&self) -> BoxFuture<'_, Result<BackupFile, NoBackup>> {

@@ -5,6 +5,7 @@ mod backups;
 mod description;
 mod fake;
 mod fuzz;
+mod load;
 mod stale_replica;
 mod views;
 
@@ -13,7 +14,7 @@ use hyper_util::{rt::TokioIo, service::TowerToHyperService};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    task::JoinSet,
+    task::{JoinSet, yield_now},
 };
 
 use super::{access::AdminToken, activity::ConnectionActivity, connections::HEAD_BYTES_MAX, *};
@@ -30,16 +31,17 @@ struct Bench {
 
 impl Bench {
     fn start(options: HttpOptions) -> Self {
-        Self::with_backend(options, Arc::new(Fake::new()))
+        Self::start_with(options, 0, Arc::new(Fake::new()))
     }
 
-    fn with_backend(options: HttpOptions, backend: Arc<dyn Backend>) -> Self {
+    /// Starts a server that has `spare` descriptors beyond its connection limit.
+    fn start_with(options: HttpOptions, spare: usize, backend: Arc<Fake>) -> Self {
         let free = HttpAddr::At((Ipv4Addr::LOCALHOST, 0).into());
         let server = HttpServer::bind(free, options).unwrap().unwrap();
         let (address, metrics) = (server.address(), Metrics::new());
         let (sources, readiness, secret) = sources(metrics.clone(), backend);
         let mut task = JoinSet::new();
-        task.spawn(server.serve(sources));
+        task.spawn(server.serve_with_spare(sources, spare));
         Self { address, metrics, readiness, secret, _task: task }
     }
 
