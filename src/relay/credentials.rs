@@ -47,7 +47,7 @@ pub(crate) enum GrantKind {
 }
 
 impl GrantKind {
-    /// Returns the part of a limit on allocations that such links may use.
+    /// Returns the part of a limit on allocations or connections that such links may use.
     pub(crate) fn share_of(self, limit: usize) -> usize {
         match self {
             Self::Neighbours => limit,

@@ -14,7 +14,7 @@ use turn_client_proto::types::{
 
 use super::{
     counters::{DropReason, TurnCounters},
-    credentials::CredentialIssuer,
+    credentials::{CredentialIssuer, GrantKind},
     framing::TURN_MESSAGE_BYTES_MAX,
     options::{RelayMode, RelayOptions},
     quota::FairQuota,
@@ -77,6 +77,11 @@ impl TurnServer {
     /// Returns whether the built-in relay is switched on.
     pub(crate) fn is_on(&self) -> bool {
         self.options.mode == RelayMode::BuiltIn
+    }
+
+    /// Returns what the allocation at a 5-tuple is for, if there is one.
+    pub(crate) fn kind_at(&self, tuple: &FiveTuple) -> Option<GrantKind> {
+        self.table.end_at(tuple).map(|end| end.kind)
     }
 
     pub(crate) fn has_allocation(&self, tuple: &FiveTuple) -> bool {

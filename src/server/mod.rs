@@ -418,6 +418,8 @@ enum Rejection {
     Ignored(Ignored),
     /// A legacy request to an instance that has not been able to start serving.
     NotReady,
+    /// The relay connection of an optional link found no slot, or lost its slot.
+    OptionalLink,
     /// A page whose origin is not admitted.
     Origin,
     /// No request within the deadline.
@@ -446,6 +448,7 @@ impl Rejection {
             Self::Full => "full",
             Self::Ignored(ignored) => ignored.reason(),
             Self::NotReady => "not_ready",
+            Self::OptionalLink => "optional_link",
             Self::Origin => "origin",
             Self::Overdue => "overdue",
             Self::Proxy => "proxy",

@@ -9,6 +9,7 @@ use super::{
     Phase, Rejection, admission::Applicant, connection::SessionCommand, listener::reached,
     relay::pump, session::Session,
 };
+use crate::relay::GrantKind;
 
 impl Session {
     /// Runs the session from the `first` bytes of its stream on.
@@ -32,7 +33,11 @@ impl Session {
                 // An allocation takes a slot, so idle connections cannot evict it.
                 report = &mut allocated, if is_silent => {
                     is_silent = false;
-                    if report.is_ok() && !self.permit.take_slot(Applicant::Resident) {
+                    let applicant = report.map(|kind| match kind {
+                        GrantKind::Neighbours => Applicant::Resident,
+                        GrantKind::Members => Applicant::OptionalLink,
+                    });
+                    if applicant.is_ok_and(|applicant| !self.permit.take_slot(applicant)) {
                         break;
                     }
                 }

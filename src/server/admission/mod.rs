@@ -67,7 +67,9 @@ impl State {
     }
 
     fn export(&self, metrics: &Metrics) {
-        metrics.sessions_admitted.set(self.slots.len() as i64);
+        let optional = self.slots.optional_links();
+        metrics.sessions_admitted.set((self.slots.len() - optional) as i64);
+        metrics.optional_links_admitted.set(optional as i64);
     }
 
     fn total_of(&self, key: QuotaKey) -> usize {
@@ -244,7 +246,12 @@ impl Admission {
     fn displace(&self, state: &mut State, slot: OccupiedSlot) -> bool {
         let left = state.slots.leave(slot);
         state.export(&self.metrics);
-        self.evict(state, left, Rejection::Displaced)
+        let is_optional = matches!(slot, OccupiedSlot::OptionalLink(_));
+        self.evict(
+            state,
+            left,
+            if is_optional { Rejection::OptionalLink } else { Rejection::Displaced },
+        )
     }
 
     fn evict(
@@ -342,7 +349,9 @@ impl Permit {
             Vacancy::Free => {}
             Vacancy::InPlaceOf(slot) => _ = admission.displace(&mut state, slot),
             Vacancy::None => {
-                Rejection::Full.count(&admission.metrics);
+                let is_optional = applicant == Applicant::OptionalLink;
+                let why = if is_optional { Rejection::OptionalLink } else { Rejection::Full };
+                why.count(&admission.metrics);
                 *position = QueuePosition::Silent(state.silent.enter(source, connection));
                 return false;
             }

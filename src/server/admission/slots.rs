@@ -1,6 +1,6 @@
 //! Decides who gets a slot when an instance, or a source's quota, is full.
 //!
-//! A connection needs a slot while it is not silent. There are two kinds:
+//! A connection needs a slot while it is not silent. There are three kinds:
 //!
 //! - A *session*, of protocol 2 or TURN, lasts as long as its client runs, and closing it harms a
 //!   working program. A newcomer is turned away instead, and tries another instance. Only a source
@@ -9,11 +9,15 @@
 //! - A legacy or EMNet *request* waits for an answer, perhaps for days after its client has gone.
 //!   Its protocol cannot send a client elsewhere, and a new request may be the partner that the
 //!   other requests wait for. So a new request displaces the oldest, whose client retries.
+//! - An *optional link* is the relay connection of a link between members that are not neighbours.
+//!   A room of 16 may have 210 of them, and works without any. So they get only the slots that
+//!   nobody else needs, and any other applicant displaces them.
 
 use super::Caps;
 use crate::{
     base::ids::{QuotaKey, Source},
     net::eviction::{Arrival, EvictionQueue, load_of},
+    relay::GrantKind,
 };
 
 /// A source with up to this many slots is never above its fair share, so that a household or an
@@ -32,16 +36,21 @@ pub(in crate::server) enum Applicant {
     /// The session of a member. The quota of its source does not apply: the
     /// member was admitted before, perhaps when slots were not scarce.
     Member,
-    /// Another connection of a member that has its session here: to the relay, or for a session
-    /// that replaces that one. Sending it on would not help, because a node uses the relay of its
-    /// own instance. So it may borrow three quarters of the connections reserved for handshakes.
+    /// Another connection of a member that has its session here: to the relay for a neighbour's
+    /// link, or for a session that replaces the old session. Sending it on would not help, because a
+    /// node uses the relay of its own instance. So it may borrow three quarters of the connections
+    /// reserved for handshakes.
     Resident,
+    /// The relay connection of an optional link. It is admitted only while less than three quarters
+    /// of each limit is in use, so that a new session seldom has to displace it.
+    OptionalLink,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OccupiedSlot {
     Request(Arrival),
     Session(Arrival),
+    OptionalLink(Arrival),
 }
 
 /// The answer to an [`Applicant`].
@@ -57,34 +66,46 @@ pub(super) enum Vacancy {
 pub(super) struct SlotTable<T> {
     requests: EvictionQueue<T>,
     sessions: EvictionQueue<T>,
+    optional_links: EvictionQueue<T>,
 }
 
 impl<T> Default for SlotTable<T> {
     fn default() -> Self {
-        Self { requests: EvictionQueue::default(), sessions: EvictionQueue::default() }
+        let (requests, sessions, optional_links) = Default::default();
+        Self { requests, sessions, optional_links }
     }
 }
 
 impl<T> SlotTable<T> {
     pub(super) fn len(&self) -> usize {
-        self.requests.len() + self.sessions.len()
+        self.requests.len() + self.sessions.len() + self.optional_links.len()
+    }
+
+    pub(super) fn optional_links(&self) -> usize {
+        self.optional_links.len()
     }
 
     pub(super) fn len_of(&self, key: QuotaKey) -> usize {
-        self.requests.len_of(key) + self.sessions.len_of(key)
+        self.requests.len_of(key) + self.sessions.len_of(key) + self.optional_links.len_of(key)
     }
 
     pub(super) fn has(&self, slot: OccupiedSlot) -> bool {
         match slot {
             OccupiedSlot::Request(arrival) => self.requests.has(arrival),
             OccupiedSlot::Session(arrival) => self.sessions.has(arrival),
+            OccupiedSlot::OptionalLink(arrival) => self.optional_links.has(arrival),
         }
     }
 
     pub(super) fn enter(&mut self, source: Source, applicant: Applicant, value: T) -> OccupiedSlot {
-        match applicant == Applicant::Request {
-            true => OccupiedSlot::Request(self.requests.enter(source, value)),
-            false => OccupiedSlot::Session(self.sessions.enter(source, value)),
+        match applicant {
+            Applicant::Request => OccupiedSlot::Request(self.requests.enter(source, value)),
+            Applicant::Newcomer { .. } | Applicant::Member | Applicant::Resident => {
+                OccupiedSlot::Session(self.sessions.enter(source, value))
+            }
+            Applicant::OptionalLink => {
+                OccupiedSlot::OptionalLink(self.optional_links.enter(source, value))
+            }
         }
     }
 
@@ -92,6 +113,7 @@ impl<T> SlotTable<T> {
         match slot {
             OccupiedSlot::Request(arrival) => self.requests.leave(arrival),
             OccupiedSlot::Session(arrival) => self.sessions.leave(arrival),
+            OccupiedSlot::OptionalLink(arrival) => self.optional_links.leave(arrival),
         }
     }
 
@@ -103,13 +125,20 @@ impl<T> SlotTable<T> {
             Applicant::Newcomer { reserved } => (true, slots.saturating_sub(reserved)),
             Applicant::Member => (false, slots),
             Applicant::Resident => (false, slots + caps.silent_of(caps.all) * 3 / 4),
+            Applicant::OptionalLink => return self.vacancy_for_optional_link(source, caps),
         };
-        let is_exhausted = |key: &QuotaKey| self.len_of(*key) >= caps.slots(caps.of(*key));
+        // Optional links count against no limit here, because they are displaced below.
+        let needed = self.len() - self.optional_links.len();
+        let needed_of = |key| self.len_of(key) - self.optional_links.len_of(key);
+        let is_exhausted = |key: &QuotaKey| needed_of(*key) >= caps.slots(caps.of(*key));
         let quota = source.holders().find(|key| has_quota && is_exhausted(key));
-        if quota.is_none() && self.len() < limit {
-            return Vacancy::Free;
+        if quota.is_none() && needed < limit {
+            let is_full = |key: &QuotaKey| self.len_of(*key) >= caps.slots(caps.of(*key));
+            let own = source.holders().filter(is_full).find_map(|key| self.optional_link_of(key));
+            let displaced = own.or_else(|| self.optional_link().filter(|_| self.len() >= slots));
+            return displaced.map_or(Vacancy::Free, Vacancy::InPlaceOf);
         }
-        let is_only_reserved = quota.is_none() && self.len() < slots;
+        let is_only_reserved = quota.is_none() && needed < slots;
         if is_only_reserved {
             return Vacancy::None;
         }
@@ -121,6 +150,22 @@ impl<T> SlotTable<T> {
         let displaced = self.above_fair_share(source, quota, slots);
         let displaced = displaced.or(oldest_request.map(OccupiedSlot::Request));
         displaced.map_or(Vacancy::None, Vacancy::InPlaceOf)
+    }
+
+    fn vacancy_for_optional_link(&self, source: Source, caps: &Caps) -> Vacancy {
+        let has_room = |used, cap| used < GrantKind::Members.share_of(caps.slots(cap));
+        let is_free = has_room(self.len(), caps.all)
+            && source.holders().all(|key| has_room(self.len_of(key), caps.of(key)));
+        if is_free { Vacancy::Free } else { Vacancy::None }
+    }
+
+    /// Returns the newest optional link of the source or /48 that has the most.
+    fn optional_link(&self) -> Option<OccupiedSlot> {
+        self.optional_link_of(self.optional_links.largest_first().next()?)
+    }
+
+    fn optional_link_of(&self, key: QuotaKey) -> Option<OccupiedSlot> {
+        self.optional_links.newest(key).map(OccupiedSlot::OptionalLink)
     }
 
     /// Returns a slot of the largest source or /48, if that would still have at least as many as
@@ -155,12 +200,13 @@ impl<T> SlotTable<T> {
     /// Returns the slot to give up when there are more connections than descriptors for them.
     pub(super) fn first_to_go(&self) -> Option<OccupiedSlot> {
         let mut keys = self.requests.largest_first().chain(self.sessions.largest_first());
-        self.first_to_go_of(keys.next()?)
+        self.optional_link().or_else(|| self.first_to_go_of(keys.next()?))
     }
 
     fn first_to_go_of(&self, key: QuotaKey) -> Option<OccupiedSlot> {
-        let request = self.requests.oldest(key).map(OccupiedSlot::Request);
-        request.or_else(|| self.sessions.newest(key).map(OccupiedSlot::Session))
+        self.optional_link_of(key)
+            .or_else(|| self.requests.oldest(key).map(OccupiedSlot::Request))
+            .or_else(|| self.sessions.newest(key).map(OccupiedSlot::Session))
     }
 }
 
@@ -231,6 +277,42 @@ mod tests {
     fn one_source_does_not_lock_out_the_rest_of_its_site() {
         let mut table = table("2001:db8:7:1::1", 400, 600);
         assert_eq!(apply(&mut table, "2001:db8:7:2::1", NEWCOMER), Some(Some(399)));
+    }
+
+    /// Adds optional links from distinct addresses until one is refused, and returns their number.
+    fn fill_with_optional_links(table: &mut SlotTable<u32>) -> usize {
+        let from = |number: usize| format!("198.19.{}.{}", number / 256, number % 256);
+        (0..1000).map_while(|number| apply(table, &from(number), Applicant::OptionalLink)).count()
+    }
+
+    #[test]
+    fn optional_links_take_three_quarters_at_most_and_yield_to_every_other_applicant() {
+        for (applicant, admitted) in [
+            (NEWCOMER, 775),
+            (Applicant::Newcomer { reserved: 75 }, 700),
+            (Applicant::Member, 775),
+            (Applicant::Resident, 775 + 93),
+        ] {
+            let mut table = table(SCHOOL, 0, 100);
+            assert_eq!(fill_with_optional_links(&mut table), 556);
+            let from = |number: usize| format!("198.20.{}.{}", number / 256, number % 256);
+            let answers = (0..1000).map_while(|it| apply(&mut table, &from(it), applicant));
+            let answers = Vec::from_iter(answers);
+            assert_eq!(answers.len(), admitted, "as many as without optional links");
+            assert!(answers.iter().flatten().all(|it| *it == u32::MAX), "no session is displaced");
+            assert_eq!(answers.iter().position(Option::is_some), Some(875 - 656));
+            assert_eq!(table.len() - table.optional_links(), 100 + admitted);
+            assert_eq!(fill_with_optional_links(&mut table), 0);
+        }
+    }
+
+    #[test]
+    fn optional_links_yield_within_the_quota_of_their_address() {
+        let mut table = table(SCHOOL, 16, 500);
+        let mut count = |it| (0..1000).map_while(|_| apply(&mut table, SCHOOL, it)).count();
+        assert_eq!(count(Applicant::OptionalLink), 168 - 16);
+        assert_eq!(count(NEWCOMER), 224 - 16);
+        assert_eq!(table.optional_links(), 0);
     }
 
     #[test]

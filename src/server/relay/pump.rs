@@ -15,7 +15,7 @@ use super::service::RelayService;
 use crate::{
     base::clock,
     net::ratelimit::{Rate, TokenBucket},
-    relay::{ClientTransport, DropReason, FiveTuple, framing::split_message},
+    relay::{ClientTransport, DropReason, FiveTuple, GrantKind, framing::split_message},
     server::{connection::Connection, stream::BULK_UNSENT_BYTES},
 };
 
@@ -43,8 +43,8 @@ struct StreamPump {
     /// The bytes taken from the queue since the socket was last seen to keep up.
     unchecked_bytes: usize,
     requests: TokenBucket,
-    /// Reports the first allocation.
-    allocated: Option<oneshot::Sender<()>>,
+    /// Reports the first allocation, and what it is for.
+    allocated: Option<oneshot::Sender<GrantKind>>,
 }
 
 /// Serves a connection from its `first` bytes on, until it ends or its allocation does. Must run
@@ -54,7 +54,7 @@ pub(in crate::server) async fn pump(
     connection: Arc<Connection>,
     client: SocketAddr,
     first: Vec<u8>,
-    allocated: oneshot::Sender<()>,
+    allocated: oneshot::Sender<GrantKind>,
 ) {
     let is_tls = connection.stream().is_tls();
     let transport = if is_tls { ClientTransport::Tls } else { ClientTransport::Tcp };
@@ -192,10 +192,12 @@ impl StreamPump {
             state.turn.count_drop(DropReason::Malformed);
             return Err(io::Error::other("the stream is not TURN"));
         }
-        if let Some(allocated) = self.allocated.take_if(|_| state.turn.has_allocation(&self.tuple))
+        if self.allocated.is_some()
+            && let Some(kind) = state.turn.kind_at(&self.tuple)
+            && let Some(allocated) = self.allocated.take()
         {
             self.connection.stream().enlarge_buffers();
-            let _ = allocated.send(());
+            let _ = allocated.send(kind);
         }
         self.unread = rest.to_vec();
         Ok(has_dropped)

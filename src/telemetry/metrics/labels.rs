@@ -30,6 +30,7 @@ pub(crate) const REJECTION_REASONS: &[&str] = &[
     "not_a_socket",
     "not_owner",
     "not_ready",
+    "optional_link",
     "origin",
     "overdue",
     "proxy",

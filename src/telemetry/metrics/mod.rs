@@ -202,8 +202,11 @@ metrics! {
     /// reserved for handshakes. Clients beyond the limit are sent to another instance.
     sessions_max: IntGauge = "emnetchain_sessions_max";
     /// Connections that count against `emnetchain_sessions_max`: the sessions of nodes, relay
-    /// connections over TCP, and pending legacy and EMNet requests.
+    /// connections over TCP for links between neighbours, and pending legacy and EMNet requests.
     sessions_admitted: IntGauge = "emnetchain_sessions_admitted";
+    /// Relay connections over TCP for links between members that are not neighbours. They use free
+    /// session slots, and are closed when a session needs a slot.
+    optional_links_admitted: IntGauge = "emnetchain_optional_links_admitted";
     /// Sessions that this instance asked to reconnect elsewhere, because other instances have fewer
     /// sessions.
     sessions_rebalanced: IntCounter = "emnetchain_sessions_rebalanced_total";

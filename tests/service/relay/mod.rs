@@ -2,6 +2,7 @@
 
 mod client;
 mod messages;
+mod optional;
 mod shared;
 
 use std::{
