@@ -19,7 +19,8 @@ for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
-STAGES+=(compat-{api,programs,processes,earlier} features firefox instructions notices packages platforms api-reference)
+STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox instructions notices)
+STAGES+=(packages platforms api-reference)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 LONG_STAGES=(
@@ -220,6 +221,9 @@ stage_dist() { .ci/dist; }
 
 # The licence notices that those files ship must be up to date.
 stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
+
+# A new project that depends on our crate, without our lock file.
+stage_dependent() { bounded tests/packages/run dependent; }
 
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }
