@@ -2088,7 +2088,9 @@ def _trim(text: str) -> str:
 
 def _read_file(path: str) -> str:
     with open(path, "rb") as file:
-        data = file.read()
+        data = file.read((16 << 20) + 1)  # a device or a pipe may never end
+    if len(data) > 16 << 20:
+        raise ValueError(f"{path} is larger than 16 MiB")
     is_utf16 = data[:2] in (b"\xff\xfe", b"\xfe\xff")  # what `>` writes in Windows PowerShell
     return _trim(data.decode("utf-16" if is_utf16 else "utf-8", errors="replace"))
 

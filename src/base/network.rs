@@ -2,6 +2,8 @@
 
 use std::{net::IpAddr, str::FromStr};
 
+use super::sanitise::shorten;
+
 /// An IP network, parsed from text such as `10.77.0.0/24` or `fd00::/8`. An address without a
 /// prefix length stands for itself, and bits beyond the prefix are ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,7 +14,7 @@ pub struct IpNetwork {
 
 /// A text that is not an [`IpNetwork`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not an IP network; write it like 10.77.0.0/24 or fd00::/8")]
+#[error("{:?} is not an IP network; write it like 10.77.0.0/24 or fd00::/8", shorten(text))]
 pub struct IpNetworkError {
     text: String,
 }

@@ -1,7 +1,7 @@
 //! Sanitises untrusted text for display, so that it cannot inject terminal escapes or bidirectional
-//! overrides.
+//! overrides, or flood a log.
 
-use std::fmt::Write as _;
+use std::{borrow::Cow, fmt::Write as _};
 
 use serde_json::Value;
 
@@ -13,6 +13,23 @@ const TURNS: [std::ops::RangeInclusive<char>; 4] = [
     '\u{2028}'..='\u{202e}',
     '\u{2066}'..='\u{2069}',
 ];
+
+/// The longest error message. Only a message that quotes its input can be longer.
+const MESSAGE_BYTES_MAX: usize = 2000;
+
+/// The bytes that remain at each end of a longer message: its subject is at the start, and the
+/// expected form usually at the end.
+const KEPT_BYTES: usize = 400;
+
+/// Leaves out the middle of an error message, or of an input for one, if it is too long.
+pub(crate) fn shorten(text: &str) -> Cow<'_, str> {
+    if text.len() <= MESSAGE_BYTES_MAX {
+        return text.into();
+    }
+    let (from, to) =
+        (text.floor_char_boundary(KEPT_BYTES), text.ceil_char_boundary(text.len() - KEPT_BYTES));
+    format!("{}[… {} bytes left out …]{}", &text[..from], to - from, &text[to..]).into()
+}
 
 fn is_plain(c: char) -> bool {
     !c.is_control() && !TURNS.iter().any(|range| range.contains(&c))
@@ -54,6 +71,15 @@ mod tests {
     fn a_strangers_text_moves_and_turns_nothing() {
         assert_eq!(plain(HOSTILE), "a\u{fffd}2J\u{fffd}\u{fffd}b\u{fffd}\u{fffd}é");
         assert_eq!(plain("tab\t and\nline"), "tab\u{fffd} and\u{fffd}line");
+    }
+
+    #[test]
+    fn only_a_long_message_loses_its_middle() {
+        let longest = "x".repeat(MESSAGE_BYTES_MAX);
+        assert_eq!(shorten(&longest), longest);
+        let (start, end) = ("a".to_owned() + &"é".repeat(199), "é".repeat(199) + "z");
+        let long = format!("a{}z", "é".repeat(1000));
+        assert_eq!(shorten(&long), format!("{start}[… 1204 bytes left out …]{end}"));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use crate::{
+    base::sanitise::shorten,
     client::JoinFailed,
     config::{ConfigErrors, ValueError},
     platform::console::{Exit, OutputError, complain, try_say},
@@ -106,7 +107,7 @@ impl Failure {
 
     /// Prints the message and returns the exit code.
     pub(super) fn report(self) -> Exit {
-        self.message.lines().for_each(complain);
+        self.message.lines().for_each(|line| complain(&shorten(line)));
         self.exit
     }
 }

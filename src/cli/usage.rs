@@ -4,11 +4,13 @@ use std::error::Error as _;
 
 use clap::error::{ContextKind, ErrorKind};
 
+use crate::base::sanitise::shorten;
+
 pub(super) fn describe(error: &clap::Error) -> String {
     let context = |kind| {
         error.get(kind).map(|value| {
             // clap names a flag `--chain-addr <ADDR>`; the placeholder is noise here.
-            value.to_string().split(" <").next().unwrap_or_default().to_owned()
+            shorten(value.to_string().split(" <").next().unwrap_or_default()).into_owned()
         })
     };
     let argument = context(ContextKind::InvalidArg).unwrap_or_default();

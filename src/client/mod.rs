@@ -146,7 +146,7 @@ pub use crate::base::{
 pub use self::io::linkless;
 #[cfg(feature = "server")]
 pub(crate) use self::io::tls::TlsClient;
-use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
+use crate::base::{limits::LINK_MESSAGE_BYTES_MAX, sanitise::shorten};
 
 /// An error from joining a chain. An unreachable service is not an error: the node keeps retrying,
 /// and reports the cause in [`Status::trouble`].
@@ -157,7 +157,7 @@ pub enum JoinFailed {
     Url(#[from] UrlError),
     /// The URL's host name does not exist. A temporary DNS failure is retried instead. If
     /// `HTTPS_PROXY` is set, every DNS failure is retried, because the proxy may know the name.
-    #[error("cannot resolve {host}")]
+    #[error("cannot resolve {}", shorten(host))]
     Name {
         /// The host of the URL.
         host: String,
@@ -165,7 +165,7 @@ pub enum JoinFailed {
         source: std::io::Error,
     },
     /// [`NodeOptions::secret_file`] cannot be read or created.
-    #[error("cannot read or create the secret file {}", path.display())]
+    #[error("cannot read or create the secret file {}", shorten(&path.to_string_lossy()))]
     Secret {
         /// The file.
         path: PathBuf,

@@ -9,6 +9,7 @@ use std::{
 use crate::base::{
     host_port::{self, HostPortError},
     limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX},
+    sanitise::shorten,
 };
 
 /// Default ports.
@@ -66,7 +67,7 @@ pub struct HostPort {
 
 /// An invalid service URL, room name or grace. The message includes a valid example.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} {fault}; write it like {}", fault.example())]
+#[error("{:?} {fault}; write it like {}", shorten(text), fault.example())]
 pub struct UrlError {
     text: String,
     fault: UrlErrorKind,

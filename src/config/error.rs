@@ -3,7 +3,7 @@
 use std::{fmt, io, net::SocketAddr, path::PathBuf};
 
 use super::{Key, Origin, Preset};
-use crate::storage::ErrorSource;
+use crate::{base::sanitise::shorten, storage::ErrorSource};
 
 /// A value that cannot be parsed. The message gives the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -121,8 +121,8 @@ pub struct ConfigErrors(pub Vec<ConfigError>);
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<String> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(&lines.join("\n"))
+        let lines = self.0.iter().map(|error| shorten(&error.to_string()).into_owned());
+        f.write_str(&Vec::from_iter(lines).join("\n"))
     }
 }
 

@@ -15,10 +15,13 @@ use toml::de::{DeTable, DeValue};
 use super::{
     Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near, spelling::canonical,
 };
-use crate::platform::secrets::read_token;
+use crate::platform::{
+    secrets::read_token,
+    text::{read_at_most, read_text},
+};
 
-/// The largest configuration file: a hundred times the size of the generated one.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// The largest configuration file, in MiB: a hundred times the size of the generated file.
+const FILE_MIB_MAX: u64 = 1;
 
 /// The keys of TCP listeners.
 const CONNECTION_LISTENERS: [&str; 5] =
@@ -162,7 +165,7 @@ impl RawConfig {
                     Err(error) => Some(error.to_string()),
                 };
                 self.errors.extend(why.map(|why| ConfigError::BadValue { place, why: why.into() }));
-            } else if let Err(source) = fs::read(path) {
+            } else if let Err(source) = read_text(path) {
                 self.errors.push(ConfigError::NoFile { place, path: path.to_owned(), source });
             }
         }
@@ -183,7 +186,7 @@ impl RawConfig {
     }
 
     pub(super) fn add_file(&mut self, path: &Path) {
-        let text = match read_text(path) {
+        let text = match read_config(path) {
             Ok(text) => text,
             Err(source) => {
                 return self.errors.push(ConfigError::Unreadable { path: path.to_owned(), source });
@@ -241,15 +244,10 @@ pub(crate) fn key(name: &str) -> &'static Key {
 }
 
 /// Reads the file, or standard input for `-`, up to the limit.
-fn read_text(path: &Path) -> io::Result<String> {
-    let mut text = String::new();
+fn read_config(path: &Path) -> io::Result<String> {
     let from: &mut dyn Read =
         if path == Path::new("-") { &mut io::stdin().lock() } else { &mut fs::File::open(path)? };
-    let length = from.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if length as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("it is larger than 1 MiB"));
-    }
-    Ok(text)
+    io::read_to_string(read_at_most(from, FILE_MIB_MAX)?.as_slice())
 }
 
 /// Returns a TOML value as it would be written in a flag.

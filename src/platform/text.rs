@@ -1,12 +1,36 @@
 //! Reads token and certificate files, as the editors and shells of any system write them.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
 
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 
+/// The largest file with keys, tokens or certificates, in MiB. A system's bundle of certificate
+/// authorities has less than one.
+const FILE_MIB_MAX: u64 = 16;
+
+/// Reads all of `source`, unless it has more than `mib_max` MiB. A path may name a device or a pipe
+/// that never ends, so the size on disk says nothing.
+pub(crate) fn read_at_most(source: impl Read, mib_max: u64) -> io::Result<Vec<u8>> {
+    let (mut bytes, limit) = (Vec::new(), mib_max << 20);
+    if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
+        let why = format!("it is larger than {mib_max} MiB");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
+/// Reads an open file with keys, tokens or certificates.
+pub(crate) fn read_file(file: File) -> io::Result<Vec<u8>> {
+    read_at_most(file, FILE_MIB_MAX)
+}
+
 /// Reads a token or PEM file; see [`decode_text`].
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    fs::read(path).map(|bytes| decode_text(&bytes))
+    read_file(File::open(path)?).map(|bytes| decode_text(&bytes))
 }
 
 /// Decodes a token or PEM file. Windows tools write a byte order mark, and PowerShell's `>` writes
@@ -33,4 +57,18 @@ pub(crate) fn read_pem_certificates(path: &Path) -> io::Result<Vec<CertificateDe
         return Err(io::Error::other("there is no certificate in it"));
     }
     Ok(certificates)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_stops_one_byte_past_the_limit() {
+        let read = |bytes| read_at_most(io::repeat(0).take(bytes), 1).map(|bytes| bytes.len());
+        assert_eq!(read(1 << 20).unwrap(), 1 << 20);
+        for bytes in [(1 << 20) + 1, u64::MAX] {
+            assert_eq!(read(bytes).unwrap_err().to_string(), "it is larger than 1 MiB");
+        }
+    }
 }

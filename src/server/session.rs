@@ -346,10 +346,10 @@ impl Session {
         while let Some(event) = reader.next_event() {
             let decoded = match event {
                 WireEvent::Message(decoded) => decoded,
-                WireEvent::OversizedV2 if self.protocol == Protocol::Chain => {
+                WireEvent::RejectedV2(_) if self.protocol == Protocol::Chain => {
                     return Some(ClientRequest::V2(event));
                 }
-                WireEvent::OversizedV2 => continue,
+                WireEvent::RejectedV2(_) => continue,
             };
             let request = decoded.map_err(Rejection::Wire).and_then(|object| {
                 // A CONNECT at the repair server gets an error that names the right port.

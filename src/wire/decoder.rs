@@ -7,7 +7,7 @@
 use super::{
     Dialect, Object, WireError,
     scanner::{Scanner, Step},
-    version::VersionProbe,
+    version::{DeepProbe, VersionProbe},
 };
 use crate::base::limits::MESSAGE_BYTES_MAX;
 
@@ -30,14 +30,16 @@ pub struct Decoder {
     state: State,
     /// The message so far, from its opening brace on; empty unless [`State::Within`].
     text: Vec<u8>,
+    /// Follows a message that was nested too deeply, while decoding goes on inside that message.
+    deep: Option<Box<DeepProbe>>,
 }
 
 /// What a decoder finds.
 #[derive(Debug)]
 pub(crate) enum WireEvent {
     Message(Result<Object, WireError>),
-    /// The message that was last reported as too large asks for protocol 2.
-    OversizedV2,
+    /// A message that was reported with this error, as too large or too deep, asks for protocol 2.
+    RejectedV2(WireError),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +72,7 @@ enum Http {
 impl Decoder {
     /// Creates a decoder for a new connection. Does not allocate.
     pub fn new(dialect: Dialect) -> Self {
-        Self { dialect, state: State::Opening(Http::Nothing), text: Vec::new() }
+        Self { dialect, state: State::Opening(Http::Nothing), text: Vec::new(), deep: None }
     }
 
     /// Accepts only JSON from the next message on.
@@ -82,6 +84,7 @@ impl Decoder {
     /// exhausted. After an error, decoding resumes at the next message.
     pub fn next(&mut self, input: &mut &[u8]) -> Option<Result<Object, WireError>> {
         loop {
+            self.deep = None; // the protocol is known
             if let WireEvent::Message(found) = self.next_event(input)? {
                 return Some(found);
             }
@@ -90,22 +93,42 @@ impl Decoder {
 
     /// Like [`Self::next`], for a connection whose protocol is not known yet.
     pub(crate) fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
-        while !input.is_empty() {
-            let found = match self.state {
-                State::Oversized(scanner, probe) => self.follow(scanner, probe, input),
-                State::Between { junk } => self.seek(junk, input).map(WireEvent::Message),
-                State::Discarding => {
-                    *input = &[];
-                    None
+        loop {
+            let ended = self.deep.take_if(|deep| deep.has_found() || deep.has_ended());
+            if let Some(deep) = ended.filter(|deep| deep.has_found()) {
+                return Some(WireEvent::RejectedV2(deep.error));
+            }
+            let (&byte, rest) = input.split_first()?;
+            let found = if self.deep.is_none() {
+                self.advance(input)
+            } else {
+                // Byte by byte, so that the order of the events does not depend on segmentation.
+                let mut first = &input[..1];
+                let found = self.advance(&mut first);
+                if let Some(deep) = self.deep.as_mut().filter(|_| first.is_empty()) {
+                    deep.step(byte);
+                    *input = rest;
                 }
-                State::Opening(seen) => self.begin(seen, input).map(Err).map(WireEvent::Message),
-                State::Within(scanner) => self.collect(scanner, 0, input).map(WireEvent::Message),
+                found
             };
             if found.is_some() {
                 return found;
             }
         }
-        None
+    }
+
+    /// Consumes `input`, which is not empty, as far as the current state lasts.
+    fn advance(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
+        match self.state {
+            State::Oversized(scanner, probe) => self.follow(scanner, probe, input),
+            State::Between { junk } => self.seek(junk, input).map(WireEvent::Message),
+            State::Discarding => {
+                *input = &[];
+                None
+            }
+            State::Opening(seen) => self.begin(seen, input).map(Err).map(WireEvent::Message),
+            State::Within(scanner) => self.collect(scanner, 0, input).map(WireEvent::Message),
+        }
     }
 
     /// Bytes of memory that the message so far holds.
@@ -191,6 +214,8 @@ impl Decoder {
                     return fault(WireError::Malformed);
                 }
                 Step::TooDeep => {
+                    let probe = VersionProbe::after(self.text.iter().chain(&input[..at]));
+                    self.probe_deeper(probe, WireError::TooDeep);
                     self.text = Vec::new();
                     self.state = State::Between { junk: true };
                     *input = &input[at + 1..];
@@ -201,6 +226,10 @@ impl Decoder {
         self.keep(std::mem::take(input));
         self.state = State::Within(scanner);
         None
+    }
+
+    fn probe_deeper(&mut self, probe: VersionProbe, error: WireError) {
+        self.deep.get_or_insert_with(|| Box::new(DeepProbe::new(probe, error)));
     }
 
     /// Buffers part of a message. The capacity grows in powers of two, so it never exceeds the
@@ -227,13 +256,16 @@ impl Decoder {
             if step != Step::Restart {
                 *input = rest;
             }
+            if let Some(probe) = probe.filter(|_| step == Step::TooDeep) {
+                self.probe_deeper(probe, WireError::TooLarge);
+            }
             if matches!(step, Step::End | Step::Restart | Step::TooDeep) {
                 self.state = State::Between { junk: true };
-                return is_v2.then_some(WireEvent::OversizedV2);
+                return is_v2.then_some(WireEvent::RejectedV2(WireError::TooLarge));
             }
             if is_v2 {
                 self.state = State::Oversized(scanner, None);
-                return Some(WireEvent::OversizedV2);
+                return Some(WireEvent::RejectedV2(WireError::TooLarge));
             }
         }
         self.state = State::Oversized(scanner, probe);

@@ -1,6 +1,11 @@
-//! Finds `"v":2` in a message that is too large to keep, so that its sender can get an error.
+//! Finds `"v":2` in a message that is too large or too deeply nested, so that its sender can get an
+//! error.
 
-use super::scanner::{Scanner, Step};
+use super::{
+    WireError,
+    scanner::{Scanner, Step},
+};
+use crate::base::limits::MESSAGE_DEPTH_MAX;
 
 const FIELD: &[u8] = br#""v":2"#;
 
@@ -37,12 +42,94 @@ impl VersionProbe {
     }
 }
 
+/// Searches the rest of a message that is nested too deeply for the [`Scanner`]. Protocol 2 is strict
+/// JSON, so counting the brackets outside strings is enough.
+#[derive(Debug)]
+pub(super) struct DeepProbe {
+    /// The error that the message was rejected with.
+    pub(super) error: WireError,
+    probe: VersionProbe,
+    depth: usize,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl DeepProbe {
+    /// Continues `probe` after the bracket that has exceeded the limit.
+    pub(super) fn new(probe: VersionProbe, error: WireError) -> Self {
+        Self { error, probe, depth: MESSAGE_DEPTH_MAX + 1, is_in_string: false, is_escaped: false }
+    }
+
+    pub(super) fn has_found(&self) -> bool {
+        self.probe == VersionProbe::Found
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.depth == 0
+    }
+
+    /// Takes the next byte of a message that has not ended.
+    pub(super) fn step(&mut self, byte: u8) {
+        let is_escaped = std::mem::take(&mut self.is_escaped);
+        match byte {
+            _ if is_escaped => {}
+            b'"' => self.is_in_string = !self.is_in_string,
+            _ if self.is_in_string => self.is_escaped = byte == b'\\',
+            b'{' | b'[' => self.depth = self.depth.saturating_add(1),
+            b'}' | b']' => self.depth -= 1,
+            _ => {}
+        }
+        let step = match self.depth {
+            0 => Step::End,
+            1 if byte == b',' && !self.is_in_string => Step::Comma,
+            _ => Step::Within,
+        };
+        self.probe = self.probe.next(byte, step);
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::{
         base::limits::MESSAGE_BYTES_MAX,
         wire::{Decoder, Dialect, decoder::WireEvent},
     };
+
+    /// Returns the errors that are owed to a client of protocol 2, for packets of this size.
+    fn errors_for_v2(message: &str, size: usize) -> Vec<WireError> {
+        let (mut decoder, mut errors) = (Decoder::new(Dialect::Seed), Vec::new());
+        for mut packet in message.as_bytes().chunks(size) {
+            while let Some(event) = decoder.next_event(&mut packet) {
+                if let WireEvent::RejectedV2(error) = event {
+                    errors.push(error);
+                }
+            }
+        }
+        errors
+    }
+
+    #[test]
+    fn version_2_is_found_before_and_after_a_value_that_is_nested_too_deeply() {
+        let large = format!(r#"{{"b":"{}","a":DEEP,"v":2}}"#, "x".repeat(MESSAGE_BYTES_MAX));
+        for (template, expected) in [
+            (r#"{"v":2,"a":DEEP}"#, Some(WireError::TooDeep)),
+            (r#"{"a":DEEP,"b":"]\",\\", "v" : 2}"#, Some(WireError::TooDeep)),
+            (&large, Some(WireError::TooLarge)),
+            (r#"{"a":DEEP,"b":[1,{"c":1,"v":2}],"d":",\"v\":2,"}"#, None),
+            (r#"{"a":DEEP}{"b":1,"v":2}"#, None),
+        ] {
+            for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
+                for depth in [MESSAGE_DEPTH_MAX, MESSAGE_DEPTH_MAX + 1, 100] {
+                    let value = format!("{}0{}", open.repeat(depth), close.repeat(depth));
+                    for size in [1, 7, usize::MAX] {
+                        let errors = errors_for_v2(&template.replace("DEEP", &value), size);
+                        assert_eq!(errors, expected.as_slice(), "{template}, {depth}, {size}");
+                    }
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_the_outermost_version_2_counts_however_the_message_is_split() {
@@ -58,12 +145,7 @@ mod tests {
             for padding in MESSAGE_BYTES_MAX - 13..MESSAGE_BYTES_MAX {
                 let message = template.replace("PAD", &"x".repeat(padding));
                 for size in [1, 1500, usize::MAX] {
-                    let (mut decoder, mut found) = (Decoder::new(Dialect::Seed), 0);
-                    for mut packet in message.as_bytes().chunks(size) {
-                        while let Some(event) = decoder.next_event(&mut packet) {
-                            found += usize::from(matches!(event, WireEvent::OversizedV2));
-                        }
-                    }
+                    let found = errors_for_v2(&message, size).len();
                     assert_eq!(found, expected, "{template}, {padding}, {size}");
                 }
             }

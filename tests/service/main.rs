@@ -17,6 +17,7 @@ mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod outcomes;
+mod oversized;
 mod presence;
 mod recovery;
 mod relay;

@@ -2,7 +2,7 @@
 
 use std::{fs, io, path::Path};
 
-use crate::cli::failure::Failure;
+use crate::{cli::failure::Failure, platform::text::read_text};
 
 /// Relative to the working directory, like the default data directory of a normal instance.
 pub(super) const DIRECTORY: &str = "./emnetchain-dev";
@@ -21,7 +21,7 @@ pub(super) fn prepare(directory: &Path) -> Result<(), Failure> {
     let name = directory.display();
     let unusable = |error: io::Error| Failure::disk(format!("cannot use {name}: {error}"));
     // Only the beginning is compared, so that a later release may change the rest.
-    let marker = fs::read_to_string(directory.join(MARKER));
+    let marker = read_text(&directory.join(MARKER));
     if marker.is_ok_and(|text| text.starts_with("`EMNetChain dev`")) {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 //! Reads a native node's secret and key from their files, or makes them.
 
 use std::{
-    fs::{self, OpenOptions},
+    fs::{File, OpenOptions},
     io::{self, Write as _},
     path::Path,
 };
@@ -13,7 +13,7 @@ use crate::{
         core::keys::KeySeed,
         options::{NodeIdentity, NodeOptions, random_bytes, trim},
     },
-    platform::private::for_owner_only,
+    platform::{private::for_owner_only, text::read_file},
 };
 
 impl NodeOptions {
@@ -49,7 +49,7 @@ fn new_secret() -> io::Result<String> {
 /// Reads the secret, or creates one. An empty file counts as missing, because a power cut can leave
 /// a new file empty.
 fn load_or_create_secret(path: &Path) -> io::Result<String> {
-    match fs::read_to_string(path) {
+    match File::open(path).and_then(read_file).and_then(|it| io::read_to_string(it.as_slice())) {
         Ok(text) if !trim(&text).is_empty() => return Ok(trim(&text).to_owned()),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(_) | Err(_) => {}
@@ -64,6 +64,8 @@ fn load_or_create_secret(path: &Path) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -11,7 +11,9 @@ use tokio_rustls::{
 };
 
 use crate::{
-    base::tls_provider::tls_provider, client::JoinFailed, platform::text::read_pem_certificates,
+    base::{sanitise::shorten, tls_provider::tls_provider},
+    client::JoinFailed,
+    platform::text::read_pem_certificates,
 };
 
 /// Hints for failed handshakes, keyed by the name of the rustls error.
@@ -28,7 +30,7 @@ const PRIVATE_CA_HINT: &str = "; if the service uses a private CA, give its cert
 /// A failure to establish TLS with an instance.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsConnectError {
-    #[error("{host:?} is not a valid TLS server name")]
+    #[error("{:?} is not a valid TLS server name", shorten(host))]
     Name { host: String },
     #[error("{source}{}", hint(source))]
     Handshake { source: io::Error },

@@ -1,10 +1,6 @@
 //! Reads certificates and private keys from PEM files, and names the cause when one is unusable.
 
-use std::{
-    fs,
-    io::{self, Read as _},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use tokio_rustls::rustls::{
     crypto::ring::sign::any_supported_type,
@@ -17,7 +13,7 @@ use tokio_rustls::rustls::{
 use super::CertificateFileError;
 use crate::platform::{
     secrets::expect_private,
-    text::{decode_text, read_pem_certificates},
+    text::{decode_text, read_file, read_pem_certificates},
 };
 
 /// What marks an encrypted key in PKCS #8, and in OpenSSL's traditional format.
@@ -65,10 +61,9 @@ pub fn read_certificates(
 /// If the file cannot be read or holds none that TLS can use, or if other users can read it.
 pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateFileError> {
     let failed = |error: io::Error| CertificateFileError::unusable(path, error);
-    let mut file = fs::File::open(path).map_err(failed)?;
+    let file = fs::File::open(path).map_err(failed)?;
     expect_private(path, &file.metadata().map_err(failed)?)?;
-    let mut bytes = Vec::new();
-    file.read_to_end(&mut bytes).map_err(failed)?;
+    let bytes = read_file(file).map_err(failed)?;
     parse_key(&decode_text(&bytes)).map_err(|error| CertificateFileError::unusable(path, error))
 }
 

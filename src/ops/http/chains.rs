@@ -361,7 +361,7 @@ pub(super) fn respond<Q, A: Serialize>(
     };
     no_store(match answer {
         Ok(answer) => Json(answer).into_response(),
-        Err((code, error)) => (code, Json(serde_json::json!({ "error": error }))).into_response(),
+        Err((code, error)) => super::json::error_response(code, error),
     })
 }
 

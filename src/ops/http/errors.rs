@@ -9,10 +9,10 @@ use axum::{
     response::Response,
 };
 
-use super::json;
+use super::{connections::HEAD_BYTES_MAX, json};
 
-/// Maximum size of a rejection's text; in practice it is one line.
-const TEXT_BYTES_MAX: usize = 4096;
+/// Maximum size of a rejection's text, which may quote the request's query.
+const TEXT_BYTES_MAX: usize = 8 * HEAD_BYTES_MAX;
 
 /// Converts an error response to JSON, unless it is JSON already or exempt.
 pub(super) async fn to_json(response: Response) -> Response {

@@ -123,7 +123,7 @@ impl Session {
         let is_hello_sent = self.send_hello(capabilities).await;
         let next = match first {
             WireEvent::Message(found) => self.handle_message(found, &mut state).await,
-            WireEvent::OversizedV2 => self.send_error(WireError::TooLarge.into()).await,
+            WireEvent::RejectedV2(error) => self.send_error(error.into()).await,
         };
         let next = self.handle_buffered(if is_hello_sent { next } else { Next::Lost }, &mut state);
         let next = Box::pin(next).await;

@@ -15,8 +15,9 @@ use super::{AddressPolicy, Ignored, Object, Value, WireError, address::announced
 use crate::base::{
     ids::{ChainName, HeadAddr, Part, Socket, TailAddr, is_local},
     limits::{
-        ALTERNATIVES_MAX, CHAIN_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, PROFILE_DATA_BYTES_MAX,
-        PROFILE_KEY_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES,
+        ALTERNATIVES_MAX, CHAIN_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX,
+        PROFILE_DATA_BYTES_MAX, PROFILE_KEY_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS,
+        TOKEN_BYTES,
     },
 };
 
@@ -339,7 +340,11 @@ impl From<WireError> for ErrorReply {
             WireError::TooLarge => {
                 (Code::TooLarge, format!("a message may have {MESSAGE_BYTES_MAX} bytes at most"))
             }
-            WireError::Http | WireError::Junk | WireError::Malformed | WireError::TooDeep => {
+            WireError::TooDeep => (
+                Code::BadMessage,
+                format!("a message may be nested {MESSAGE_DEPTH_MAX} levels deep at most"),
+            ),
+            WireError::Http | WireError::Junk | WireError::Malformed => {
                 (Code::BadMessage, format!("{error}: each line must be one JSON object"))
             }
         };

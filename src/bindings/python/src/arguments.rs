@@ -1,6 +1,6 @@
 //! Converts and checks the arguments of Python calls.
 
-use std::{fs, path::PathBuf};
+use std::{fs::File, io::Read as _, path::PathBuf};
 
 use emnetchain::{
     client::{
@@ -13,6 +13,9 @@ use pyo3::{
     prelude::*,
     types::{PyByteArray, PyBytes, PyMemoryView},
 };
+
+/// How much of a secret file is checked. A valid file is far shorter.
+const CHECKED_BYTES_MAX: u64 = 64 * 1024;
 
 /// Where and how a node joins.
 #[pyclass(frozen, module = "emnetchain._native")]
@@ -79,7 +82,12 @@ impl Options {
         // A pipe can be read only once.
         let path = self.node.secret_file.as_ref().filter(|path| self.are_sent && path.is_file());
         let Some(path) = path else { return Ok(()) };
-        let text = fs::read_to_string(path).unwrap_or_default();
+        let mut text = String::new();
+        let read =
+            File::open(path).and_then(|it| it.take(CHECKED_BYTES_MAX).read_to_string(&mut text));
+        if read.is_err() {
+            return Ok(());
+        }
         let secret = trim(&text);
         let is_base64 = secret.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
         if secret.is_empty() || (is_base64 && SECRET_CHARACTERS.contains(&secret.len())) {
@@ -134,10 +142,19 @@ pub(crate) fn part(text: &str) -> PyResult<Part> {
     match text {
         "head" => Ok(Part::Head),
         "tail" => Ok(Part::Tail),
-        _ => Err(PyValueError::new_err(format!("a side is \"head\" or \"tail\", not {text:?}"))),
+        _ => Err(PyValueError::new_err(format!(
+            "a side is \"head\" or \"tail\", not {}",
+            quote(text)
+        ))),
     }
 }
 
 pub(crate) fn member_id(text: &str) -> PyResult<MemberId> {
-    text.parse().map_err(|error| PyValueError::new_err(format!("{error}, not {text:?}")))
+    text.parse().map_err(|error| PyValueError::new_err(format!("{error}, not {}", quote(text))))
+}
+
+/// Quotes the beginning of an invalid argument, which may be of any length.
+fn quote(text: &str) -> String {
+    let start = &text[..text.floor_char_boundary(100)];
+    format!("{start:?}{}", if start.len() < text.len() { "…" } else { "" })
 }

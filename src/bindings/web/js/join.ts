@@ -66,7 +66,7 @@ const OPTION_TYPES: Record<string, string | undefined> = {
 function checkOptions(options: object): void {
   for (const [name, value] of Object.entries(options)) {
     const type = OPTION_TYPES[name];
-    if (!type) throw new TypeError(`join has no option ${JSON.stringify(name)}`);
+    if (!type) throw new TypeError(`join has no option ${JSON.stringify(name.slice(0, 100))}`);
     if (value !== undefined && typeof value !== type) {
       throw new TypeError(`the option ${name} must be a ${type}`);
     }
@@ -93,7 +93,7 @@ function resolve(url: string | URL): string {
 function withRoom(url: string, room: string | undefined): string {
   if (room === undefined) return url;
   if (!/^[\w.-]{1,64}$/.test(room)) {
-    const message = `${JSON.stringify(room)} is not a room's name (1 to 64 letters, digits, "-", "." and "_"); write it like ada.notes`;
+    const message = `${JSON.stringify(room.slice(0, 100))} is not a room's name (1 to 64 letters, digits, "-", "." and "_"); write it like ada.notes`;
     throw new EMNetChainError({ code: "invalid", message });
   }
   const [, service = "", path = "/", query = ""] = /^((?:[\w+]+:\/\/)?[^/?#]*)(\/[^?#]*)?(.*)$/s.exec(url) ?? [];

@@ -8,16 +8,14 @@ use std::future::ready;
 
 use axum::{
     Extension,
-    body::Bytes,
-    extract::{DefaultBodyLimit, State},
-    handler::Handler as _,
+    extract::State,
     http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::{HttpSources, access, no_store, route::ApiRoute, sign_in};
+use super::{HttpSources, access, json::LimitedBody, no_store, route::ApiRoute, sign_in};
 
 /// The page's Content Security Policy: same-origin scripts, styles and requests, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
@@ -37,7 +35,6 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             .summary("Get a file of the status page")
             .text(200, media_type, "The file.")
     };
-    let submit = sign_in.layer(DefaultBodyLimit::max(FORM_BYTES_MAX));
     vec![
         file("/", "getPage", HTML, include_str!("index.html")).summary("Get the status page"),
         file("/page/main.js", "getPageMain", SCRIPT, include_str!("main.js")),
@@ -49,7 +46,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             HTML,
             "The form, or a notice if the instance has no admin token.",
         ),
-        ApiRoute::new(Method::POST, "/sign-in", "signIn", submit)
+        ApiRoute::new(Method::POST, "/sign-in", "signIn", sign_in)
             .summary("Exchange the admin token for a cookie")
             .body::<SignInForm>("application/x-www-form-urlencoded")
             .empty(303, "Signed in.")
@@ -82,7 +79,7 @@ async fn sign_in(
     State(sources): State<HttpSources>,
     Extension(throttle): Extension<access::SourceThrottle>,
     headers: HeaderMap,
-    body: Bytes,
+    LimitedBody(body): LimitedBody<FORM_BYTES_MAX>,
 ) -> Response {
     let token = sources.token.borrow().clone();
     let form: Option<SignInForm> = serde_urlencoded::from_bytes(&body).ok();

@@ -1,6 +1,8 @@
 // Keeps the identities of a process, in its memory or in files.
 
-import { link, readFile, rm, writeFile } from "node:fs/promises";
+import { createReadStream } from "node:fs";
+import { link, rm, writeFile } from "node:fs/promises";
+import { buffer } from "node:stream/consumers";
 
 import { describe, EMNetChainError } from "../error.js";
 import { type IdentityStore, isIdentity, newIdentity } from "../identity.js";
@@ -22,9 +24,19 @@ export function memoryStore(name: string): IdentityStore {
   };
 }
 
+/** A device or a pipe may never end. */
+const FILE_MIB_MAX = 16;
+
+async function readText(path: string): Promise<string> {
+  const limit = FILE_MIB_MAX * 1024 * 1024;
+  const bytes = await buffer(createReadStream(path, { end: limit })); // `end` is inclusive
+  if (bytes.length > limit) throw new Error(`it is larger than ${String(FILE_MIB_MAX)} MiB`);
+  return bytes.toString("utf8");
+}
+
 async function readOrCreate(path: string): Promise<string> {
   try {
-    return await readFile(path, "utf8");
+    return await readText(path);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== "ENOENT") throw error;
   }
