@@ -42,8 +42,8 @@ impl VersionProbe {
     }
 }
 
-/// Searches the rest of a message that is nested too deeply for the [`Scanner`]. Protocol 2 is strict
-/// JSON, so counting the brackets outside strings is enough.
+/// Searches the rest of a message that is nested too deeply for the [`Scanner`]. Protocol 2 is
+/// strict JSON, so counting the brackets outside strings is enough.
 #[derive(Debug)]
 pub(super) struct DeepProbe {
     /// The error that the message was rejected with.

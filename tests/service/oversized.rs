@@ -131,7 +131,7 @@ fn the_command_line_does_not_quote_a_long_input_whole() {
     }
 }
 
-/// The file is sparse. Unlike `/dev/zero` it ends, so a regression cannot exhaust the test's memory.
+/// The file is sparse. Unlike `/dev/zero` it ends, so a regression cannot exhaust the memory.
 #[test]
 fn a_file_with_keys_tokens_or_certificates_may_have_16_mib() {
     let dir = TempDir::new().unwrap();

@@ -18,7 +18,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use axum::{
-    Extension,
+    Extension, Json,
     body::HttpBody as _,
     extract::Request,
     http::{HeaderValue, Method, StatusCode, header},
@@ -31,9 +31,10 @@ use tokio::{
     time::{sleep, sleep_until},
 };
 
-use super::{json::error_response, queue::RequestQueue};
+use super::{no_store, queue::RequestQueue};
 use crate::{
     base::clock::{self, Instant},
+    ops::api::ApiMessage,
     telemetry::metrics::GaugeGuard,
 };
 
@@ -51,7 +52,7 @@ enum ConnectionStage {
     Unread,
     /// The client is to send a request or its body, or to read a response.
     Waiting { idle_from: Instant, deadline: Instant },
-    /// The request waits for its turn, or a handler has all of it. Handlers have their own timeouts.
+    /// The request waits for its turn, or a handler has all of it. Handlers set their timeouts.
     Handling,
     /// It carries a backup or a watch, which have their own limits, and closes afterwards.
     Streaming { deadline: Instant },
@@ -303,9 +304,8 @@ fn too_many_requests(limit: usize) -> Response {
         "this instance holds at most {limit} API requests and watches at once; nothing changed, \
          so retry"
     );
-    let mut response = error_response(StatusCode::SERVICE_UNAVAILABLE, why);
-    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    response
+    let headers = [(header::RETRY_AFTER, "1")];
+    no_store((StatusCode::SERVICE_UNAVAILABLE, headers, Json(ApiMessage::Error(why))))
 }
 
 /// Middleware that marks a connection's last response. The client then knows not to send another

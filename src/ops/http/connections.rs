@@ -7,7 +7,14 @@
 //! Requests that may take long cannot occupy all connections: see [`super::queue`]. So the accept
 //! loop waits only for health checks, scrapes and the status page's files.
 
-use std::{future::poll_fn, mem::MaybeUninit, net::IpAddr, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    mem::MaybeUninit,
+    net::{IpAddr, SocketAddr},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::Router;
 use hyper::{
@@ -23,7 +30,7 @@ use hyper_util::{
 use socket2::SockRef;
 use tokio::{
     io::{self, AsyncWriteExt as _},
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     select,
     task::{AbortHandle, JoinSet, yield_now},
     time::timeout,
@@ -73,6 +80,20 @@ impl Connections {
     pub(super) fn new(options: HttpOptions, spare: usize, metrics: Metrics) -> Self {
         let queue = RequestQueue::new(options.connections_max, spare, metrics.clone());
         Self { options, metrics, queue, tasks: JoinSet::new(), open: Vec::new() }
+    }
+
+    /// Accepts a connection, and tells the queue whether the backlog was empty.
+    pub(super) async fn accept(
+        &self,
+        listener: &TcpListener,
+    ) -> io::Result<(TcpStream, SocketAddr)> {
+        let queue = &self.queue;
+        let accepting = poll_fn(|context| {
+            let polled = listener.poll_accept(context);
+            queue.set_in_burst(polled.is_ready());
+            polled
+        });
+        accepting.await
     }
 
     /// Waits until there is room for another connection. One eviction is enough even above the

@@ -227,7 +227,7 @@ impl HttpServer {
         let mut connections = Connections::new(self.options, spare, metrics);
         let mut is_pausing = false;
         loop {
-            let (stream, peer) = match self.listener.accept().await {
+            let (stream, peer) = match connections.accept(&self.listener).await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     pauses.inc();
@@ -241,8 +241,8 @@ impl HttpServer {
             };
             is_pausing = false;
             accepted.inc();
-            // Without a yield, so that a burst is accepted whole. If each change ran before the next
-            // accept, a health check in the backlog would wait for the CPU time of them all.
+            // Without a yield, so that a burst is accepted whole. If each change ran before the
+            // next accept, a health check in the backlog would wait for the CPU time of them all.
             connections.make_room().await;
             connections.serve(stream, peer.ip(), router.clone());
         }

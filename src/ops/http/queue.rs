@@ -9,8 +9,15 @@
 //!   finds no place is refused.
 //! - A *turn*, for which requests wait in order. The body is read only then, so a waiting request
 //!   holds little memory.
+//!
+//! Once the places have run out, the rest of that burst is refused too. Otherwise each free place
+//! would go to the next connection in the backlog, and a health check behind those connections
+//! would wait for all their changes after all.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicUsize, Ordering},
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -18,6 +25,10 @@ use crate::telemetry::metrics::{GaugeGuard, Metrics};
 
 /// One in this many connections is reserved for the requests that need no place.
 const RESERVED_SHARE: usize = 16;
+
+/// The most requests that count as one burst: a full backlog. So changes are still served if the
+/// backlog never empties.
+const BURST_MAX: usize = 4096;
 
 /// The places and turns of one HTTP server.
 #[derive(Debug)]
@@ -28,6 +39,10 @@ pub(super) struct RequestQueue {
     places_max: usize,
     places: Arc<Semaphore>,
     turns: Arc<Semaphore>,
+    /// How many more requests of the current burst are to be refused.
+    to_refuse: AtomicUsize,
+    /// Whether connections are waiting in the backlog.
+    is_in_burst: AtomicBool,
     pub(super) metrics: Metrics,
 }
 
@@ -37,7 +52,17 @@ impl RequestQueue {
         let turns = (connections_max - connections_max.div_ceil(RESERVED_SHARE)).max(1);
         let places_max = turns + spare;
         let [places, turns] = [places_max, turns].map(|count| Arc::new(Semaphore::new(count)));
-        Arc::new(Self { connections_max, spare, places_max, places, turns, metrics })
+        let (to_refuse, is_in_burst) = Default::default();
+        Arc::new(Self {
+            connections_max,
+            spare,
+            places_max,
+            places,
+            turns,
+            to_refuse,
+            is_in_burst,
+            metrics,
+        })
     }
 
     pub(super) fn places_max(&self) -> usize {
@@ -56,8 +81,24 @@ impl RequestQueue {
     }
 
     pub(super) fn take_place(&self) -> Option<OwnedSemaphorePermit> {
-        let place = Arc::clone(&self.places).try_acquire_owned();
-        place.inspect_err(|_| self.metrics.http_refusals.inc()).ok()
+        // A race between two threads only moves the end of a burst.
+        let is_in_burst = self.is_in_burst.load(Ordering::Relaxed);
+        let to_refuse = if is_in_burst { self.to_refuse.load(Ordering::Relaxed) } else { 0 };
+        if to_refuse == 0
+            && let Ok(place) = Arc::clone(&self.places).try_acquire_owned()
+        {
+            return Some(place);
+        }
+        self.metrics.http_refusals.inc();
+        self.to_refuse.store(to_refuse.checked_sub(1).unwrap_or(BURST_MAX), Ordering::Relaxed);
+        None
+    }
+
+    /// Records whether another connection was waiting in the backlog.
+    pub(super) fn set_in_burst(&self, is_in_burst: bool) {
+        if !self.is_in_burst.swap(is_in_burst, Ordering::Relaxed) {
+            self.to_refuse.store(0, Ordering::Relaxed);
+        }
     }
 
     pub(super) async fn take_turn(&self) -> OwnedSemaphorePermit {
@@ -69,6 +110,21 @@ impl RequestQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rest_of_a_burst_is_refused_until_it_ends_or_a_backlog_has_passed() {
+        for (is_in_burst, refused) in
+            [([true; 2], BURST_MAX), ([true, false], 0), ([false, true], 0)]
+        {
+            let queue = RequestQueue::new(1, 0, Metrics::new());
+            queue.set_in_burst(is_in_burst[0]);
+            let place = queue.take_place();
+            assert!(place.is_some() && queue.take_place().is_none());
+            drop(place);
+            queue.set_in_burst(is_in_burst[1]);
+            assert_eq!((0..=BURST_MAX).position(|_| queue.take_place().is_some()), Some(refused));
+        }
+    }
 
     #[test]
     fn places_leave_connections_free_and_stay_within_the_descriptors() {

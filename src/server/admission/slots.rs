@@ -37,9 +37,9 @@ pub(in crate::server) enum Applicant {
     /// member was admitted before, perhaps when slots were not scarce.
     Member,
     /// Another connection of a member that has its session here: to the relay for a neighbour's
-    /// link, or for a session that replaces the old session. Sending it on would not help, because a
-    /// node uses the relay of its own instance. So it may borrow three quarters of the connections
-    /// reserved for handshakes.
+    /// link, or for a session that replaces the old session. Sending it on would not help, because
+    /// a node uses the relay of its own instance. So it may borrow three quarters of the
+    /// connections reserved for handshakes.
     Resident,
     /// The relay connection of an optional link. It is admitted only while less than three quarters
     /// of each limit is in use, so that a new session seldom has to displace it.
