@@ -80,7 +80,9 @@ fn health_checks_are_answered_beside_600_changes_which_all_succeed() {
     let mut pool = close_rooms(&service, 600);
     assert_eq!(service.get("/livez").0, 200);
     syncs.take(Duration::ZERO);
-    pool.iter_mut().for_each(|connection| assert_eq!(connection.receive().unwrap().0, 200));
+    for (status, body) in pool.iter_mut().map(|connection| connection.receive().unwrap()) {
+        assert_eq!(status, 200, "{body}");
+    }
     service.expect_metric("emnetchain_rooms", 600.0);
 }
 
