@@ -84,7 +84,7 @@ fn check_log(log: &str, last: usize) -> usize {
     applied.len()
 }
 
-fn count_through_kills(host_program: &Path) {
+pub(crate) fn count_through_kills(host_program: &Path) {
     let (dir, mut chance) = (TempDir::new().unwrap(), TestRng::new());
     let [chain, http] = [(); 2].map(|()| [(); 3].map(|()| free_address()));
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());

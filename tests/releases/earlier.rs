@@ -3,7 +3,7 @@
 
 use crate::{
     Version::{Current, Earlier},
-    chat, rolling, transfer,
+    chat, counter, game, rolling, transfer,
 };
 
 #[test]
@@ -36,4 +36,14 @@ fn since_rules_5_nodes_keep_their_messages_and_transfers() {
         transfer::transfer(server, Current, [Current, Earlier]);
     }
     transfer::send_an_odd_name_and_a_folder(Earlier);
+}
+
+/// `./run` leaves it out for a release before 0.4.0. A node of 0.4.0 knows neither the mesh nor
+/// receipts.
+#[test]
+#[ignore = "needs an earlier binary: tests/releases/run --earlier"]
+fn since_rules_8_nodes_play_and_host_a_room() {
+    game::play_in_any_position(Earlier);
+    game::send_a_backlog_over_the_chain(Earlier);
+    counter::count_through_kills(&Earlier.prepared("target/debug/examples/counting_host").unwrap());
 }

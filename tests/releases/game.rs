@@ -1,15 +1,22 @@
-//! A node of the last release plays in a small room of today's nodes, whose mesh it does not know.
+//! A node of a release plays in a small room of today's nodes. From 0.5.0 on it takes part in their
+//! mesh; an earlier node does not know the mesh.
 
 use std::{collections::BTreeSet, process::Command};
 
 use crate::{
-    Version::{Current, Released},
+    Version::{self, Current, Released},
     support::{Service, build_example, process::Process},
 };
 
-/// Starts the players in order, and waits until their chain is whole.
-fn players(service: &Service, count: usize, released: usize, has_links: bool) -> Vec<Process> {
-    let old = Released.prepared("target/debug/examples/player").unwrap();
+/// Starts the players in order, and waits until their chain is whole. The player at the place
+/// `released` is of the version `old`.
+fn players(
+    service: &Service,
+    count: usize,
+    (old, released): (Version, usize),
+    has_links: bool,
+) -> Vec<Process> {
+    let old = old.prepared("target/debug/examples/player").unwrap();
     let new = build_example("player");
     let url = format!("emnet://{}/game{released}", service.chain());
     let players = Vec::from_iter((0..count).map(|place| {
@@ -34,9 +41,13 @@ fn frames(player: &Process, kind: &str, sender: usize) -> Vec<u32> {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_released_node_plays_in_any_position() {
+    play_in_any_position(Released);
+}
+
+pub(crate) fn play_in_any_position(old: Version) {
     let (service, _dir) = Current.serve_alone();
     for released in 0..4 {
-        let players = players(&service, 4, released, true);
+        let players = players(&service, 4, (old, released), true);
         players.iter().for_each(|player| player.type_line("20"));
         for (place, player) in players.iter().enumerate() {
             player.expect_times("flushed", if place == 0 { 2 } else { 1 });
@@ -61,9 +72,13 @@ fn a_released_node_plays_in_any_position() {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_backlog_takes_the_chain_to_a_released_node_and_through_it() {
+    send_a_backlog_over_the_chain(Released);
+}
+
+pub(crate) fn send_a_backlog_over_the_chain(old: Version) {
     let (service, _dir) = Current.serve_alone();
     for released in [1, 2] {
-        let players = players(&service, 3, released, false);
+        let players = players(&service, 3, (old, released), false);
         players[0].type_line("file");
         players[0].type_line("end");
         players[0].expect_times("flushed", 3);

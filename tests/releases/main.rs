@@ -7,11 +7,13 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod c_library;
 mod chat;
 mod counter;
 mod earlier;
 mod fixtures;
 mod game;
+mod grace;
 mod legacy;
 mod paths;
 mod rolling;

@@ -41,3 +41,36 @@ fn the_released_ledger_commits_the_entries_of_each_node() {
         nodes.iter().for_each(|node| node.expect(entry));
     }
 }
+
+#[test]
+#[ignore = "needs python3, maturin and the released binary: make compat"]
+fn the_released_device_sends_its_file_to_a_released_node() {
+    let (service, dir) = Current.serve_alone();
+    let (url, file) = (format!("emnet://{}", service.chain()), dir.path().join("file"));
+    std::fs::write(&file, "the readings").unwrap();
+    let ada = Process::start("ada", Released.command().args(["node", &url, "--stdin"]));
+    ada.expect("knows this node");
+    let device = example("device.py", &[&url, file.to_str().unwrap()]);
+    ada.expect("head link: direct, encrypted");
+    ada.type_line("get");
+    ada.expect("data the readings");
+    device.expect("has 12 of 12 bytes");
+}
+
+#[test]
+#[ignore = "needs python3, maturin and the released binary: make compat"]
+fn the_released_lobby_keeps_the_scores_of_its_players() {
+    let (service, _dir) = Current.serve_alone();
+    let url = format!("emnet://{}/game", service.chain());
+    let mut players = ["ada", "bob"].map(|name| {
+        let player = example("lobby.py", &[&url, name]);
+        player.expect("the host is");
+        player
+    });
+    players[0].expect(r#""bob": "#);
+    players[1].type_line("");
+    for player in &mut players {
+        player.expect(r#"scores: {"ada": "#);
+        player.expect_exit(0);
+    }
+}

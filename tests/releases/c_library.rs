@@ -1,0 +1,83 @@
+//! The release's C and C# programs run on today's C library, and still compile with its header.
+
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    sync::LazyLock,
+};
+
+use tempfile::TempDir;
+
+use crate::{
+    Version::{Current, Released},
+    support::{
+        privileged::require,
+        process::Process,
+        python::{PAGES, run_build, run_build_command},
+    },
+};
+
+/// The directory with today's `include` and `lib`.
+static INSTALLED: LazyLock<PathBuf> =
+    LazyLock::new(|| run_build(&Path::new(PAGES).join("c/build")).into());
+
+/// Returns a command that compiles a C file with the `emnetchain.h` in `include`.
+fn compile(source: &Path, include: &Path) -> Command {
+    let mut compiler = Command::new("cc");
+    compiler.args(["-Wall", "-Wextra", "-Werror", "-I"]).arg(include).arg(source);
+    compiler
+}
+
+/// The release's `layout.c` asserts every number and offset of the release's header.
+#[test]
+#[ignore = "needs cc and the released binary: make compat"]
+fn the_header_keeps_the_released_numbers_and_fields() {
+    require(&["cc"]);
+    let layout = Released.prepared("released/baseline/tests/network/c_library/layout.c").unwrap();
+    let mut compiler = compile(&layout, &Current.python_dir().join("c"));
+    run_build_command(compiler.args(["-std=c11", "-fsyntax-only"]));
+}
+
+#[test]
+#[ignore = "needs cc, mono and the released binary: make compat"]
+fn the_released_games_play_on_the_current_library_through_either_service() {
+    require(&["cc", "mcs", "mono"]);
+    let (dir, library) = (TempDir::new().unwrap(), INSTALLED.join("lib"));
+    let [old_header, new_header, csharp] = ["old", "new", "Game.exe"].map(|it| dir.path().join(it));
+    for (game, header) in [(&old_header, Released), (&new_header, Current)] {
+        let mut compiler = compile(&Released.example("game.c"), &header.python_dir().join("c"));
+        // By this name, as a program that was linked with the release asks for it.
+        compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(&library);
+        run_build_command(compiler.arg("-o").arg(game));
+    }
+    let out = format!("-out:{}", csharp.display());
+    run_build_command(Command::new("mcs").arg(out).arg(Released.example("Game.cs")));
+
+    for server in [Current, Released] {
+        let (service, _dir) = server.serve_alone();
+        let url = format!("emnet://{}/arena", service.chain());
+        let mut mono = Command::new("mono");
+        mono.arg(&csharp);
+        let games =
+            [("ada", Command::new(&old_header)), ("bob", Command::new(&new_header)), ("cy", mono)];
+        let mut players = games.map(|(name, mut game)| {
+            let player =
+                Process::start(name, game.env("LD_LIBRARY_PATH", &library).args([&url, name]));
+            player.expect("the host is");
+            let output = player.output();
+            let id = output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" is "));
+            (player, id.expect(&output).to_owned())
+        });
+        for (player, own_id) in &players {
+            player.expect("is halfway, ping ");
+            for (_, id) in players.iter().filter(|(_, id)| id != own_id) {
+                player.expect(&format!("{id} has run lap"));
+            }
+        }
+        let [(ada, ada_id), (_, bob_id), (cy, _)] = &mut players;
+        ada.signal("INT");
+        ada.expect_exit(0);
+        cy.expect(&format!("{ada_id} has left (left)"));
+        cy.expect(&format!("the host is {bob_id}"));
+    }
+}

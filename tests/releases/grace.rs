@@ -1,0 +1,47 @@
+//! Nodes of both versions keep their grace, and see each other go away and come back.
+
+use crate::{
+    Version::{self, Current, Released},
+    support::process::Process,
+};
+
+fn freeze_both_ends(server: Version) {
+    let (service, _dir) = server.serve_alone();
+    let url = format!("emnet://{}", service.chain());
+    let mut nodes = Vec::new();
+    // Each end has a neighbour of the other version.
+    for (index, version) in [Released, Current, Released, Current].into_iter().enumerate() {
+        let (name, mut command) = (format!("node{index}"), version.command());
+        command.args(["node", &url, "--stdin", "--members", "--grace", "30s", "--name", &name]);
+        let node = Process::start(&name, &mut command);
+        node.expect(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
+        nodes.push(node);
+    }
+    let (ends, watchers) = ([&nodes[0], &nodes[3]], &nodes[1..3]);
+    watchers.iter().for_each(|node| node.expect("(node3) is a member"));
+
+    ends.iter().for_each(|node| node.signal("STOP"));
+    watchers.iter().for_each(|node| node.type_line("while you were away"));
+    watchers.iter().for_each(|node| node.expect_times("is away", 2));
+    ends.iter().for_each(|node| node.signal("CONT"));
+    watchers.iter().for_each(|node| node.expect_times("is back", 2));
+
+    ends.iter().for_each(|node| node.expect_times("while you were away", 2));
+    for node in &nodes {
+        let output = node.output();
+        assert!(!output.contains("has left"), "{output}");
+        assert_eq!(output.matches("is the host").count(), 1, "{output}");
+    }
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_frozen_node_keeps_its_role_and_its_messages_at_the_current_service() {
+    freeze_both_ends(Current);
+}
+
+#[test]
+#[ignore = "needs the released binary: make compat"]
+fn a_frozen_node_keeps_its_role_and_its_messages_at_the_released_service() {
+    freeze_both_ends(Released);
+}
