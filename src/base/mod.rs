@@ -23,8 +23,6 @@ pub(crate) mod room;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;
-#[cfg(all(feature = "client", not(target_arch = "wasm32")))]
-pub(crate) mod tls_provider;
 #[cfg(feature = "client")]
 pub(crate) mod turn;
 #[cfg(feature = "client")]

@@ -43,3 +43,4 @@ pub(crate) mod stdout;
 pub(crate) mod suspend;
 pub(crate) mod sync;
 pub(crate) mod text;
+pub(crate) mod tls_provider;

@@ -24,10 +24,10 @@ use tokio_rustls::rustls::{
 use super::{proxy, stream::ClientStream};
 use crate::{
     base::mutex,
-    base::tls_provider::tls_provider,
     net::certificates::{
         CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
     },
+    platform::tls_provider::tls_provider,
 };
 
 /// The first byte of a handshake.

@@ -184,7 +184,8 @@ impl World {
             members
                 .is_sure_majority(&voters.iter().filter(|id| matches(id)).map(|id| id.0).collect())
         };
-        // A voter is elected only by voters that it reaches, and whose logs are not ahead of its own.
+        // A voter is elected only by voters that it reaches, and whose logs are not ahead of its
+        // own.
         let last = |id: &InstanceId| self.instances[id].disk().last_durable();
         let can_win = |id: &InstanceId| {
             let is_good = |other| both((*id, other)).iter().all(|it| routes.contains_key(it));

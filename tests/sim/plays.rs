@@ -232,9 +232,9 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
     world.heal(Fault::Down(*gone));
 }
 
-/// L3: the leader of five instances reaches only two followers. If these two reach each other, either
-/// can serve all five instances. Otherwise the best voter serves four, and the fifth instance must
-/// report that it is not ready, because that sends its clients elsewhere.
+/// L3: the leader of five instances reaches only two followers. If these two reach each other,
+/// either can serve all five instances. Otherwise the best voter serves four, and the fifth
+/// instance must report that it is not ready, because that sends its clients elsewhere.
 pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
     if !world.all_serve().await {
         return;

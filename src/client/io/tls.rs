@@ -11,9 +11,9 @@ use tokio_rustls::{
 };
 
 use crate::{
-    base::{sanitise::shorten, tls_provider::tls_provider},
+    base::sanitise::shorten,
     client::JoinFailed,
-    platform::text::read_pem_certificates,
+    platform::{text::read_pem_certificates, tls_provider::tls_provider},
 };
 
 /// Hints for failed handshakes, keyed by the name of the rustls error.

@@ -74,8 +74,8 @@ impl Transport for VerifiedTransport {
     }
 
     fn exactly(&self) -> Option<Arc<dyn Transport>> {
-        let (transport, greeter) = (Arc::clone(&self.transport), self.greeter.clone());
-        Some(Arc::new(Self { transport, greeter, follows: false }))
+        let transport = self.transport.exactly().unwrap_or_else(|| Arc::clone(&self.transport));
+        Some(Arc::new(Self { transport, greeter: self.greeter.clone(), follows: false }))
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {

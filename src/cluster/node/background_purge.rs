@@ -22,8 +22,8 @@ pub(super) struct BackgroundPurge<L>(pub(super) L);
 impl<L: RaftLogStorage<TypeConfig>> RaftLogStorage<TypeConfig> for BackgroundPurge<L> {
     type LogReader = L::LogReader;
 
-    /// The log's writer thread carries out its jobs in order, whether or not their callers wait, and
-    /// a failed job ends the instance. If a crash comes first, the log only keeps more entries.
+    /// The log's writer thread carries out its jobs in order, whether or not their callers wait,
+    /// and a failed job ends the instance. If a crash comes first, the log only keeps more entries.
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let last = self.0.get_log_state().await?.last_log_id;
         if last.is_none_or(|last| last.index <= log_id.index) {

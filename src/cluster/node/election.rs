@@ -18,7 +18,8 @@
 //! the others would receive its heartbeats, but could not forward writes to it.
 //!
 //! A voter that is not connected to a quorum, or has just given way as the leader, lets the other
-//! voters campaign first. It does campaign in the end, because it may have the only log that can win.
+//! voters campaign first. It does campaign in the end, because it may have the only log that can
+//! win.
 //!
 //! A campaign begins with a pre-vote (section 9.6 of the Raft dissertation), which changes no
 //! state, so a candidate that cannot win does no harm.

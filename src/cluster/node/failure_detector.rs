@@ -5,8 +5,8 @@
 //! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
 //! that its incarnation has ended and begins another.
 //!
-//! An instance that answers heartbeats, but has acknowledged no entry for [`STALLED_LOST_AFTER`], is
-//! lost too: its clients get no updates.
+//! An instance that answers heartbeats, but has acknowledged no entry for [`STALLED_LOST_AFTER`],
+//! is lost too: its clients get no updates.
 //!
 //! A probed member has less time than that to answer. So from [`FRESH`] on, the leader has the
 //! probed members of such an instance excused, and also those of an instance that cannot reach it.

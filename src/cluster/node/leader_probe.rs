@@ -6,13 +6,14 @@
 
 use std::{io::ErrorKind, time::Duration};
 
-use openraft::{Raft, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
+use openraft::{Raft, async_runtime::WatchReceiver};
 
 use super::Cluster;
 use crate::{
     base::ids::InstanceId,
     cluster::{
         handshake::peers::{Peers, Reachability},
+        membership::change::transfer::end_lease,
         replication::{
             network::MemberNetwork,
             proposer::WriteError,
@@ -55,13 +56,11 @@ impl<'a> LeaderProbe<'a> {
                 let is_gone =
                     probed.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused);
                 // There may be a new leader by now, whose lease holds.
-                if is_gone && self.raft.metrics().borrow_watched().vote == vote {
-                    // A workaround, because openraft has no call that ends a lease: a leadership
-                    // transfer does (section 4.2.3 of the Raft dissertation), and naming the dead
-                    // leader as its target makes no instance campaign.
-                    let over = TransferLeaderRequest::new(vote, id.0, None);
-                    let told = self.raft.handle_transfer_leader(over).await;
-                    drop(told.map_err(WriteError::stopped)?);
+                if is_gone
+                    && self.raft.metrics().borrow_watched().vote == vote
+                    && vote.leader_id.node_id == id.0
+                {
+                    end_lease(self.raft, vote).await.map_err(WriteError::stopped)?;
                     self.lease.leader_is_gone();
                 }
                 // Its last messages may be read only now and renew the lease, so probe again.

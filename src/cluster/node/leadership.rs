@@ -50,8 +50,12 @@ impl<'a> Leadership<'a> {
             faults.update(self.0, &own);
             let successors = if handovers.is_empty() { self.successors() } else { Vec::new() };
             let stuck = self.0.disk.log.stuck().unwrap_or_default();
-            let delay = self.0.local.stalls().of_commit().max(stuck);
-            if let Some(handover) = succession.decide(&own, delay, &successors, clock::now()) {
+            let delay = self.0.local.stalls().of_all_replication().max(stuck);
+            let committed = self.0.raft.metrics().borrow_watched().cluster_committed;
+            let committed = committed.map(|id| id.index);
+            if let Some(handover) =
+                succession.decide(&own, delay, committed, &successors, clock::now())
+            {
                 handovers.push(self.give_way(handover));
             }
             let is_disk_suspicious = self.is_disk_suspicious();
@@ -111,8 +115,8 @@ impl<'a> Leadership<'a> {
         successors.flatten().collect()
     }
 
-    /// A voter of an earlier release sends no reports. It is taken to be able to lead only when this
-    /// leader's own disk is stuck, because then almost any voter is better.
+    /// A voter of an earlier release sends no reports. It is taken to be able to lead only when
+    /// this leader's own disk is stuck, because then almost any voter is better.
     fn assumed_report(&self, id: InstanceId) -> Option<PeerReport> {
         let peer = known_peer(&self.0.handshaker, id);
         let keeps_up = self.0.local.stalls().of_commit() <= FRESH;

@@ -67,8 +67,8 @@ pub(super) fn is_leader(raft: &Raft<TypeConfig, StateMachine>) -> bool {
     raft.metrics().borrow_watched().state == ServerState::Leader
 }
 
-/// Returns whether the voters that match are a quorum, which during joint consensus takes a majority
-/// of both sets of voters.
+/// Returns whether the voters that match are a quorum, which during joint consensus takes a
+/// majority of both sets of voters.
 pub(super) fn is_quorum(membership: &Membership, matches: impl Fn(InstanceId) -> bool) -> bool {
     let sets = membership.membership().get_joint_config();
     let count =

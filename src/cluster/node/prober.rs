@@ -31,13 +31,13 @@ pub(super) fn known_peer(handshaker: &Handshaker, id: InstanceId) -> KnownPeer {
     KnownPeer { id, has_calls, probed_run: peers.run(id).filter(|_| is_probed) }
 }
 
-pub(super) struct Prober<'a> {
+pub(super) struct PathProber<'a> {
     handshaker: &'a Handshaker,
     network: &'a MemberNetwork,
     ticker: Ticker,
 }
 
-impl<'a> Prober<'a> {
+impl<'a> PathProber<'a> {
     pub(super) fn new(cluster: &'a Cluster) -> Self {
         let Cluster { handshaker, network, ticker, .. } = cluster;
         Self { handshaker, network, ticker: *ticker }

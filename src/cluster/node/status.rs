@@ -48,8 +48,8 @@ pub struct ClusterMember {
     /// How many entries it lags behind the leader; only a leader that it has answered knows.
     pub lag: Option<u64>,
     /// The time since its last heartbeat or response to one; between followers, since its last
-    /// announcement, of which there is one a second. If a lagging follower has acknowledged no entry
-    /// for seconds, the leader gives that time instead.
+    /// announcement, of which there is one a second. If a lagging follower has acknowledged no
+    /// entry for seconds, the leader gives that time instead.
     pub silence: Option<Duration>,
     /// The newest rules that it last reported to support; `None` before its first handshake.
     pub newest_rules: Option<Rules>,

@@ -1,10 +1,14 @@
 //! The rule by which a leader gives way: another voter could serve more instances, or could commit
-//! while this leader does not. It does no IO; `leadership` supplies the facts and acts on the result.
+//! while this leader does not. It does no IO; `leadership` supplies the facts and acts on the
+//! result.
 //!
 //! Every reason compares the leader with a particular voter. So the leadership stays where it is
 //! when all instances are equally slow, or when no voter would do better.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use crate::{
     base::ids::InstanceId,
@@ -96,7 +100,8 @@ pub(super) type Handover = (InstanceId, HandoverReason);
 /// Remembers since when each reason has held, and when this instance last gave way.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
-    pending: Vec<(InstanceId, Instant)>,
+    /// For each better voter: since when it has been better, and the commit index at that time.
+    pending: BTreeMap<InstanceId, (Instant, Option<u64>)>,
     /// The last handover, the length of the rest after it, and the end of that rest.
     last: Option<(Handover, Duration, Instant)>,
 }
@@ -114,19 +119,28 @@ impl Succession {
         &mut self,
         own: &PeerReport,
         delay: Duration,
+        committed: Option<u64>,
         successors: &[Successor],
         now: Instant,
     ) -> Option<Handover> {
         let better = successors.iter().filter_map(|it| Some((it, it.reason(own, delay)?)));
-        let better: Vec<_> = better.collect();
-        let since = |id| self.pending.iter().find(|it| it.0 == id).map_or(now, |it| it.1);
-        let is_confirmed =
-            better.iter().any(|(it, reason)| now - since(it.id) >= reason.confirmed_after());
-        self.pending = better.iter().map(|(it, _)| (it.id, since(it.id))).collect();
-        let rank =
-            |it: &Successor| (!it.report.is_resting, it.keeps_up(), it.report.serves, it.matched);
-        let (best, reason) =
-            better.into_iter().max_by_key(|(it, _)| rank(it)).filter(|_| is_confirmed)?;
+        let mut better: Vec<_> = better.collect();
+        let pending = |id| self.pending.get(&id).copied().unwrap_or((now, committed));
+        self.pending = better.iter().map(|(it, _)| (it.id, pending(it.id))).collect();
+        // A voter that lacks committed entries cannot win. Its campaign is worth a term only to
+        // depose a stalled leader, whose followers would otherwise keep refusing their votes.
+        better.retain(|(it, reason)| {
+            *reason == HandoverReason::Stalled || it.matched >= self.pending[&it.id].1
+        });
+        let is_confirmed = |(it, reason): &(&Successor, HandoverReason)| {
+            now - self.pending[&it.id].0 >= reason.confirmed_after()
+        };
+        if !better.iter().any(is_confirmed) {
+            return None;
+        }
+        let (best, reason) = better.into_iter().max_by_key(|(it, _)| {
+            (!it.report.is_resting, it.keeps_up(), it.report.serves, it.matched)
+        })?;
         self.pending.clear();
         self.begin_rest((best.id, reason), now);
         Some((best.id, reason))
@@ -203,8 +217,26 @@ mod tests {
             (5000, &both, Some((InstanceId(3), FewerInstances))),
             (5100, &both, None),
         ] {
-            let decided = succession.decide(&serving(3), ms(0), successors, start + ms(at));
+            let decided =
+                succession.decide(&serving(3), ms(0), Some(9), successors, start + ms(at));
             assert_eq!(decided, expected, "at {at} ms");
+        }
+    }
+
+    #[test]
+    fn a_voter_that_lacks_committed_entries_is_chosen_only_to_depose_a_stalled_leader() {
+        let (start, successors) = (clock::now(), [voter(2, serving(3))]);
+        for (serves, delay, committed, expected) in [
+            (0, 0, 9, Some(NoQuorum)),
+            (0, 0, 10, None),
+            (2, 0, 10, None),
+            (3, 2000, 10, Some(Stalled)),
+        ] {
+            let (mut succession, own) = (Succession::default(), serving(serves));
+            let mut decide = |at| {
+                succession.decide(&own, ms(delay), Some(committed), &successors, start + ms(at))
+            };
+            assert_eq!((decide(0), decide(3000).map(|it| it.1)), (None, expected));
         }
     }
 

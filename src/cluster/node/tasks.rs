@@ -3,13 +3,13 @@
 use super::{
     Cluster, announcer::Announcer, consistency::ConsistencyChecker, election::Election,
     failure_detector::FailureDetector, heartbeats::HeartbeatSender, leader_probe::LeaderProbe,
-    leadership::Leadership, prober::Prober, raft_observer::RaftObserver, watchdog::Watchdog,
+    leadership::Leadership, prober::PathProber, raft_observer::RaftObserver, watchdog::Watchdog,
 };
 use crate::cluster::replication::{housekeeping, proposer::WriteError};
 
 impl Cluster {
-    /// Runs elections, heartbeats, deadlines, failure detection, probes, consistency checks, upgrades and
-    /// log compaction for as long as Raft runs.
+    /// Runs elections, heartbeats, deadlines, failure detection, probes, consistency checks,
+    /// upgrades and log compaction for as long as Raft runs.
     ///
     /// # Errors
     /// When Raft stops.
@@ -32,7 +32,7 @@ impl Cluster {
             housekeeping::store_time(self.local.clone(), self.view.clone()),
             ConsistencyChecker::new(&self).run(),
             Watchdog::new(&self).run(),
-            Prober::new(&self).run(),
+            PathProber::new(&self).run(),
             Leadership::new(&self).run(),
             self.upgrades.keep(),
             RaftObserver::new(&self).run(),

@@ -2,8 +2,8 @@
 //!
 //! A disk that hangs returns no error: whatever waits for it waits for ever, while the instance
 //! looks healthy. Disk operations and proposals are therefore timed from outside
-//! ([`StallMonitor`]). An instance whose log has stalled is not ready. If it is the leader, it gives
-//! way to a voter whose disk works (`succession`), which needs no local write. After
+//! ([`StallMonitor`]). An instance whose log has stalled is not ready. If it is the leader, it
+//! gives way to a voter whose disk works (`succession`), which needs no local write. After
 //! [`DISK_WAIT_MAX`] the instance exits.
 //!
 //! Clients never wait for the image or a snapshot, so a stall there is only logged and exported,

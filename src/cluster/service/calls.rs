@@ -16,9 +16,9 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        membership::change::Leading,
+        membership::change::{Leading, transfer::end_lease},
         rpc::{BootstrapAnswer, Change, Response, RpcRequest},
-        state::{gate, progress::Progress},
+        state::{gate, lease::LEASE, progress::Progress},
     },
     storage::raft_types::TypeConfig,
 };
@@ -94,6 +94,7 @@ impl Service {
             return Response::Contradicted(fault.to_string());
         }
         self.observe_leader(&rpc);
+        self.0.contact.record_heartbeat();
         let (raft, vote, is_heartbeat) = (&self.0.raft, rpc.vote, rpc.entries.is_empty());
         let mut handling = pin!(raft.append_entries(without_later_commit(rpc)));
         let response = match timeout(HEARTBEAT_WAIT, &mut handling).await {
@@ -104,6 +105,30 @@ impl Service {
             Err(_) => handling.await,
         };
         response.map_or_else(failed, Response::AppendEntries)
+    }
+
+    /// Handles a pre-vote request.
+    ///
+    /// A leader without a quorum pauses its heartbeats, so that its remaining followers can elect
+    /// another leader. But its entries renew their leases too, and behind a thin link they keep
+    /// arriving for many seconds. So entries alone protect a leader only if it reports a quorum.
+    async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
+        let Self(ServiceOptions { raft, greeter, contact, .. }, ..) = self;
+        let vote = raft.metrics().borrow_watched().vote;
+        let leader = InstanceId(vote.leader_id.node_id);
+        let is_following = vote.committed && leader != greeter.me();
+        let has_lease = is_following && contact.silence().is_some_and(|silence| silence <= LEASE);
+        let is_protected = match greeter.peers().connectivity().reports().get(&leader) {
+            Some(report) => report.serves > 0,
+            None => contact.has_recent_heartbeat(),
+        };
+        if has_lease
+            && !is_protected
+            && let Err(fatal) = end_lease(raft, vote).await
+        {
+            return failed(fatal);
+        }
+        raft.pre_vote(rpc).await.map_or_else(failed, Response::Vote)
     }
 
     /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
@@ -156,9 +181,7 @@ impl Service {
                 written.map_or_else(failed, Response::Proposed)
             }
             RpcRequest::AppendEntries(rpc) => self.append(rpc).await,
-            RpcRequest::PreVote(rpc) => {
-                raft.pre_vote(rpc).await.map_or_else(failed, Response::Vote)
-            }
+            RpcRequest::PreVote(rpc) => self.pre_vote(rpc).await,
             RpcRequest::Propose { batch, commands } => {
                 let writing = timeout(PROPOSE_TIMEOUT, self.0.proposals.write(batch, commands));
                 match writing.await {

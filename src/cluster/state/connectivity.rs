@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{clock, ids::InstanceId, limits::DISK_WAIT_MAX, mutex};
 
-/// How much later than its interval the response to a probe may arrive. A slow link therefore counts
-/// as working each time that a response arrives, and only a silent link stays failed.
+/// How much later than its interval the response to a probe may arrive. A slow link therefore
+/// counts as working each time that a response arrives, and only a silent link stays failed.
 const PROBE_LATENESS_MAX: Duration = Duration::from_secs(1);
 
 /// A peer's new process counts as connected for this long, until the first probes have results.

@@ -49,6 +49,8 @@ struct Shared {
 #[derive(Clone, Copy, Debug, Default)]
 struct ContactTimes {
     leader: Option<Instant>,
+    /// The last message from the leader that was a heartbeat.
+    heartbeat: Option<Instant>,
     /// Since when it is known that the leader's process is gone.
     gone: Option<Instant>,
     candidate: Option<Instant>,
@@ -62,6 +64,16 @@ impl LeaderLease {
         heard.gone = None;
         drop(heard);
         self.0.leader.notify_waiters();
+    }
+
+    /// Records that the last message from the leader was a heartbeat.
+    pub(in crate::cluster) fn record_heartbeat(&self) {
+        self.heard().heartbeat = Some(clock::now());
+    }
+
+    /// Returns whether a heartbeat has arrived within the lease.
+    pub(in crate::cluster) fn has_recent_heartbeat(&self) -> bool {
+        self.heard().heartbeat.is_some_and(|at| clock::now() - at <= LEASE)
     }
 
     /// The process of the leader is gone.

@@ -26,6 +26,8 @@ struct Samples {
     last: Option<(Vote, Instant)>,
     commit: IndexStall,
     receiving: IndexStall,
+    /// When a follower that lacks committed entries last acknowledged an entry.
+    catching_up: Option<Instant>,
     followers: BTreeMap<InstanceId, IndexStall>,
 }
 
@@ -62,13 +64,24 @@ impl ReplicationStalls {
         samples.commit.sample(committed, raft.last_log_index, elapsed);
         for (id, matched) in raft.replication.iter().flatten() {
             let follower = samples.followers.entry(InstanceId(*id)).or_default();
-            follower.sample(index(*matched), committed, elapsed);
+            let (before, matched) = (follower.index, index(*matched));
+            follower.sample(matched, committed, elapsed);
+            if before.is_some() && before < matched && matched < committed {
+                samples.catching_up = Some(now);
+            }
         }
     }
 
     /// Returns for how long this leader has committed none of its pending entries.
     pub(in crate::cluster) fn of_commit(&self) -> Duration {
         mutex::lock(&self.0).commit.time
+    }
+
+    /// Like [`Self::of_commit`], but not counting the time in which a follower was catching up. The
+    /// quorum may be waiting for that follower, as it would under any leader.
+    pub(in crate::cluster) fn of_all_replication(&self) -> Duration {
+        let samples = mutex::lock(&self.0);
+        samples.commit.time.min(samples.catching_up.map_or(Duration::MAX, |at| clock::now() - at))
     }
 
     /// Returns for how long a follower of this leader has acknowledged no entry, although it lacks

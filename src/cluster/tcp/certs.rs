@@ -26,8 +26,8 @@ use tokio_rustls::rustls::{
 use super::NodeName;
 use crate::{
     base::ids::InstanceId,
-    base::tls_provider::tls_provider,
     net::certificates::pem,
+    platform::tls_provider::tls_provider,
     platform::{
         self,
         text::{read_pem_certificates, read_text},

@@ -4,6 +4,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -49,18 +50,12 @@ impl TcpTransport {
         Self { sources, ..self }
     }
 
-    async fn open(self, to: InstanceId, name: String, lane: Lane) -> io::Result<Box<dyn Stream>> {
+    async fn open(self, to: InstanceId, name: String) -> io::Result<Box<dyn Stream>> {
         let (mut addresses, mut last) = match resolve(&name).await {
             Ok(addresses) => (addresses, unresolved("it has no address")),
             Err(error) => (Vec::new(), error),
         };
-        // A probe asks who answers at exactly this name.
-        let fallback = match lane {
-            Lane::Probe => None,
-            Lane::Append | Lane::Calls | Lane::Snapshot => {
-                self.sources.add_fallback(to, &name, &mut addresses)
-            }
-        };
+        let fallback = self.sources.add_fallback(to, &name, &mut addresses);
         for address in addresses {
             let is_fallback = Some(address) == fallback;
             match self.open_at(to, address).await {
@@ -174,16 +169,20 @@ impl Transport for TcpTransport {
         &self,
         target: InstanceId,
         member: &Member,
-        lane: Lane,
+        _: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let (this, address) = (self.clone(), member.raft_addr.clone());
         Box::pin(async move {
             let connects = this.metrics.raft_connects.clone();
-            let opened = this.open(target, address, lane).await;
+            let opened = this.open(target, address).await;
             let outcome = if opened.is_ok() { "open" } else { "failed" };
             connects.with_label_values(&[outcome]).inc();
             opened
         })
+    }
+
+    fn exactly(&self) -> Option<Arc<dyn Transport>> {
+        Some(Arc::new(self.clone().with_sources(SourceAddresses::default())))
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {

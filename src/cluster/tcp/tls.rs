@@ -32,10 +32,10 @@ use super::{
 };
 use crate::{
     base::mutex,
-    base::tls_provider::tls_provider,
     net::certificates::{
         CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
     },
+    platform::tls_provider::tls_provider,
 };
 
 /// Where certificates and key are, in PEM.

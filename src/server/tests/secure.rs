@@ -10,8 +10,8 @@ use tokio_rustls::{
 
 use super::*;
 use crate::{
-    base::tls_provider::tls_provider, net::certificates::read_certificates,
-    platform::files::set_mode,
+    net::certificates::read_certificates,
+    platform::{files::set_mode, tls_provider::tls_provider},
 };
 
 /// Writes a certificate for `localhost` and its key.

@@ -508,8 +508,8 @@ impl Metrics {
     }
 }
 
-/// Replaces all series of `gauges`, whose labels are in alphabetical order, with `values`. Series that remain
-/// are never removed in between, because a scrape may run concurrently.
+/// Replaces all series of `gauges`, whose labels are in alphabetical order, with `values`. Series
+/// that remain are never removed in between, because a scrape may run concurrently.
 pub fn show<A: Atomic>(gauges: &GenericGaugeVec<A>, values: &BTreeMap<Vec<&str>, A::T>) {
     for family in gauges.collect() {
         for metric in family.get_metric() {

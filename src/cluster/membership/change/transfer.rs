@@ -8,7 +8,9 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use openraft::{ServerState, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
+use openraft::{
+    Raft, ServerState, async_runtime::WatchReceiver, errors::Fatal, raft::TransferLeaderRequest,
+};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{
@@ -21,7 +23,10 @@ use crate::{
         rpc::{CallError, Introduce},
         state::lease::FRESH,
     },
-    storage::raft_types::{LogId, Vote},
+    storage::{
+        StateMachine,
+        raft_types::{LogId, TypeConfig, Vote},
+    },
 };
 
 /// Longest wait for a new leader to appear.
@@ -42,6 +47,19 @@ pub(in crate::cluster) enum Urgency {
     /// The successor campaigns with the log that it has, because this leader cannot do its job. If
     /// another voter has a longer log, the campaign fails, but its term still deposes this leader.
     Forced,
+}
+
+/// Makes this follower grant votes although its lease for the leader of `vote` has not expired.
+///
+/// This is a workaround, because openraft has no call that ends a lease. A leadership transfer does
+/// (section 4.2.3 of the Raft dissertation), and naming the leader as its target makes no instance
+/// campaign.
+pub(in crate::cluster) async fn end_lease(
+    raft: &Raft<TypeConfig, StateMachine>,
+    vote: Vote,
+) -> Result<(), Fatal<TypeConfig>> {
+    let request = TransferLeaderRequest::new(vote, vote.leader_id.node_id, None);
+    raft.handle_transfer_leader(request).await.map(drop)
 }
 
 impl Leading<'_> {
@@ -69,10 +87,10 @@ impl Leading<'_> {
         let (raft, id) = (self.raft, to.0);
         let vote = raft.metrics().borrow_watched().vote;
         // If another transfer or an election has come first, it may have had the same result.
-        if let Err(why) = self.start_campaign(to, vote, urgency).await
+        if let Err(refusal) = self.start_campaign(to, vote, urgency).await
             && self.leads_under(vote)
         {
-            return Err(self.refusal(format!("instance {id} {why}")));
+            return Err(refusal);
         }
         let waiting = async {
             while !self.is_known_to_lead(to, vote) {
@@ -90,25 +108,26 @@ impl Leading<'_> {
         })
     }
 
-    /// Pauses writes, and has a voter campaign. Returns a reason if the voter surely does not.
+    /// Pauses writes, and has a voter campaign. Returns a refusal if the voter surely does not.
     async fn start_campaign(
         &self,
         to: InstanceId,
         vote: Vote,
         urgency: Urgency,
-    ) -> Result<(), String> {
+    ) -> Result<(), ChangeError> {
+        let refusal = |why: &str| self.refusal(format!("instance {} {why}", to.0));
         let _pause = self.state.pause_writes().await;
         let report = self.peers.connectivity().reports().remove(&to).unwrap_or_default();
         let step = STEP_TIMEOUT + 2 * report.sync_time.min(SYNC_TIME_MAX);
         let last = match urgency {
             Urgency::Orderly => match timeout(step, self.replicate_all(to)).await {
                 Ok(last @ Some(_)) => last,
-                Ok(None) | Err(_) => return Err("has not synced the latest entries".to_owned()),
+                Ok(None) | Err(_) => return Err(refusal("has not synced the latest entries")),
             },
             Urgency::Forced => timeout(FRESH, self.replicate_all(to)).await.unwrap_or_default(),
         };
         let member = node(self.raft, to.0).filter(|_| self.leads_under(vote));
-        let member = member.ok_or("is not a member")?;
+        let member = member.ok_or_else(|| not_a_member(self.raft, to.0))?;
         let request = TransferLeaderRequest::new(vote, to.0, last);
         let campaigning = async {
             self.network.request_campaign(to, &member, request, step).await?;
@@ -117,7 +136,7 @@ impl Leading<'_> {
         };
         match timeout(step, campaigning).await {
             Ok(Err(CallError::Failed(why) | CallError::Unreachable(why))) => {
-                Err(format!("cannot take over ({why})"))
+                Err(refusal(&format!("cannot take over ({why})")))
             }
             Ok(Ok(()) | Err(_)) | Err(_) => Ok(()),
         }
@@ -129,8 +148,8 @@ impl Leading<'_> {
         now.state == ServerState::Leader && now.vote == vote
     }
 
-    /// Waits until a voter has synced this leader's whole log, and returns the last entry; `None` if
-    /// this instance no longer leads.
+    /// Waits until a voter has synced this leader's whole log, and returns the last entry; `None`
+    /// if this instance no longer leads.
     async fn replicate_all(&self, to: InstanceId) -> Option<LogId> {
         let raft = self.raft;
         // Replication to a voter that has just returned may be waiting to retry.

@@ -10,7 +10,6 @@ use tokio_rustls::{TlsConnector, rustls};
 use super::*;
 use crate::{
     base::limits::RPC_STRANGERS_MAX,
-    base::tls_provider::tls_provider,
     cluster::{
         rpc::{
             RpcFrameReader, RpcRequest, frame,
@@ -19,6 +18,7 @@ use crate::{
         state::progress::Progress,
         tcp::certs::forge,
     },
+    platform::tls_provider::tls_provider,
     storage::raft_types::Vote,
 };
 

@@ -26,7 +26,7 @@ fn private_chain() -> Command {
 #[tokio::test]
 async fn under_older_rules_a_change_sees_what_was_committed_before_it() {
     let fake = Arc::new(Fake::new());
-    let bench = Bench::start_with(HttpOptions::default(), 0, Arc::clone(&fake) as _);
+    let bench = Bench::start_with(HttpOptions::default(), 0, Arc::clone(&fake));
     let deletion = || Command::DropTerms { chain: chain() };
     for (missed, action, fields, status, words) in [
         (Command::Tick, "create", "", "200", "without a token"),
