@@ -427,6 +427,15 @@ impl Script {
     }
 }
 
+/// Returns the command of a line that reports what has happened to a session.
+fn session_command(name: &str, session: SessionId) -> Command {
+    match name {
+        "disconnect" => Command::Disconnect { session },
+        "half-close" => Command::HalfClose { session },
+        _ => Command::Delivered { session },
+    }
+}
+
 impl goldenscript::Runner for Script {
     type Command = Line;
 
@@ -461,11 +470,7 @@ impl goldenscript::Runner for Script {
             "disconnect" | "half-close" | "delivered" => {
                 let name = args.next_pos().ok_or("which session?")?;
                 let session = self.session(&mut args, name);
-                self.apply(match line.name.as_str() {
-                    "disconnect" => Command::Disconnect { session },
-                    "half-close" => Command::HalfClose { session },
-                    _ => Command::Delivered { session },
-                })
+                self.apply(session_command(&line.name, session))
             }
             // add-peer TEXT [candidate=ID] [from=IP]
             "add-peer" => {

@@ -379,10 +379,7 @@ impl Model {
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
             Command::DropChain(chain) => self.drop_chain(chain),
-            Command::Operate(operation) => {
-                let verdict = self.operate(operation);
-                self.verdicts.push((operation.id, verdict));
-            }
+            Command::Operate(operation) => self.record_verdict(operation),
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Behind(_) => self.extend_recovery(),
             Command::TurnedAway(secret) => self.turned_away(secret),
@@ -403,6 +400,11 @@ impl Model {
             #[cfg(feature = "rules-3")]
             Command::Mark(_) => {}
         }
+    }
+
+    fn record_verdict(&mut self, operation: &emnetchain::registry::ChainOperation) {
+        let verdict = self.operate(operation);
+        self.verdicts.push((operation.id, verdict));
     }
 
     fn accept_probes(&mut self, session: SessionId) {
