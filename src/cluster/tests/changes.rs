@@ -401,9 +401,9 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
         seconds(32.0).await;
         assert!(at_leader.0.lock().unwrap().is_empty(), "not yet");
         // One that does not answer may run an older program next.
-        wires.set_apart(1, 3, true);
+        [1, 2].into_iter().for_each(|id| wires.set_apart(id, 3, true));
         seconds(8.0).await;
-        wires.set_apart(1, 3, false);
+        [1, 2].into_iter().for_each(|id| wires.set_apart(id, 3, false));
         seconds(28.0).await;
         assert!(at_leader.0.lock().unwrap().is_empty(), "all must have known them all the time");
         seconds(15.0).await;
