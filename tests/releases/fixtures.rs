@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Client, Finish as _, operator::read_status},
+    support::{Client, Finish as _, Service, operator::read_status},
 };
 
 fn fixture(name: &str) -> PathBuf {
@@ -38,7 +38,7 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn the_backups_of_all_releases_are_served() {
-    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea"]
+    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4"]
         .map(|it| fixture(it).join("chain.backup"))
     {
         let clients = restored_clients(Current, &backup);
@@ -56,7 +56,7 @@ fn copy_of(release: &str) -> TempDir {
 
 #[test]
 fn the_released_data_directories_open_whole() {
-    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea"] {
+    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4"] {
         let dir = copy_of(release);
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
@@ -79,21 +79,47 @@ fn the_data_directory_of_3048b80_is_served_under_its_own_rules() {
     }
 }
 
+/// Connects to the room `game`. Its host has the secret 1.
+fn connect(service: &Service, secret: u8) -> Client {
+    let connect = serde_json::json!({
+        "msg": "CONNECT", "head": format!("127.0.0.{secret}:3000"),
+        "tail": format!("127.0.0.{secret}:3001"), "v": 2, "seq": 2,
+        "secret": format!("{secret:022}"), "chain": "game", "caps": ["members", "room"],
+    });
+    Client::say(service.chain(), format!("{connect}\n"))
+}
+
+#[test]
+fn the_data_directory_of_7979b5a4_keeps_a_grace_a_replaced_node_and_a_receipt() {
+    let dir = copy_of("7979b5a4");
+    let service = Current.serve(&dir.path().join("data"), Vec::new());
+    service.wait_ready();
+    assert_eq!(read_status(&service, "/status")["rules"], 11, "an operator may still roll back");
+    service.expect_metric("emnetchain_members_away", 1.0);
+    service.expect_metric("emnetchain_replaced_nodes", 1.0);
+    let mut host = connect(&service, 1);
+    let mut ask = |request: &str, answer: &str| {
+        host.send(request);
+        std::iter::repeat_with(|| host.object()).find(|it| it.contains(answer)).unwrap()
+    };
+    ask("", "WELCOME");
+    let members: serde_json::Value =
+        serde_json::from_str(&ask(r#"{"msg":"MEMBERS"}"#, "epoch")).unwrap();
+    // The host's last call. Without its receipt, a retry would conflict with the first attempt.
+    let retry = serde_json::json!({
+        "msg": "SET_STATE", "id": 4, "epoch": members["epoch"], "version": 0, "data": "aGk=",
+    });
+    let done = ask(&retry.to_string(), "DONE");
+    assert!(done.contains(r#""id":4,"version""#) && !done.contains("why"), "{done}");
+}
+
 #[test]
 fn a_stored_room_keeps_its_closing_user_data_state_and_ban() {
     let dir = copy_of("10899cb2");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
-    let connect = |secret: u8| {
-        let connect = serde_json::json!({
-            "msg": "CONNECT", "head": format!("127.0.0.{secret}:3000"),
-            "tail": format!("127.0.0.{secret}:3001"), "v": 2, "seq": 2,
-            "secret": format!("{secret:022}"), "chain": "game", "caps": ["members", "room"],
-        });
-        Client::say(service.chain(), format!("{connect}\n"))
-    };
     service.wait_ready();
-    assert!(connect(2).rest().contains("ROOM_CLOSED"));
-    let (mut host, mut heard) = (connect(1), String::new());
+    assert!(connect(&service, 2).rest().contains("ROOM_CLOSED"));
+    let (mut host, mut heard) = (connect(&service, 1), String::new());
     while !heard.contains(r#""msg":"REMOVED""#) {
         heard += &host.object();
     }
