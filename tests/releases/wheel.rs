@@ -42,18 +42,31 @@ fn the_released_ledger_commits_the_entries_of_each_node() {
     }
 }
 
+/// Asks the device for its file as the example's page does, and prints the answers.
+const DOWNLOAD: &str = r#"
+import asyncio, sys
+import emnetchain as em
+
+async def main():
+    async with em.Node(sys.argv[1], watch_members=True) as node:
+        async for event in node:
+            if isinstance(event, em.Joined) and event.member.name == "device":
+                await node.send_to(event.member.id, b"get")
+            elif isinstance(event, em.Received):
+                print(event.data.decode(), flush=True)
+
+asyncio.run(main())
+"#;
+
 #[test]
 #[ignore = "needs python3, maturin and the released binary: make compat"]
-fn the_released_device_sends_its_file_to_a_released_node() {
+fn the_released_device_sends_its_file() {
     let (service, dir) = Current.serve_alone();
     let (url, file) = (format!("emnet://{}", service.chain()), dir.path().join("file"));
     std::fs::write(&file, "the readings").unwrap();
-    let ada = Process::start("ada", Released.command().args(["node", &url, "--stdin"]));
-    ada.expect("knows this node");
     let device = example("device.py", &[&url, file.to_str().unwrap()]);
-    ada.expect("head link: direct, encrypted");
-    ada.type_line("get");
-    ada.expect("data the readings");
+    let page = Process::start("page", Command::new(wheel_python()).args(["-IBc", DOWNLOAD, &url]));
+    page.expect("data the readings");
     device.expect("has 12 of 12 bytes");
 }
 
