@@ -141,6 +141,10 @@ impl fmt::Display for Hint {
 
 /// Suggests the name most similar to `word`, if any is similar enough.
 pub fn near<'a>(word: &str, names: impl IntoIterator<Item = &'a str>) -> Hint {
+    // A word this long resembles no name, and comparing it with them all would take seconds.
+    if word.len() > 256 {
+        return Hint(None);
+    }
     let best = names
         .into_iter()
         .map(|name| (strsim::jaro_winkler(word, name), name))
