@@ -39,6 +39,7 @@ pub struct Decoder {
 pub(crate) enum WireEvent {
     Message(Result<Object, WireError>),
     /// A message that was reported with this error, as too large or too deep, asks for protocol 2.
+    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a server responds"))]
     RejectedV2(WireError),
 }
 
