@@ -1,5 +1,7 @@
 //! The state that a leader's writer shares with its transfers and membership changes.
 
+use std::panic::AssertUnwindSafe;
+
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
 use super::stalls::ReplicationStalls;
@@ -7,7 +9,9 @@ use super::stalls::ReplicationStalls;
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct LeaderState {
     pub(in crate::cluster) stalls: ReplicationStalls,
-    pause: RwLock<()>,
+    /// The public `LocalWriter` holds this state, and must stay `UnwindSafe`. The lock guards no
+    /// data that a panic could leave half changed.
+    pause: AssertUnwindSafe<RwLock<()>>,
 }
 
 impl LeaderState {
