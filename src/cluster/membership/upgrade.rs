@@ -11,7 +11,7 @@
 use std::{
     collections::BTreeSet,
     fmt::Write as _,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -72,6 +72,8 @@ struct Inner {
     writer: Arc<dyn EntryWriter>,
     view: RegistryView,
     raise_after: Duration,
+    /// The rules with which a new cluster has begun, although its members support newer rules.
+    overdue: OnceLock<Rules>,
 }
 
 impl std::fmt::Debug for Upgrades {
@@ -163,7 +165,13 @@ impl Upgrades {
         view: RegistryView,
         raise_after: Duration,
     ) -> Self {
-        Self(Arc::new(Inner { raft, network, greeter, writer, view, raise_after }))
+        let overdue = OnceLock::new();
+        Self(Arc::new(Inner { raft, network, greeter, writer, view, raise_after, overdue }))
+    }
+
+    /// Lets the upgrade from these rules happen as soon as all members respond, without the delay.
+    pub(in crate::cluster) fn mark_overdue(&self, from: Rules) {
+        self.0.overdue.get_or_init(|| from);
     }
 
     /// Upgrades to the newest rules version that every member supports, if this instance leads.
@@ -197,10 +205,9 @@ impl Upgrades {
     /// # Errors
     /// If raft has stopped.
     pub(in crate::cluster) async fn keep(&self) -> Result<(), WriteError> {
-        let raise_after = self.0.raise_after;
         let mut able: Option<(Rules, Instant)> = None;
         loop {
-            sleep(POLL_INTERVAL.min(raise_after)).await;
+            sleep(POLL_INTERVAL.min(self.0.raise_after)).await;
             if !self.leads() {
                 able = None;
                 continue;
@@ -209,10 +216,13 @@ impl Upgrades {
             if let Err(error @ WriteError::Stopped(_)) = self.write_issuer().await {
                 return Err(error);
             }
-            let RaiseDecision::Raise(rules) = self.survey().await.judge() else {
+            let survey = self.survey().await;
+            let RaiseDecision::Raise(rules) = survey.judge() else {
                 able = None;
                 continue;
             };
+            let is_overdue = self.0.overdue.get() == Some(&survey.in_force);
+            let raise_after = if is_overdue { Duration::ZERO } else { self.0.raise_after };
             let (_, since) = *able.insert(match able {
                 Some(before @ (same, _)) if same == rules => before,
                 Some(_) | None => {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Attempts to upgrade the rules of a new cluster, and the delay between them. If a member stays
-/// unreachable, the leader upgrades them later, as it does after a rolling upgrade.
+/// unreachable, the cluster begins to serve, and the leader upgrades when the member returns.
 const UPGRADE_ATTEMPTS: usize = 3;
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -72,6 +72,7 @@ impl Cluster {
             if known.any(|newest| newest <= in_force) {
                 break;
             }
+            self.upgrades.mark_overdue(in_force);
             if let Err(error) = self.change(Change::Upgrade).await {
                 tracing::debug!(%error, "cannot upgrade the rules of the new cluster");
                 tokio::time::sleep(UPGRADE_RETRY_DELAY).await;

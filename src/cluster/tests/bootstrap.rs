@@ -191,3 +191,25 @@ async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without
     let same = Instance::start(&wires, Given::with(4, &[1, 2, 3]).on(disk)).await;
     until("its own disk is taken", || same.serves()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_cluster_that_missed_its_first_upgrade_makes_up_for_it_within_seconds() {
+    runtime::follow_seed(6);
+    let (wires, ids, mut three) = (Wires::default(), [1, 2, 3], Vec::new());
+    // The latency leaves time for a cut between the first election and the upgrade.
+    wires.set_round_trip(&ids, 40);
+    for id in ids {
+        three.push(Instance::start(&wires, Given::with(id, &ids)).await);
+    }
+    let leader = || three.iter().find(|it| it.status().role == "leader");
+    until("an instance leads", || leader().is_some()).await;
+    let leader = leader().unwrap();
+    let away = leader.id.0 % 3 + 1;
+    ids.into_iter().for_each(|id| wires.set_apart(away, id, true));
+    until("the leader serves", || leader.serves()).await;
+    let rules = || leader.view().read(|registry| registry.rules());
+    assert!(rules() < Rules::NEWEST, "the cut came too late");
+    ids.into_iter().for_each(|id| wires.set_apart(away, id, false));
+    seconds(15.0).await;
+    assert_eq!(rules(), Rules::NEWEST);
+}
