@@ -44,6 +44,7 @@ impl Bench<'_> {
             "wrong",
             "÷ null",
             "CPU ÷ peerjs",
+            "CPU ÷ baseline",
             "÷ baseline",
             "÷ nodes",
         ]);
@@ -169,6 +170,7 @@ impl Case {
             let by_round = pairs.map(|(own, other)| of(own) / of(other));
             ratio(&by_round.collect::<Vec<_>>())
         };
+        let baseline = format!("baseline {}", self.name);
         let wrong: u64 = self.figures.iter().map(|figure| figure.outcome.wrongs.total()).sum();
         vec![
             self.job.name(),
@@ -183,7 +185,8 @@ impl Case {
             wrong.to_string(),
             relative_to(self.job, "null", rate),
             relative_to(self.job, SignallingServer::PeerJs.program(), micros),
-            relative_to(self.job, &format!("baseline {}", self.name), rate),
+            relative_to(self.job, &baseline, micros),
+            relative_to(self.job, &baseline, rate),
             relative_to(Job::Nodes, self.name, rate),
         ]
     }
