@@ -4,6 +4,7 @@
 mod gather;
 pub(super) mod heartbeat;
 pub(crate) mod housekeeping;
+mod linger;
 pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;

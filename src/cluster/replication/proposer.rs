@@ -4,6 +4,8 @@
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
 //! earlier batches are applied, or 5 ms after the previous one. So a lone join is proposed at
 //! once, concurrent commands share a sync, and distant instances keep several batches in flight.
+//! Under a steady load, batches wait a little longer ([`Linger`]).
+//!
 //! Batches are numbered, and the registry applies each number once, in order. The outcome of a
 //! failed batch is unknown, so it and all later ones are retried under their original numbers.
 //!
@@ -20,7 +22,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use tokio::{sync::mpsc, time::sleep};
 
-use super::gather::gather;
+use super::{gather::gather, linger::Linger};
 use crate::{
     base::{
         clock,
@@ -42,7 +44,7 @@ pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 /// instance a sync and several wake-ups.
 const PACE: Duration = Duration::from_millis(5);
 
-/// Returns how long a command may wait for another to share its entry. No join waits.
+/// Returns how long a command may wait for another to share its entry, even on an idle instance.
 fn patience(command: &Command) -> Duration {
     if matches!(command, Command::ReportPath(_)) {
         // It has no answer.
@@ -110,6 +112,7 @@ pub struct Proposer<W> {
     unacknowledged: VecDeque<(BatchId, Arc<[Queued]>, StallGuard)>,
     /// Their outcomes, in the same order, and how many commands were left out of each.
     in_flight: FuturesOrdered<BoxFuture<'static, (Result<WrittenEntry, WriteError>, usize)>>,
+    linger: Linger,
     last_number: u64,
     failures: u32,
 }
@@ -138,6 +141,7 @@ impl<W: EntryWriter> Proposer<W> {
             pulse,
             unacknowledged: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
+            linger: Linger::default(),
             last_number: 0,
             failures: 0,
         }
@@ -176,6 +180,8 @@ impl<W: EntryWriter> Proposer<W> {
                     open = received > 0;
                     if received == batch.len() {
                         begun = clock::now();
+                    } else {
+                        self.linger.record_growth(clock::now());
                     }
                     gather(queue, &mut batch, ENTRY_COMMANDS_MAX).await;
                     // The registry would attribute every session in the batch to this incarnation.
@@ -195,7 +201,9 @@ impl<W: EntryWriter> Proposer<W> {
         }
         let pace = self.unacknowledged.back().map(|(.., beat)| PACE.saturating_sub(beat.elapsed()));
         let patience = batch.iter().map(|queued| patience(&queued.command)).min();
-        pace.max(patience.map(|it| it.saturating_sub(clock::now() - begun))).unwrap_or_default()
+        let now = clock::now();
+        let pause = pace.max(patience.map(|it| it.saturating_sub(now - begun)));
+        pause.unwrap_or_default().max(self.linger.pause(batch.len(), now))
     }
 
     fn is_of_this_life(&self, command: &Command) -> bool {
@@ -203,6 +211,7 @@ impl<W: EntryWriter> Proposer<W> {
     }
 
     fn propose(&mut self, commands: Arc<[Queued]>) {
+        self.linger.record_batch(commands.len(), clock::now());
         self.last_number += 1;
         let (instance, incarnation) = (self.instance, self.incarnation);
         let batch = BatchId { instance, incarnation, number: self.last_number };
@@ -375,11 +384,8 @@ mod tests {
             base::ids::Part,
             registry::{PathReport, Serial},
         };
-        let (writer, instance, incarnation) = flaky(1, |_| Fault::None);
-        let (writes, (sender, mut receiver)) = (writer.writes.clone(), mpsc::channel(16));
-        let proposer =
-            Proposer::new(writer, instance, incarnation, Metrics::new(), StallMonitor::default());
-        tokio::spawn(async move { proposer.run(&mut receiver).await });
+        let (sender, Flaky { writes, .. }) = started();
+        let (instance, incarnation) = (InstanceId(1), Incarnation(1));
         let session = SessionId { instance, incarnation, connection: 1 };
         let path = Command::ReportPath(PathReport::new(session, Part::Tail, Serial(1), false));
         let leave = Command::Leave { session };
@@ -393,6 +399,61 @@ mod tests {
             sender.send(command.into()).await.unwrap();
             sleep(Duration::from_millis(millis)).await;
             assert_eq!(*writes.lock().unwrap(), entries);
+        }
+    }
+
+    /// Starts a proposer, and returns its queue and its log.
+    fn started() -> (mpsc::Sender<Queued>, Flaky) {
+        let (log, instance, incarnation) = flaky(1, |_| Fault::None);
+        let (sender, mut receiver) = mpsc::channel(64);
+        let (writer, pulse) = (log.clone(), StallMonitor::default());
+        let proposer = Proposer::new(writer, instance, incarnation, Metrics::new(), pulse);
+        tokio::spawn(async move { proposer.run(&mut receiver).await });
+        (sender, log)
+    }
+
+    /// Sends `commands` at once, and returns how long their entry took beyond a millisecond.
+    async fn wait_of(sender: &mpsc::Sender<Queued>, log: &Flaky, commands: usize) -> Duration {
+        let entries = *log.writes.lock().unwrap();
+        (0..commands).for_each(|_| sender.try_send(Command::Tick.into()).unwrap());
+        sleep(Duration::from_millis(1)).await;
+        let begun = clock::now();
+        while *log.writes.lock().unwrap() == entries {
+            sleep(Duration::from_millis(1)).await;
+        }
+        clock::now() - begun
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_steady_stream_shares_entries_and_the_wait_ends_with_it() {
+        let (sender, log) = started();
+        for _warm_up_and_measurement in 0..2 {
+            *log.writes.lock().unwrap() = 0;
+            for _ in 0..500 {
+                sender.send(Command::Tick.into()).await.unwrap();
+                sleep(Duration::from_millis(2)).await;
+            }
+        }
+        let entries = *log.writes.lock().unwrap();
+        assert!((90..=101).contains(&entries), "an entry every 10 ms, not {entries} in a second");
+        sleep(Duration::from_millis(25)).await;
+        assert!(wait_of(&sender, &log, 1).await.is_zero(), "the instance was idle");
+        assert!(wait_of(&sender, &log, 32).await.is_zero(), "the batch is large enough");
+        assert!(!wait_of(&sender, &log, 31).await.is_zero());
+        for _ in 0..16 {
+            assert!(wait_of(&sender, &log, 1).await <= Duration::from_millis(10));
+        }
+        assert!(wait_of(&sender, &log, 1).await.is_zero(), "waiting has stopped paying");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_await_their_responses_are_rarely_delayed() {
+        for clients in [1, 2, 16] {
+            let ((sender, log), mut delayed) = (started(), 0);
+            for _ in 0..1000 {
+                delayed += u32::from(!wait_of(&sender, &log, clients).await.is_zero());
+            }
+            assert!(delayed < 10, "{delayed} of 1,000 batches of {clients} clients have waited");
         }
     }
 
