@@ -82,6 +82,10 @@ impl Transport for VerifiedTransport {
         self.transport.resolve(address)
     }
 
+    fn uses_fallback(&self, target: InstanceId) -> bool {
+        self.transport.uses_fallback(target)
+    }
+
     fn ended(&self, target: InstanceId, is_missed: bool) {
         self.greeter.peers().ended(target, is_missed);
     }

@@ -25,13 +25,16 @@ impl FaultLog {
             let text = cluster.describe_fault(cluster.instance, *id, *fault);
             tracing::warn!(peer = id.0, "{text} (runbook: Partial failures)");
         }
-        for id in self.0.keys().filter(|id| own.reaches.contains(id)) {
+        for id in
+            self.0.keys().filter(|id| own.reaches.contains(id) && !own.faults.contains_key(id))
+        {
             tracing::info!(peer = id.0, "the path to the peer works again");
         }
         self.0.clone_from(&own.faults);
         let labelled = self.0.iter().map(|(id, fault)| match fault {
             PeerFault::Unreachable => ("unreachable", id.0.to_string()),
             PeerFault::LargePackets => ("large_packets", id.0.to_string()),
+            PeerFault::Dns => ("dns", id.0.to_string()),
         });
         let labelled: Vec<_> = labelled.collect();
         let series = labelled.iter().map(|(fault, peer)| (vec![*fault, peer.as_str()], 1));
@@ -65,6 +68,10 @@ impl Cluster {
             PeerFault::LargePackets => format!(
                 "large packets from {from} to {to} at {address} are lost, while small packets \
                  arrive: check the MTU of that path"
+            ),
+            PeerFault::Dns => format!(
+                "{from} reaches {to} only at a fallback address, and not at {address}: check the \
+                 DNS server and that name's record"
             ),
         }
     }

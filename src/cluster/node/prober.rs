@@ -1,9 +1,9 @@
 //! Probes the paths to all other members, and so exchanges reports with them
 //! ([`connectivity`](crate::cluster::state::connectivity)).
 
-use std::future::pending;
+use std::{future::pending, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::sleep;
 
 use super::Cluster;
@@ -21,6 +21,9 @@ use crate::{
     registry::Rules,
     storage::raft_types::Member,
 };
+
+/// How often a DNS name that has failed is tried again.
+const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Describes a member for the assessment of this instance's connectivity.
 pub(super) fn known_peer(handshaker: &Handshaker, id: InstanceId) -> KnownPeer {
@@ -53,8 +56,9 @@ impl<'a> PathProber<'a> {
                 [ProbeSize::Small, ProbeSize::Large]
                     .map(|size| self.keep_probing(*id, member, size))
             });
+            let names = others.iter().map(|(id, member)| self.keep_checking_name(*id, member));
             let probing = async {
-                join_all(probes).await;
+                join(join_all(probes), join_all(names)).await;
                 pending::<()>().await; // there are no other members
             };
             tokio::select! {
@@ -63,6 +67,14 @@ impl<'a> PathProber<'a> {
                 _ = roster.changed() => {}
                 () = probing => {}
             }
+        }
+    }
+
+    async fn keep_checking_name(&self, id: InstanceId, member: &Member) {
+        loop {
+            sleep(NAME_CHECK_INTERVAL).await;
+            let needs_fallback = self.network.needs_fallback(id, member).await;
+            self.handshaker.peers().connectivity().record_name_check(id, needs_fallback);
         }
     }
 

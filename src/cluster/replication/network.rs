@@ -175,6 +175,14 @@ impl MemberNetwork {
         self.transport.connect(target, member, Lane::Probe).await
     }
 
+    /// Returns whether a member is reached only at a fallback address, and not by its DNS name.
+    pub(in crate::cluster) async fn needs_fallback(&self, id: InstanceId, member: &Member) -> bool {
+        // Connections last, so only a new connection can show that the name works again.
+        self.transport.uses_fallback(id)
+            && self.open_probe(id, member).await.is_ok()
+            && self.transport.uses_fallback(id)
+    }
+
     /// Tells a voter to campaign at once, as this leader's successor.
     ///
     /// # Errors

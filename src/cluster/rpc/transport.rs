@@ -86,6 +86,12 @@ pub trait Transport: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// Returns whether the latest connection to `target` went to a fallback address, because its
+    /// DNS name has failed.
+    fn uses_fallback(&self, _target: InstanceId) -> bool {
+        false
+    }
+
     /// Takes note that a connection to `target` for calls has ended after it had been open, and
     /// whether this instance had a use for it.
     fn ended(&self, _target: InstanceId, _is_missed: bool) {}

@@ -61,6 +61,8 @@ pub(in crate::cluster) enum PeerFault {
     Unreachable,
     /// Small packets arrive, and large packets do not.
     LargePackets,
+    /// The peer is reached, but only at a fallback address, because its DNS name fails.
+    Dns,
 }
 
 /// What an instance tells every other member about itself, twice a second.
@@ -126,6 +128,8 @@ struct PathState {
     has_failed_dial: bool,
     /// Whether the last announcement, which takes the connection for calls, got no response.
     has_failed_call: bool,
+    /// Whether the peer's DNS name fails, so that connections go to a fallback address.
+    needs_fallback: bool,
     connected_since: Option<Instant>,
     fault: Option<(PeerFault, Instant)>,
 }
@@ -183,6 +187,11 @@ impl Connectivity {
         self.with_path(id, |path| path.report = Some((report, clock::now())));
     }
 
+    /// Records whether a peer is reached only at a fallback address.
+    pub(in crate::cluster) fn record_name_check(&self, id: InstanceId, needs_fallback: bool) {
+        self.with_path(id, |path| path.needs_fallback = needs_fallback);
+    }
+
     /// Records that an attempt to connect to a peer has failed.
     pub(in crate::cluster) fn record_failed_dial(&self, id: InstanceId) {
         self.with_path(id, |path| path.has_failed_dial = true);
@@ -211,7 +220,9 @@ impl Connectivity {
     pub(in crate::cluster) fn cannot_forward(&self, id: InstanceId, me: InstanceId) -> bool {
         let (has_quorum, now) = (self.lock().own.serves > 0, clock::now());
         self.with_path(id, |path| {
-            let is_lasting = path.report(now).is_some_and(|it| it.faults.contains_key(&me));
+            let has_fault =
+                |it: &PeerReport| it.faults.contains_key(&me) && !it.reaches.contains(&me);
+            let is_lasting = path.report(now).is_some_and(has_fault);
             is_lasting || (!has_quorum && path.connected_since.is_none())
         })
     }
@@ -258,8 +269,9 @@ impl Connectivity {
             let failure = path.failure(has_calls, now);
             report.reaches.extend(failure.is_none().then_some(id));
 
+            let fault = failure.or(path.needs_fallback.then_some(PeerFault::Dns));
             // A peer that no instance reaches is down, which other metrics and alerts report.
-            let fault = failure.filter(|_| running.contains(&id));
+            let fault = fault.filter(|_| running.contains(&id));
             if path.fault.map(|(fault, _)| fault) != fault {
                 path.fault = fault.map(|fault| (fault, now));
             }

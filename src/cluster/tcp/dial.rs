@@ -60,9 +60,7 @@ impl TcpTransport {
             let is_fallback = Some(address) == fallback;
             match self.open_at(to, address).await {
                 Ok(stream) => {
-                    if is_fallback {
-                        self.sources.log_use(to, &name, address);
-                    }
+                    self.sources.record_use(to, &name, is_fallback);
                     return Ok(stream);
                 }
                 // The operator needs to know why the name has failed.
@@ -183,6 +181,10 @@ impl Transport for TcpTransport {
 
     fn exactly(&self) -> Option<Arc<dyn Transport>> {
         Some(Arc::new(self.clone().with_sources(SourceAddresses::default())))
+    }
+
+    fn uses_fallback(&self, target: InstanceId) -> bool {
+        self.sources.is_in_use(target)
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {

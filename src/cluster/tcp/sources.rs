@@ -27,8 +27,8 @@ struct PeerSource {
     latest: IpAddr,
     /// The address before `latest`, if it has changed.
     previous: Option<IpAddr>,
-    /// Whether the log already says that `latest` is in use.
-    is_logged: bool,
+    /// Whether the last connection to the peer needed the fallback.
+    is_in_use: bool,
 }
 
 impl SourceAddresses {
@@ -37,7 +37,7 @@ impl SourceAddresses {
         let (mut table, latest) = (mutex::lock(&self.0), address.to_canonical());
         let previous = table.get(&peer).map(|source| source.latest);
         if previous != Some(latest) {
-            table.insert(peer, PeerSource { latest, previous, is_logged: false });
+            table.insert(peer, PeerSource { latest, previous, is_in_use: false });
         }
         if table.len() > PEERS_MAX {
             table.pop_last();
@@ -59,11 +59,10 @@ impl SourceAddresses {
             return None;
         }
         let port = raft_addr.rsplit_once(':')?.1.parse().ok()?;
-        let mut table = mutex::lock(&self.0);
-        let source = table.get_mut(&peer)?;
+        let table = mutex::lock(&self.0);
+        let source = table.get(&peer)?;
         let is_listed = |ip| addresses.iter().any(|it| it.ip().to_canonical() == ip);
         if is_listed(source.latest) {
-            source.is_logged = false;
             return None;
         }
         // If the name leads to an address that the peer has left, trying it first would waste a
@@ -74,12 +73,19 @@ impl SourceAddresses {
         Some(fallback)
     }
 
-    /// Warns that a fallback is in use, once for each time that the peer's name fails.
-    pub(super) fn log_use(&self, peer: InstanceId, name: &str, address: SocketAddr) {
+    /// Returns whether the last connection to a peer needed the fallback.
+    pub(super) fn is_in_use(&self, peer: InstanceId) -> bool {
+        mutex::lock(&self.0).get(&peer).is_some_and(|source| source.is_in_use)
+    }
+
+    /// Records whether a new connection has needed the fallback, and warns when that begins.
+    pub(super) fn record_use(&self, peer: InstanceId, name: &str, is_in_use: bool) {
         let mut table = mutex::lock(&self.0);
-        if table.get_mut(&peer).is_some_and(|it| !std::mem::replace(&mut it.is_logged, true)) {
+        let Some(source) = table.get_mut(&peer) else { return };
+        let was_in_use = std::mem::replace(&mut source.is_in_use, is_in_use);
+        if is_in_use && !was_in_use {
             tracing::warn!(
-                peer = peer.0, name, %address,
+                peer = peer.0, name, address = %source.latest,
                 "the DNS does not give the peer's address; connected to the source address of the \
                  peer's own connection instead"
             );

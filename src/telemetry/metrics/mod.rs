@@ -396,8 +396,8 @@ metrics! {
     /// Every instance reports it.
     raft_peer_silence: GaugeVec = "emnetchain_raft_peer_silence_seconds" ["peer"];
     /// 1 while the path from this instance to another running instance has a fault: unreachable
-    /// (connections fail), or large_packets (only small packets arrive, as with a wrong MTU). The
-    /// series exists only during the fault.
+    /// (connections fail), large_packets (only small packets arrive, as with a wrong MTU), or dns
+    /// (its name fails, and a fallback address is in use). The series exists only during the fault.
     raft_peer_fault: IntGaugeVec = "emnetchain_raft_peer_fault" ["fault", "peer"];
     /// Times that this instance, as the leader, decided to give way to another voter, by reason:
     /// no_quorum (it was not connected to a quorum), stalled (its commits or its disk had stalled),

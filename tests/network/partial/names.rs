@@ -90,6 +90,16 @@ fn without_dns_an_instance_returns_at_its_address_and_explains_itself_at_another
     fleet.take(follower).kill();
     fleet.start_one(follower);
     assert_serves_soon(&fleet, follower);
+    // The fault is reported although the cluster has worked around it.
+    let fault = format!(r#"emnetchain_raft_peer_fault{{fault="dns",peer="{follower}"}}"#);
+    fleet.at(leader).expect_metric(&fault, 1.0);
+    let (status, text) = fleet.at(leader).get("/readyz?verbose");
+    assert!(status == 200 && text.contains("check the DNS server"), "{status}: {text}");
+    fleet.net.heal(leader);
+    eventually("the report ends with the fault", || {
+        (!fleet.at(leader).get("/metrics").1.contains(&fault)).then_some(())
+    });
+    fleet.net.lose_dns(leader);
 
     fleet.take(follower).kill();
     fleet.renumber(follower);
