@@ -10,6 +10,7 @@ mod addresses;
 mod alerts;
 mod crowd;
 mod grafana;
+mod legibility;
 mod links;
 mod manifests;
 mod outage;
