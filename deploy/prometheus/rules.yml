@@ -56,6 +56,14 @@ groups:
           summary: "{{ $labels.instance }} is down, or Prometheus cannot scrape it"
           runbook: deploy/RUNBOOK.md#members-down
 
+      - alert: EMNetChainCrashLoop
+        # An instance that restarts quickly is never down for long enough to fire the alert above.
+        expr: changes(emnetchain_start_time_seconds[15m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in 15 minutes"
+          runbook: deploy/RUNBOOK.md#members-down
+
       - alert: EMNetChainMembersDown
         expr: |
           count by (job) (
@@ -399,6 +407,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: the relay uses {{ $value | humanizePercentage }} of its {{ $labels.bound }}"
+          runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+
+      - alert: EMNetChainRelayFull
+        # Links come and go, so a full relay is often just below its limit at a scrape.
+        expr: |
+          label_replace(
+            sum by (job, instance) (emnetchain_relay_allocations)
+            / max by (job, instance) (emnetchain_relay_allocations_max > 0),
+            "bound", "allocations", "", ""
+          ) >= 0.95
+          or label_replace(
+            sum by (job, instance) (rate(emnetchain_relay_dropped_total{reason="instance_quota"}[1m])),
+            "bound", "bandwidth", "", ""
+          ) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: the relay has run out of {{ $labels.bound }}"
           runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
 
       - alert: EMNetChainFilesRunOut

@@ -778,3 +778,44 @@ tests:
             exp_annotations:
               summary: "c: its last configuration reload failed, so it still uses the previous settings"
               runbook: deploy/RUNBOOK.md#settings-differ
+
+  - name: three restarts are a crash loop, but an upgrade and its rollback are not
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_start_time_seconds{job="emnetchain",instance="a"}', values: '0 60 stale 180 stale 300x20'}
+      - {series: 'emnetchain_start_time_seconds{job="emnetchain",instance="b"}', values: '0 60 120x23'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: EMNetChainCrashLoop
+        exp_alerts:
+          - exp_labels: {severity: warning, job: emnetchain, instance: a}
+            exp_annotations:
+              summary: "a has restarted 3 times in 15 minutes"
+              runbook: deploy/RUNBOOK.md#members-down
+      - eval_time: 20m
+        alertname: EMNetChainCrashLoop
+
+  - name: a full relay alerts and clears, but a single burst or a link at its own quota does not
+    interval: 15s
+    input_series:
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="a",transport="udp"}', values: '100x4 98x12 90x12'}
+      - {series: 'emnetchain_relay_allocations_max{job="emnetchain",instance="a"}', values: '100x30'}
+      - {series: 'emnetchain_relay_dropped_total{job="emnetchain",instance="b",reason="instance_quota"}', values: '0+10x16 160x12'}
+      - {series: 'emnetchain_relay_dropped_total{job="emnetchain",instance="c",reason="instance_quota"}', values: '0x7 5 10x20'}
+      - {series: 'emnetchain_relay_dropped_total{job="emnetchain",instance="c",reason="link_quota"}', values: '0+10x30'}
+      - {series: 'emnetchain_relay_allocations{job="emnetchain",instance="off",transport="udp"}', values: '2x30'}
+      - {series: 'emnetchain_relay_allocations_max{job="emnetchain",instance="off"}', values: '0x30'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: EMNetChainRelayFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: emnetchain, instance: a, bound: allocations}
+            exp_annotations:
+              summary: "a: the relay has run out of allocations"
+              runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+          - exp_labels: {severity: warning, job: emnetchain, instance: b, bound: bandwidth}
+            exp_annotations:
+              summary: "b: the relay has run out of bandwidth"
+              runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+      - eval_time: 6m
+        alertname: EMNetChainRelayFull
