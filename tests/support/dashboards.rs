@@ -42,6 +42,8 @@ pub struct Query {
 pub struct Series {
     /// Its name in the legend.
     pub legend: String,
+    /// Its labels, as a JSON object.
+    pub labels: Value,
     /// Unix times in seconds, and values. A time without a number is left out.
     pub points: Vec<(f64, f64)>,
 }
@@ -55,6 +57,14 @@ pub fn read(name: &str) -> String {
 /// Returns a dashboard.
 pub fn dashboard(name: &str) -> Value {
     serde_json::from_str(&read(&format!("grafana/dashboards/{name}.json"))).unwrap()
+}
+
+/// Returns the JSON of the first panel at a place such as `overview: Restarts`.
+pub fn panel_definition(place: &str) -> Value {
+    let (name, title) = place.split_once(": ").expect("a dashboard and a title");
+    let dashboard = dashboard(name);
+    let panel = dashboard["panels"].as_array().unwrap().iter().find(|it| it["title"] == title);
+    panel.unwrap_or_else(|| panic!("no panel {place}")).clone()
 }
 
 /// Returns every query of a dashboard.
@@ -81,6 +91,8 @@ pub struct Prometheus {
     requests: mpsc::Sender<(String, mpsc::Sender<String>)>,
     /// Grafana's `$__rate_interval`.
     rate_interval: &'static str,
+    /// Grafana's `$job`.
+    job: String,
 }
 
 impl Prometheus {
@@ -92,6 +104,16 @@ impl Prometheus {
             rule_files: [rules.yml]\n\
             scrape_configs:\n  - job_name: emnetchain\n    ";
         Self::spawn(config, &quick(&read("prometheus/rules.yml")), "20s")
+    }
+
+    /// Starts it with the shipped job for Kubernetes and short intervals. Panels show the cluster
+    /// in `namespace`. Debian's Prometheus has no Kubernetes discovery, so the caller passes the
+    /// pods' `__meta_kubernetes_*` labels to [`Self::discover`].
+    pub fn start_for_pods(namespace: &str) -> Self {
+        let shipped = read("prometheus/kubernetes.yml").replace("10s", "1s");
+        let (config, _) = shipped.split_once("kubernetes_sd_configs:").unwrap();
+        let prometheus = Self::spawn(config, &quick(&read("prometheus/rules.yml")), "20s");
+        Self { job: format!("emnetchain-{namespace}"), ..prometheus }
     }
 
     /// Starts it on a host of the test network, with the shipped intervals and rules, and waits
@@ -141,7 +163,8 @@ impl Prometheus {
                 let _ = reply.send(Client::say(address, request).rest());
             }
         });
-        let prometheus = Self { dir, child: ChildGuard(child), requests, rate_interval };
+        let job = "emnetchain".to_owned();
+        let prometheus = Self { dir, child: ChildGuard(child), requests, rate_interval, job };
         eventually("Prometheus is ready", || {
             prometheus.get("/-/ready").starts_with("HTTP/1.0 200").then_some(())
         });
@@ -201,6 +224,11 @@ impl Prometheus {
         until(place, || self.panel(place), holds);
     }
 
+    /// Waits until the series that a panel shows now satisfy `holds`.
+    pub fn expect_series(&self, place: &str, holds: impl Fn(&[Series]) -> bool) {
+        until(place, || self.evaluate(place, "query?"), holds);
+    }
+
     /// Evaluates a panel's queries. The dashboard `instance` shows `node1`, and the other
     /// dashboards show all instances.
     fn evaluate(&self, place: &str, endpoint: &str) -> Vec<Series> {
@@ -212,7 +240,7 @@ impl Prometheus {
         let mut all = Vec::new();
         // If a tile and a graph share a title, only the first of the two panels is used.
         for query in queries.iter().filter(|query| query.is_tile == is_tile) {
-            let results = self.query(endpoint, &self.interpolate(query, "emnetchain", instance));
+            let results = self.query(endpoint, &self.interpolate(query, &self.job, instance));
             all.extend(results.iter().map(|result| series(result, &query.legend)));
         }
         all.sort_by(|a, b| a.legend.cmp(&b.legend));
@@ -287,7 +315,8 @@ fn series(result: &Value, format: &str) -> Series {
         legend.replace(&format!("{{{{{label}}}}}"), value.as_str().unwrap())
     });
     let points = result["values"].as_array().into_iter().flatten().chain(result.get("value"));
-    Series { legend, points: points.map(point).filter(|(_, value)| !value.is_nan()).collect() }
+    let points = points.map(point).filter(|(_, value)| !value.is_nan()).collect();
+    Series { legend, labels: result["metric"].clone(), points }
 }
 
 fn point(sample: &Value) -> (f64, f64) {

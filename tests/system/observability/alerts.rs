@@ -1,6 +1,7 @@
 //! The alert rules: what they name exists, and each of them is tested.
 
 use super::{assert_metrics_exist, read};
+use crate::support::dashboards::panel_definition;
 
 /// The values of all lines `key: value` in a YAML page.
 fn values<'a>(page: &'a str, key: &str) -> Vec<&'a str> {
@@ -33,6 +34,21 @@ fn every_alert_leads_to_a_page_of_the_runbook_and_is_tested() {
     let tested = values(&tests, "alertname:");
     for alert in alerts {
         assert!(tested.contains(&alert), "{alert} has no test in tests.yml");
+    }
+}
+
+/// The series `ALERTS` has no annotations, so the overview has its own table of sections.
+#[test]
+fn the_overview_links_every_alert_to_the_section_of_its_rule() {
+    let (rules, table) =
+        (read("prometheus/rules.yml"), panel_definition("overview: Firing alerts"));
+    let overrides = table["fieldConfig"]["overrides"].as_array().unwrap();
+    let column = overrides.iter().find(|it| it["matcher"]["options"] == "runbook").unwrap();
+    let [link, sections] = [0, 1].map(|index| &column["properties"][index]["value"][0]);
+    assert_eq!(link["url"], "${runbook:raw}#${__value.text}");
+    for (alert, page) in values(&rules, "alert:").into_iter().zip(values(&rules, "runbook:")) {
+        let (_, section) = page.split_once('#').unwrap();
+        assert_eq!(sections["options"][alert]["text"], section, "{alert} in overview.json");
     }
 }
 

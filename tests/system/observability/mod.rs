@@ -9,6 +9,7 @@
 mod addresses;
 mod alerts;
 mod crowd;
+mod faults;
 mod grafana;
 mod legibility;
 mod links;

@@ -148,7 +148,12 @@ fn a_dead_leader_is_told(
 fn the_registry_is_unknown(prometheus: &Prometheus) {
     prometheus.expect("emnetchain_broken_links", |stale| stale == [0.0]);
     let tiles = ["chains", "overview"].into_iter().flat_map(queries).filter(|it| it.is_tile);
-    let known = ["overview: Leader", "overview: Ready instances", "overview: Restarts"];
+    let known = [
+        "overview: Serving",
+        "overview: Leader",
+        "overview: Ready instances",
+        "overview: Restarts",
+    ];
     for tile in tiles.filter(|tile| !known.contains(&tile.place.as_str())) {
         prometheus.expect_panel(&tile.place, <[f64]>::is_empty);
     }
