@@ -124,6 +124,15 @@ groups:
           summary: "{{ $labels.instance }} cannot connect to instance {{ $labels.peer }}, although both are running"
           runbook: deploy/RUNBOOK.md#partial-failures
 
+      - alert: EMNetChainPeerNameFails
+        expr: emnetchain_raft_peer_fault{fault="dns"} == 1
+        # DNS caches keep a restarted pod's old address for half a minute.
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches instance {{ $labels.peer }}, but not by its DNS name"
+          runbook: deploy/RUNBOOK.md#partial-failures
+
       - alert: EMNetChainLargePacketsLost
         expr: emnetchain_raft_peer_fault{fault="large_packets"} == 1
         for: 1m

@@ -171,6 +171,7 @@ tests:
     input_series:
       - {series: 'emnetchain_raft_peer_fault{job="emnetchain",instance="a",peer="2",fault="large_packets"}', values: '_ 1x3 stale'}
       - {series: 'emnetchain_raft_peer_fault{job="emnetchain",instance="b",peer="3",fault="unreachable"}', values: '_ 1x3 stale'}
+      - {series: 'emnetchain_raft_peer_fault{job="emnetchain",instance="c",peer="1",fault="dns"}', values: '_ 1x3 stale'}
       - {series: 'emnetchain_raft_handovers_total{job="emnetchain",instance="a",reason="stalled"}', values: '0 1x20'}
       - {series: 'emnetchain_raft_handovers_total{job="emnetchain",instance="c",reason="stalled"}', values: '0 1x20'}
     alert_rule_test:
@@ -194,6 +195,14 @@ tests:
           - exp_labels: {job: emnetchain, instance: c, reason: stalled, severity: warning}
             exp_annotations:
               summary: "c gave up the leadership, because its commits or its disk had stalled"
+              runbook: deploy/RUNBOOK.md#partial-failures
+      - {eval_time: 2m, alertname: EMNetChainPeerNameFails, exp_alerts: []}
+      - eval_time: 4m
+        alertname: EMNetChainPeerNameFails
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: c, peer: "1", fault: dns, severity: warning}
+            exp_annotations:
+              summary: "c reaches instance 1, but not by its DNS name"
               runbook: deploy/RUNBOOK.md#partial-failures
       - {eval_time: 8m, alertname: EMNetChainLargePacketsLost, exp_alerts: []}
       - {eval_time: 8m, alertname: EMNetChainPeerUnreachable, exp_alerts: []}
