@@ -17,7 +17,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
     config::{InitialCluster, Sources},
-    ops::api::{AnyMember, NewMember, Nothing, OneMember, Status},
+    ops::api::{AnyMember, NewMember, Nothing, OneMember, Status, StatusReport},
     platform::console::{complain, try_say},
     storage::ClusterId,
 };
@@ -26,9 +26,11 @@ pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Fail
     let client = || AdminClient::new(sources);
     match command {
         ClusterCommand::Status(format) => {
-            let (status, response) = client()?.status()?;
-            let json = || format!("{}\n", response.json());
-            try_say(&if format.json { json() } else { format_status(&status, true) })?;
+            let response = client()?.get("/status")?;
+            let StatusReport { status, warnings } = response.read()?;
+            let mut text = format_status(&status, true);
+            text.extend(warnings.iter().map(|warning| format!("\nWarning: {warning}.\n")));
+            try_say(&if format.json { format!("{}\n", response.json()) } else { text })?;
         }
         ClusterCommand::Members(format) => {
             let (status, response) = client()?.status()?;

@@ -127,11 +127,13 @@ impl Running {
         });
         let still_leads = self.cluster.step_down().await;
         let still_leads = still_leads.map(|why| format!("; it is still the leader: {why}"));
-        format!(
-            "this instance accepts no new clients; stop it, or restart it to return it to \
-             service{}",
-            still_leads.unwrap_or_default()
-        )
+        let advice = if self.cluster.is_needed_for_quorum() {
+            "keep it running, because the other voters have no quorum without it (runbook: Before \
+             you stop an instance)"
+        } else {
+            "stop it, or restart it to return it to service"
+        };
+        format!("this instance accepts no new clients; {advice}{}", still_leads.unwrap_or_default())
     }
 
     async fn make_backup(&self) -> Result<BackupFile, NoBackup> {

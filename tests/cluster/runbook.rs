@@ -4,7 +4,7 @@
 use std::{fs, path::Path};
 
 /// The files that make such sentences.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "src/cluster/state/divergence.rs",
     "src/cluster/node/consistency.rs",
     "src/cluster/node/bootstrap.rs",
@@ -13,6 +13,7 @@ const SOURCES: [&str; 11] = [
     "src/cluster/node/diagnosis.rs",
     "src/cluster/state/fenced.rs",
     "src/cluster/node/bootstrap_status.rs",
+    "src/cluster/node/incarnation.rs",
     "src/cluster/node/rejoin.rs",
     "src/cluster/node/watchdog.rs",
     "src/ops/readiness/mod.rs",

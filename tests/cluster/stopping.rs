@@ -112,6 +112,9 @@ fn an_instance_that_was_drained_says_so_and_what_is_missing_besides() {
     }
     let away = format!("{leader} ({})", cluster.raft(leader));
     says(&cluster, &[way_out, "no majority of its 3 voters is reachable", &away]);
+    eventually("a drain advises against stopping", || {
+        done(cluster.at(drained), &["drain"]).contains("keep it running").then_some(())
+    });
 }
 
 #[test]

@@ -244,7 +244,7 @@ impl Cluster {
                 Reachability::Reached => continue,
                 Reachability::Untried => "not tried yet".to_owned(),
                 Reachability::Lost(why) => {
-                    is_lost |= !why.starts_with(UNRESOLVED);
+                    is_lost |= !why.starts_with(UNRESOLVED) && !self.is_known_to_run(*id);
                     explain(&why)
                 }
                 Reachability::Refused(why) => why,

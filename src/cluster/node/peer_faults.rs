@@ -4,7 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use super::Cluster;
+use openraft::async_runtime::WatchReceiver as _;
+
+use super::{
+    Cluster,
+    local_member::{is_quorum, is_sole_voter},
+};
 use crate::{
     base::ids::InstanceId,
     cluster::state::connectivity::{PeerFault, PeerReport},
@@ -43,15 +48,37 @@ impl FaultLog {
 }
 
 impl Cluster {
-    /// Describes each lasting fault of a path from or to this instance.
+    /// Describes each lasting fault of a path between any two instances.
     pub(crate) fn peer_faults(&self) -> Vec<String> {
-        let (me, reports) = (self.instance, self.connectivity().reports());
-        let own = self.connectivity().own_report().faults;
-        let outgoing = own.into_iter().map(|(to, fault)| (me, to, fault));
-        let incoming =
-            reports.iter().filter_map(|(from, it)| Some((*from, me, *it.faults.get(&me)?)));
-        let faults = outgoing.chain(incoming);
-        faults.map(|(from, to, fault)| self.describe_fault(from, to, fault)).collect()
+        let faults = self.all_reports().into_iter().flat_map(|(from, report)| {
+            report.faults.into_iter().map(move |(to, fault)| self.describe_fault(from, to, fault))
+        });
+        faults.collect()
+    }
+
+    /// Returns whether the other voters would have no quorum without this instance. That can be so
+    /// although all of them serve: they may be connected only to this instance.
+    pub(crate) fn is_needed_for_quorum(&self) -> bool {
+        let reports = self.all_reports();
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let remains = |id| id != self.instance && self.is_known_to_run(id);
+        let is_cut = |from, to| reports.get(&from).is_some_and(|it| it.is_cut_off_from(to));
+        let can_lead = |leader| {
+            is_quorum(&membership, |id| remains(id) && !is_cut(leader, id) && !is_cut(id, leader))
+        };
+        let mut voters = self.raft.voter_ids().map(InstanceId);
+        !is_sole_voter(&self.raft) && !voters.any(|id| remains(id) && can_lead(id))
+    }
+
+    /// Returns whether any instance reports that it reaches this member.
+    pub(super) fn is_known_to_run(&self, id: InstanceId) -> bool {
+        self.all_reports().values().any(|report| report.reaches.contains(&id))
+    }
+
+    fn all_reports(&self) -> BTreeMap<InstanceId, PeerReport> {
+        let mut reports = self.connectivity().reports();
+        reports.insert(self.instance, self.connectivity().own_report());
+        reports
     }
 
     fn describe_fault(&self, from: InstanceId, to: InstanceId, fault: PeerFault) -> String {
@@ -81,6 +108,9 @@ impl Cluster {
         let reports = self.connectivity().reports().into_values();
         // A leader without a quorum still reports itself.
         let leaders = reports.filter(|it| it.serves > 0).filter_map(|it| it.leader);
-        leaders.max().map(|(_, id)| id).filter(|id| *id != self.instance)
+        let (term, leader) = leaders.max()?;
+        // Just after an election, the reports still name the former leader.
+        let is_current = term >= self.raft.metrics().borrow_watched().current_term;
+        (is_current && leader != self.instance).then_some(leader)
     }
 }

@@ -93,6 +93,11 @@ impl PeerReport {
     pub(in crate::cluster) fn can_lead(&self) -> bool {
         self.is_eligible && self.serves > 0
     }
+
+    /// Returns whether a lasting fault keeps the instance from reaching a member.
+    pub(in crate::cluster) fn is_cut_off_from(&self, id: InstanceId) -> bool {
+        self.faults.contains_key(&id) && !self.reaches.contains(&id)
+    }
 }
 
 /// Another member, as the handshakes describe it.
@@ -220,9 +225,7 @@ impl Connectivity {
     pub(in crate::cluster) fn cannot_forward(&self, id: InstanceId, me: InstanceId) -> bool {
         let (has_quorum, now) = (self.lock().own.serves > 0, clock::now());
         self.with_path(id, |path| {
-            let has_fault =
-                |it: &PeerReport| it.faults.contains_key(&me) && !it.reaches.contains(&me);
-            let is_lasting = path.report(now).is_some_and(has_fault);
+            let is_lasting = path.report(now).is_some_and(|it| it.is_cut_off_from(me));
             is_lasting || (!has_quorum && path.connected_since.is_none())
         })
     }

@@ -46,13 +46,16 @@ async fn the_voter_that_reaches_both_sides_of_a_cut_link_takes_over_and_stays() 
     assert_says(&three[0].metrics.render(), &[exported]);
     let text = three[0].peer_faults().concat();
     assert_says(&text, &["this instance cannot connect to instance 2 at host-2:7000"]);
-    assert_eq!(three[2].peer_faults(), [""; 0]);
+    assert_says(&three[2].peer_faults().concat(), &["instance 1 cannot connect to instance 2"]);
+    let needed = || Vec::from_iter(three.iter().map(|it| it.is_needed_for_quorum()));
+    assert_eq!(needed(), [false, false, true]);
     let refused = three[2].change(transfer(1)).await.unwrap_err().to_string();
     assert_says(&refused, &["instance 1 could serve only 2 instances instead of 3"]);
 
     wires.set_apart(1, 2, false);
     seconds(12.0).await;
     assert!(!three[0].metrics.render().contains(exported) && three[0].peer_faults().is_empty());
+    assert_eq!(needed(), [false; 3]);
     assert_eq!((leader(&three).await, three[2].status().term), (2, term + 1));
 }
 
@@ -66,7 +69,7 @@ async fn a_short_cut_and_a_dead_follower_move_no_leader_and_raise_no_fault() {
     seconds(5.0).await;
     let disk = three.pop().unwrap().stop();
     seconds(8.0).await;
-    assert!(three.iter().all(|it| it.peer_faults().is_empty()));
+    assert!(three.iter().all(|it| it.peer_faults().is_empty() && it.is_needed_for_quorum()));
     three.push(Instance::start(&wires, Given::with(3, &[1, 2, 3]).on(disk)).await);
     seconds(8.0).await;
     assert_eq!((leader(&three).await, three[0].status().term), (0, term));

@@ -19,6 +19,7 @@ pub(crate) use self::room::{
     BanRequest, MemberGrants, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest,
     WatchEvent,
 };
+pub(crate) use self::status::StatusReport;
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,

@@ -8,6 +8,17 @@ use utoipa::ToSchema;
 use super::Label;
 use crate::base::ids::InstanceId;
 
+/// The status of an instance and its cluster, with warnings.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct StatusReport {
+    /// The status.
+    #[serde(flatten)]
+    pub(crate) status: Status,
+    /// The partial failures of the network between the instances; absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
 /// The status of an instance and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Status {

@@ -61,7 +61,10 @@ use self::{
     connections::Connections,
     route::{ApiRoute, router_of},
 };
-use super::{Backend, Readiness, api::Status};
+use super::{
+    Backend, Readiness,
+    api::{Status, StatusReport},
+};
 use crate::{
     cluster::Cluster,
     net::{fd_budget::FdBudget, listen},
@@ -310,7 +313,7 @@ fn health_routes() -> Vec<ApiRoute> {
         ApiRoute::get("/status", "getStatus", status)
             .summary("Get the status of the instance and its cluster")
             .parameter(digest.build())
-            .json::<Status>("The status as this instance sees it."),
+            .json::<StatusReport>("The status as this instance sees it."),
     ]
 }
 
@@ -361,7 +364,9 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
         Some(_) | None => None,
     };
     let trouble = sources.trouble();
-    no_store(Json(Status { registry, trouble, ..sources.backend.status() }))
+    let status = Status { registry, trouble, ..sources.backend.status() };
+    let warnings = sources.cluster.iter().flat_map(Cluster::peer_faults).collect();
+    no_store(Json(StatusReport { status, warnings }))
 }
 
 async fn not_found() -> Response {

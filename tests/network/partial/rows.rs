@@ -145,7 +145,17 @@ pub(super) fn leader_reaches_only_a_lagging_follower() -> Row {
 /// The third instance reaches both, so all three can serve if it leads.
 pub(super) fn leader_and_follower_are_separated() -> Row {
     let begin = |rig: &mut Rig| rig.fleet.net.separate(rig.leader, &rig.followers[..1]);
-    Row { begin, seconds: 20, serving: Serving::All, gap_seconds_max: 15, ..DEFAULT }
+    // All instances are ready, so only these reports keep an operator from stopping the third.
+    let check = |rig: &Rig| {
+        let third = rig.followers[1];
+        let warning = format!("Warning: instance {} cannot connect to instance", rig.leader);
+        eventually("the status warns", || {
+            rig.fleet.operate(third, &["status"]).1.contains(&warning).then_some(())
+        });
+        let metrics = rig.fleet.at(third).get("/metrics").1;
+        assert!(metrics.contains("\nemnetchain_raft_failure_tolerance 0\n"), "{metrics}");
+    };
+    Row { begin, check, seconds: 20, serving: Serving::All, gap_seconds_max: 15, ..DEFAULT }
 }
 
 pub(super) fn syncs_take_half_a_second() -> Row {
