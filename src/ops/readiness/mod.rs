@@ -76,6 +76,7 @@ impl ReadinessMonitor {
 
     async fn publish(mut self, readiness: watch::Sender<Readiness>, ready: IntGauge) -> String {
         let mut logged = None;
+        let mut outage = OutageTimer::default();
         let slow_from = clock::now() + NORMAL_START;
         loop {
             let now = self.evaluate();
@@ -97,6 +98,7 @@ impl ReadinessMonitor {
                 }
             }
             logged = cause;
+            outage.observe(&now);
             readiness.send_if_modified(|shown| {
                 let is_new = *shown != now;
                 *shown = now;
@@ -165,6 +167,31 @@ impl ReadinessMonitor {
         let trouble = hang.or_else(|| self.cluster.unready_reason());
         let trouble = trouble.or_else(|| self.cluster.replication_stall());
         trouble.or_else(|| self.cluster.proposal_stall()).or_else(between)
+    }
+}
+
+/// Logs the end of each period without readiness, so that "not ready" is never the log's last word
+/// about an instance that serves.
+#[derive(Default)]
+struct OutageTimer {
+    since: Option<Instant>,
+    has_been_ready: bool,
+}
+
+impl OutageTimer {
+    fn observe(&mut self, readiness: &Readiness) {
+        if *readiness != Readiness::Ready {
+            self.since.get_or_insert_with(clock::now);
+            return;
+        }
+        if let Some(since) = self.since.take() {
+            let seconds = clock::now().saturating_duration_since(since).as_secs_f64();
+            match self.has_been_ready {
+                true => tracing::info!("ready again after an outage of {seconds:.1} s"),
+                false => tracing::info!("ready after {seconds:.1} s"),
+            }
+        }
+        self.has_been_ready = true;
     }
 }
 
