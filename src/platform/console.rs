@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use crate::platform::stdout;
+use crate::platform::{journal, stdout};
 
 /// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +43,12 @@ impl Exit {
 
 /// Writes an error line to standard error, bypassing the logs.
 pub fn complain(line: &str) {
+    let mut text = format!("EMNetChain: {line}\n").into_bytes();
+    if journal::receives_stderr() {
+        text = journal::with_priority(tracing::Level::ERROR, &text);
+    }
     // If this write fails, the exit code still reports the error.
-    drop(writeln!(io::stderr().lock(), "EMNetChain: {line}"));
+    drop(io::stderr().write_all(&text));
 }
 
 /// Writing to standard output failed; the error has been reported on standard error.

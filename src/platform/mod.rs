@@ -5,6 +5,7 @@
 //! | | Linux | macOS | Windows |
 //! |---|---|---|---|
 //! | [`files`]: names in a directory are synced | yes | yes | if the file system can |
+//! | [`journal`]: log lines have a priority | under systemd | no | no |
 //! | [`notify`]: readiness is reported to | systemd | nothing | nothing |
 //! | [`offload`]: received datagrams are coalesced | yes | no | no |
 //! | [`private`]: only the owner reads a file | modes | modes | rights of the directory |
@@ -26,6 +27,8 @@ pub(crate) mod disk;
 pub(crate) mod files;
 #[cfg(feature = "server")]
 mod fragments;
+#[cfg(feature = "server")]
+pub(crate) mod journal;
 #[cfg(feature = "server")]
 pub(crate) mod notify;
 pub(crate) mod offload;

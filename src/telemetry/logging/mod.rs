@@ -5,6 +5,7 @@
 mod compat;
 #[cfg(feature = "otlp")]
 mod otlp;
+mod priority;
 mod queue;
 
 use std::{
@@ -19,7 +20,7 @@ use tracing_subscriber::{
     EnvFilter, Layer, Registry, fmt, layer::SubscriberExt, reload, util::SubscriberInitExt,
 };
 
-use self::queue::LineQueue;
+use self::{priority::LogOutput, queue::LineQueue};
 use crate::base::ids::InstanceId;
 
 /// Longest time for the last lines at the end of the process.
@@ -157,7 +158,7 @@ pub fn start(
     let queue = LineQueue::start(io::stderr(), &DROPPED, |_| {})?;
     let output = LineQueue::start(io::stdout(), &UNSAID, warn_output_failed)?;
     log_panics();
-    let lines = fmt::layer().with_writer(queue.clone());
+    let lines = fmt::layer().with_writer(LogOutput::new(queue.clone()));
     let lines = match format {
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
         LogFormat::Text => lines.with_ansi(is_colourful()).boxed(),

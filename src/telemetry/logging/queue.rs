@@ -12,8 +12,6 @@ use std::{
     time::Duration,
 };
 
-use tracing_subscriber::fmt::MakeWriter;
-
 use crate::base::clock;
 
 /// Bytes of lines that wait to be written.
@@ -94,25 +92,6 @@ fn write_all(
     }
 }
 
-impl Write for LineQueue {
-    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.put(line);
-        Ok(line.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for LineQueue {
-    type Writer = Self;
-
-    fn make_writer(&'a self) -> Self {
-        self.clone()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Mutex;
@@ -137,12 +116,12 @@ mod tests {
     fn a_reader_that_stalls_costs_lines_and_no_time() {
         static DROPPED: AtomicU64 = AtomicU64::new(0);
         let pipe = Pipe::default();
-        let mut queue = LineQueue::start(pipe.clone(), &DROPPED, |_| {}).unwrap();
+        let queue = LineQueue::start(pipe.clone(), &DROPPED, |_| {}).unwrap();
         let line = [b'x'; 1024];
         let stalled = pipe.0.lock().unwrap();
         let fit = WAITING_BYTES_MAX / line.len();
         for _ in 0..fit + 7 {
-            assert_eq!(queue.write(&line).unwrap(), line.len());
+            queue.put(&line);
         }
         assert_eq!(DROPPED.load(Ordering::Relaxed), 7);
         queue.finish(Duration::from_millis(1));
