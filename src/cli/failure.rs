@@ -6,7 +6,10 @@ use crate::{
     base::sanitise::shorten,
     client::JoinFailed,
     config::{ConfigErrors, ValueError},
-    platform::console::{Exit, OutputError, complain, try_say},
+    platform::{
+        console::{Exit, OutputError, complain, try_say},
+        remedy,
+    },
     storage::StorageError,
 };
 
@@ -145,7 +148,8 @@ impl From<JoinFailed> for Failure {
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
-        Self { message: error.to_string(), exit: Exit::of(error.exit_code()) }
+        let message = format!("{error}{}", remedy::for_denied_access(&error));
+        Self { message, exit: Exit::of(error.exit_code()) }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fmt, io, net::SocketAddr, path::PathBuf};
 
 use super::{Key, Origin, Preset};
-use crate::{base::sanitise::shorten, storage::ErrorSource};
+use crate::{base::sanitise::shorten, platform::remedy, storage::ErrorSource};
 
 /// A value that cannot be parsed. The message gives the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -121,9 +121,21 @@ pub struct ConfigErrors(pub Vec<ConfigError>);
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.0.iter().map(|error| shorten(&error.to_string()).into_owned());
+        let lines =
+            self.0.iter().map(|error| shorten(&error.to_string()).into_owned() + &advice(error));
         f.write_str(&Vec::from_iter(lines).join("\n"))
     }
+}
+
+/// Returns a clause that says how to make a file readable; empty for other errors.
+fn advice(error: &ConfigError) -> String {
+    if let ConfigError::NoFile { path, source, .. } | ConfigError::Unreadable { path, source } =
+        error
+        && source.kind() == io::ErrorKind::NotFound
+    {
+        return remedy::for_missing_key(path);
+    }
+    remedy::for_denied_access(error)
 }
 
 /// A "did you mean" suffix for an error message; possibly empty.

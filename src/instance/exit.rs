@@ -1,6 +1,9 @@
 //! Logs why an instance ends, and chooses its exit code.
 
-use crate::{platform::console::Exit, storage::fault};
+use crate::{
+    platform::{console::Exit, remedy},
+    storage::fault,
+};
 
 /// Reports a storage fault.
 pub(super) fn on_fault(fault: &fault::Fault) -> Exit {
@@ -12,8 +15,8 @@ pub(super) fn on_fault(fault: &fault::Fault) -> Exit {
 }
 
 /// Reports a configuration that the instance cannot start with.
-pub(super) fn on_usage_error(error: &dyn std::error::Error) -> Exit {
-    tracing::error!("{}", error_chain(error));
+pub(super) fn on_usage_error(error: &(dyn std::error::Error + 'static)) -> Exit {
+    tracing::error!("{}", with_remedy(error));
     Exit::Usage
 }
 
@@ -26,6 +29,11 @@ pub(super) fn on_start_failure(faults: &fault::FaultWatch, error: &dyn std::erro
             Exit::Internal
         }
     }
+}
+
+/// Formats an error that may concern a file, with advice if access to the file was denied.
+pub(super) fn with_remedy(error: &(dyn std::error::Error + 'static)) -> String {
+    error_chain(error) + &remedy::for_denied_access(error)
 }
 
 /// Formats an error and its causes on one line, omitting a cause that the text already contains.

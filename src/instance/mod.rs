@@ -66,10 +66,7 @@ async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     };
     let (mut reload, live) = match Reload::new(config, sources, logs) {
         Ok(all) => all,
-        Err(why) => {
-            tracing::error!("{why}");
-            return Exit::Usage;
-        }
+        Err(error) => return exit::on_usage_error(&error),
     };
     if let Err(exit) = security::check_certificates(reload.config()) {
         return exit;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::exit::error_chain;
+use super::exit::with_remedy;
 use crate::{
     base::ids::InstanceId,
     platform::{
@@ -71,6 +71,6 @@ pub fn restore(file: &Path, data_dir: &Path, node: InstanceId) -> Exit {
 }
 
 fn fail(error: &StorageError) -> Exit {
-    console::complain(&error_chain(error));
+    console::complain(&with_remedy(error));
     Exit::of(error.exit_code())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::listeners::server_options;
+use super::{exit::with_remedy, listeners::server_options};
 use crate::{
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
     config::{
@@ -171,7 +171,9 @@ impl Reload {
                     tracing::warn!(keys, "these keys have changed too, and need a restart");
                 }
             }
-            Err(why) => tracing::error!("the configuration was not reloaded: {why}"),
+            Err(why) => {
+                tracing::error!("the configuration was not reloaded: {}", with_remedy(&why))
+            }
         }
         if let Some(Security::Tls(tls)) = security {
             match tls.reload() {
@@ -184,7 +186,7 @@ impl Reload {
                 }
                 Err(error) => {
                     metrics.reload_failed.set(1);
-                    tracing::error!("the certificates were not reloaded: {error}");
+                    tracing::error!("the certificates were not reloaded: {}", with_remedy(&error));
                 }
             }
         }

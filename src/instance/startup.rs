@@ -13,7 +13,7 @@ use super::{
     advertise::Advertiser,
     balance,
     dispatcher::Dispatcher,
-    exit::{self, error_chain},
+    exit,
     listeners::{self, Listeners},
     reload::{self, LiveSettings},
     replacement, retention, security,
@@ -167,7 +167,7 @@ async fn open_stores(
     match opening.await {
         Ok(Ok(stores)) => Ok(stores),
         Ok(Err(error)) => {
-            tracing::error!("{}", error_chain(&error));
+            tracing::error!("{}", exit::with_remedy(&error));
             Err(Exit::of(error.exit_code()))
         }
         Err(panic) => {

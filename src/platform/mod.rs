@@ -36,6 +36,8 @@ pub(crate) mod private;
 #[cfg(feature = "server")]
 pub(crate) mod process;
 #[cfg(feature = "server")]
+pub(crate) mod remedy;
+#[cfg(feature = "server")]
 pub(crate) mod secrets;
 #[cfg(feature = "server")]
 pub(crate) mod signals;
