@@ -71,6 +71,8 @@ async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     if let Err(exit) = security::check_certificates(reload.config()) {
         return exit;
     }
+    // Outside the loop, because the watchdog also runs while the data directory is being opened.
+    let _keep_alive = JoinSet::from_iter([notify::keep_alive()]);
     let mut node_id = DataDir::raft_id(&reload.config().data_dir, reload.config().node_id);
     loop {
         let config = Config { node_id, ..reload.config().clone() };

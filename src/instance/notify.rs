@@ -1,5 +1,5 @@
 //! Notifies the service manager (`sd_notify`) when startup is complete, and of the state of
-//! `/readyz`.
+//! `/readyz`. Also sends the keep-alive messages for its watchdog.
 //!
 //! An instance with data has started once it serves, so a rolling restart never takes down the next
 //! voter too early. An empty member has started once it listens: it waits for its peers or for
@@ -15,6 +15,22 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// systemd drops a message over 4096 bytes, and a character has up to four.
 const STATUS_CHARS_MAX: usize = 1000;
+
+/// The watchdog gets this many messages within its timeout, so a few may be late or lost.
+const KEEP_ALIVES_PER_TIMEOUT: u32 = 6;
+
+/// Sends keep-alive messages for ever, if the service manager has a watchdog.
+///
+/// Like a response from `/livez`, a message proves only that the runtime still runs tasks. It does
+/// not depend on readiness, because a restart cannot bring back a lost quorum.
+pub(super) async fn keep_alive() {
+    let Some((manager, timeout)) = ServiceManager::with_watchdog() else { return };
+    loop {
+        // `report` warns if the socket is unusable.
+        drop(manager.send("WATCHDOG=1\n"));
+        sleep(timeout / KEEP_ALIVES_PER_TIMEOUT).await;
+    }
+}
 
 /// Reports every change of the readiness, if a service manager asks for it.
 pub(super) async fn report(

@@ -1,6 +1,6 @@
 //! Reports readiness and status to systemd by sd_notify(3): one text datagram per message.
 
-use std::{env, ffi::OsString, io};
+use std::{env, ffi::OsString, io, process, time::Duration};
 
 /// The service manager that started this process.
 pub(crate) struct ServiceManager {
@@ -11,6 +11,15 @@ impl ServiceManager {
     /// Returns the manager, if one asks for notifications.
     pub(crate) fn from_environment() -> Option<Self> {
         env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()).map(|socket| Self { socket })
+    }
+
+    /// Returns the manager and the timeout of its watchdog, if it watches this process.
+    pub(crate) fn with_watchdog() -> Option<(Self, Duration)> {
+        if env::var("WATCHDOG_PID").is_ok_and(|pid| pid.parse() != Ok(process::id())) {
+            return None;
+        }
+        let micros = env::var("WATCHDOG_USEC").ok()?.parse().ok().filter(|micros| *micros > 0)?;
+        Some((Self::from_environment()?, Duration::from_micros(micros)))
     }
 
     /// Sends a message without blocking.
