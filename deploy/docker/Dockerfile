@@ -36,5 +36,7 @@ EXPOSE 8081 8080 3478/udp 7000 9180
 VOLUME /data
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \
     CMD ["/usr/bin/EMNetChain", "health"]
+# Without this, Docker takes SIGHUP for a request to stop, and does not restart after the next crash.
+STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/EMNetChain"]
 CMD ["serve"]

@@ -12,10 +12,9 @@
 
 x-instance: &instance
   image: emnetchain
-  build:
-    context: ../..
-    dockerfile: deploy/docker/Dockerfile
-  restart: unless-stopped
+  pull_policy: never
+  # With `unless-stopped`, a container that was ever sent SIGHUP would stay down after a reboot.
+  restart: always
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
@@ -37,6 +36,10 @@ x-environment: &environment
 services:
   emnetchain-1:
     <<: *instance
+    # Only one service builds the shared image, because parallel builds of one tag can fail.
+    build:
+      context: ../..
+      dockerfile: deploy/docker/Dockerfile
     environment:
       <<: *environment
       EMNETCHAIN_NODE_ID: "1"
@@ -73,7 +76,7 @@ services:
 
   prometheus:
     image: prom/prometheus:v3.5.0
-    restart: unless-stopped
+    restart: always
     network_mode: host
     command:
       - --config.file=/etc/prometheus/prometheus.yml
@@ -86,7 +89,7 @@ services:
 
   grafana:
     image: grafana/grafana:12.0.2
-    restart: unless-stopped
+    restart: always
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/overview.json
