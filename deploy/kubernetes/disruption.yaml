@@ -1,4 +1,4 @@
-# One at a time: with two of three away no client is told anything.
+# The quorum needs two of three pods. `kubectl drain` and restart.sh both obey this budget.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -11,6 +11,9 @@ spec:
   ordinals: {start: 1}
   # Founding needs all first members at once: started in order, the first would never be ready.
   podManagementPolicy: Parallel
+  # A rolling update ignores the disruption budget, and would stop a second pod while one is down.
+  # So a change takes effect only through restart.sh, which evicts the pods within the budget.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   selector:
     matchLabels: {app.kubernetes.io/name: emnetchain}
   template:
@@ -32,15 +35,18 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels: {app.kubernetes.io/name: emnetchain}
+      # Two voters on one node would make that node's failure an outage.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: emnetchain}
       containers:
         - name: emnetchain
           image: emnetchain:0.6.0-dev
+          # `kubectl describe pod` then shows why the instance has exited.
+          terminationMessagePolicy: FallbackToLogsOnError
           env:
             - name: EMNETCHAIN_NODE_ID
               valueFrom:
@@ -78,7 +84,7 @@ spec:
             - {name: udp, containerPort: 3478, protocol: UDP}
             - {name: raft, containerPort: 7000}
             - {name: http, containerPort: 9180}
-          # Alive is whose process works: to kill it for want of a majority would only make it worse.
+          # Liveness ignores the quorum, because a restart cannot bring a lost quorum back.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 5
@@ -101,7 +107,6 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: tmp, mountPath: /tmp}
             - {name: relay, mountPath: /relay, readOnly: true}
             # File by file, so that a container sees no key but its own.
             - {name: tls, mountPath: /tls/ca.pem, subPath: ca.pem, readOnly: true}
@@ -114,8 +119,6 @@ spec:
               subPathExpr: node-$(EMNETCHAIN_NODE_ID).key
               readOnly: true
       volumes:
-        - name: tmp
-          emptyDir: {}
         # A configuration file for each pod, with the address of its relay; see README.md.
         - name: relay
           configMap: {name: emnetchain-relay, optional: true}

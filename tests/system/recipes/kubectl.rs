@@ -52,6 +52,11 @@ impl Operator {
     }
 
     pub(crate) fn run(&mut self, line: &str) -> String {
+        let line = line.trim_end_matches("&&").trim();
+        if line == "deploy/kubernetes/restart.sh" {
+            self.restart_pods();
+            return String::new();
+        }
         let Some(arguments) = line.strip_prefix("kubectl ") else {
             return shell(self.workdir.path(), line);
         };
@@ -62,7 +67,10 @@ impl Operator {
                 self.create_secret(name, files)
             }
             ["create", "configmap", name, ref literals @ ..] => self.create_config(name, literals),
-            ["delete", "secret", name] => fs::remove_dir_all(self.set.storage(name)).unwrap(),
+            ["patch", "configmap", name, "--patch", patch] => self.patch_config(name, patch),
+            ["delete", "secret" | "pvc", name] => {
+                fs::remove_dir_all(self.set.storage(name)).unwrap()
+            }
             ["apply", "-k", dir] => {
                 let dir = repository().join(dir);
                 let kustomization = yaml(&dir.join("kustomization.yaml"));
@@ -74,8 +82,10 @@ impl Operator {
                 self.set.manifest["spec"]["replicas"] = replicas.parse().unwrap();
             }
             ["set", "env", SET, ref variables @ ..] => self.set_env(variables),
-            ["rollout", "status", SET] => self.set.wait_ready(),
-            ["rollout", "restart", SET] => self.restart_pods(),
+            ["wait", SET, condition, _timeout] => {
+                self.set.wait_ready();
+                assert!(condition.ends_with(&format!("readyReplicas}}={}", self.set.pods.len())));
+            }
             ["wait", "--for=delete", ..] => assert!(self.set.pods.is_empty()),
             ["apply", "-f", file] => self.apply(file),
             ["wait", "--for=condition=Ready", pod, _timeout] => {
@@ -142,12 +152,18 @@ impl Operator {
         shell(&dir, "chmod 644 *");
     }
 
+    fn patch_config(&self, name: &str, patch: &str) {
+        let patch: Value = serde_json::from_str(patch).unwrap();
+        for (file, content) in patch["data"].as_object().unwrap() {
+            self.create_config(name, &[&format!("--from-literal={file}={}", text(content))]);
+        }
+    }
+
     fn set_env(&mut self, variables: &[&str]) {
         let env = &mut self.set.manifest["spec"]["template"]["spec"]["containers"][0]["env"];
         for (name, value) in variables.iter().map(|it| it.split_once('=').unwrap()) {
             env.as_array_mut().unwrap().push(json!({"name": name, "value": value}));
         }
-        self.restart_pods();
     }
 
     /// Resolves a local path, or `POD:PATH` in the maintenance pod.

@@ -43,7 +43,7 @@ fn expect_ids(operator: &mut Operator, ids: &[u64]) {
 }
 
 #[test]
-#[ignore = "needs root, bwrap, python3"]
+#[ignore = "needs root, bwrap, machines, python3"]
 fn a_pod_that_lost_its_volume_returns_by_one_command() {
     let mut operator = install();
     lose_volume(&mut operator, 2);
@@ -56,8 +56,25 @@ fn a_pod_that_lost_its_volume_returns_by_one_command() {
     operator.run("kubectl exec emnetchain-2 -- EMNetChain config check");
 
     operator.follow("Change settings or certificates");
+    operator.follow("Give each relay an address");
     operator.follow("Add an instance");
     expect_ids(&mut operator, &[1, 1_000_002, 3, 4]);
+    operator.follow("Remove an instance");
+    expect_ids(&mut operator, &[1, 1_000_002, 3]);
+}
+
+#[test]
+#[ignore = "needs python3"]
+fn neither_an_update_nor_one_node_can_take_two_voters_down() {
+    let set = yaml(&deploy("kubernetes/statefulset.yaml"))["spec"].take();
+    assert_eq!(set["updateStrategy"]["type"], "OnDelete", "a rolling update ignores the budget");
+    let budget = yaml(&deploy("kubernetes/disruption.yaml"))["spec"].take();
+    assert_eq!(budget["maxUnavailable"], 1);
+    assert_eq!(budget["selector"], set["selector"]);
+    let rules = &set["template"]["spec"]["affinity"]["podAntiAffinity"];
+    let rule = &rules["requiredDuringSchedulingIgnoredDuringExecution"][0];
+    assert_eq!(rule["topologyKey"], "kubernetes.io/hostname");
+    assert_eq!(rule["labelSelector"], set["selector"]);
 }
 
 /// The address of the Service that all pods share.
@@ -95,7 +112,7 @@ fn balance(operator: &Operator) {
 }
 
 #[test]
-#[ignore = "needs root, bwrap, python3"]
+#[ignore = "needs root, bwrap, machines, python3"]
 fn clients_of_different_pods_meet_at_one_relay_behind_load_balancers() {
     let mut operator = Operator::new();
     operator.follow("Install");
@@ -112,7 +129,7 @@ fn clients_of_different_pods_meet_at_one_relay_behind_load_balancers() {
 }
 
 #[test]
-#[ignore = "needs root, bwrap, python3"]
+#[ignore = "needs root, bwrap, machines, python3"]
 fn a_lost_quorum_is_restored_from_the_surviving_volume() {
     let mut operator = install();
     expect_ids(&mut operator, &[1, 2, 3]);
