@@ -23,6 +23,7 @@ STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox inst
 STAGES+=(packages platforms api-reference)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
+# `ignored-system-recipes` is the stage that runs the recipes under Docker and systemd.
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}

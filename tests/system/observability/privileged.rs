@@ -44,16 +44,6 @@ fn privileged_promtool_finds_no_fault() {
 }
 
 #[test]
-#[ignore = "needs docker-compose"]
-fn privileged_the_compose_file_is_well_formed() {
-    require(&["docker-compose"]);
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/docker/compose.yml");
-    let checked = Command::new("docker-compose").args(["-f", page, "config", "-q"]).output();
-    let checked = checked.unwrap();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
-}
-
-#[test]
 #[ignore = "needs prometheus, promtool"]
 fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     require(&["prometheus", "promtool"]);

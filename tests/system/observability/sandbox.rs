@@ -1,5 +1,4 @@
-//! The program in the boxes that `deploy/` makes for it: with no file but its own, and with no
-//! system call that the unit forbids.
+//! The sandbox of the systemd unit: it exposes little, and allows every system call of the program.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -50,34 +49,6 @@ fn use_it(service: &Service) {
     eventually("it knows the disk", || {
         (service.metric("emnetchain_disk_free_bytes") > 0.0).then_some(())
     });
-}
-
-/// What the image of `deploy/docker/Dockerfile` holds: the program and what it loads.
-#[test]
-#[ignore = "needs bwrap"]
-fn privileged_the_program_needs_no_file_but_its_own() {
-    require(&["bwrap", "ldd"]);
-    let (program, data) = (env!("CARGO_BIN_EXE_EMNetChain"), TempDir::new().unwrap());
-    let loaded = output("ldd", &[program]);
-    let loaded = loaded.split_whitespace().filter(|word| word.starts_with('/'));
-    let mut wrapper: Vec<&str> = "bwrap --unshare-user --unshare-ipc --unshare-uts --uid 65532 \
-        --gid 65532 --cap-drop ALL --new-session --die-with-parent --proc /proc"
-        .split_whitespace()
-        .collect();
-    for file in loaded.chain([program]) {
-        wrapper.extend(["--ro-bind", file, file]);
-    }
-    let path = data.path().to_str().unwrap();
-    wrapper.extend(["--bind", path, path, "--remount-ro", "/", "--"]);
-    let dir = data.path().join("data");
-    let service = Service::try_start_through(&wrapper, &dir, Vec::new()).unwrap();
-    use_it(&service);
-    // bwrap waits for the program, which is its only child.
-    let bwrap = service.pid();
-    let children = fs::read_to_string(format!("/proc/{bwrap}/task/{bwrap}/children")).unwrap();
-    output("kill", &["-TERM", children.trim()]);
-    let mut service = service;
-    assert!(service.wait().success(), "{}", service.log());
 }
 
 #[test]

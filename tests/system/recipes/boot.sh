@@ -1,27 +1,24 @@
 #!/bin/sh
-# Boots systemd as the init of a container: boot.sh CGROUP DIR PROGRAM DEPLOY
-# It sees this machine's /usr read-only, and no units but those in DIR/etc.
+# Boots Debian with systemd as its init: unshare --mount sh boot.sh CGROUP SYSTEM DISK [BWRAP_FLAG...]
+#
+# SYSTEM stays unchanged: the machine writes to DISK, which outlasts a reboot. Of the kernel's
+# settings, it can change only those of the caller's network namespace.
 set -eu
-cgroup=$1 dir=$2 program=$3 deploy=$4
+cgroup=$1 system=$2
+cd "$3"
+shift 3
 
-echo $$ > "$cgroup/cgroup.procs"
-cd "$dir"
-mkdir -p etc/systemd/system
-echo 'root:x:0:0::/root:/bin/sh' > etc/passwd
-echo 'root:x:0:' > etc/group
-cp /etc/resolv.conf /etc/os-release etc
-for target in default sysinit basic multi-user; do
-    printf '[Unit]\nAllowIsolate=yes\n' > "etc/systemd/system/$target.target"
-done
-# There is no journal.
-printf '[Manager]\nDefaultStandardOutput=null\n' > etc/systemd/system.conf
+echo $$ >"$cgroup/cgroup.procs"
+mkdir -p changes work root docker containerd home
+mount -t overlay -o "lowerdir=$system,upperdir=changes,workdir=work" overlay root
+cp --remove-destination /etc/resolv.conf root/etc
+echo '127.0.0.1 localhost' >root/etc/hosts
 
-exec env -i container=test SYSTEMD_UNIT_PATH=/etc/systemd/system SYSTEMD_GENERATOR_PATH=/none \
+# Docker's own overlays cannot be stored on an overlay, so its directories are bound.
+exec env -i container=test \
     bwrap --unshare-pid --unshare-ipc --unshare-uts --unshare-cgroup --as-pid-1 --die-with-parent \
-    --cap-drop CAP_SYS_MODULE --cap-drop CAP_SYS_TIME --cap-drop CAP_SYS_BOOT \
-    --bind "$dir" / --ro-bind /usr /usr --tmpfs /usr/local/bin --tmpfs /usr/lib/sysusers.d \
-    --symlink usr/bin /bin --symlink usr/lib /lib --symlink usr/lib64 /lib64 \
-    --proc /proc --ro-bind /proc/sys /proc/sys --dev /dev \
-    --ro-bind /sys /sys --bind "$cgroup" /sys/fs/cgroup --tmpfs /run --tmpfs /tmp --dir /var/tmp \
-    --ro-bind "$program" /src/target/release/EMNetChain --ro-bind "$deploy" /src/deploy \
-    sh -c 'mount --make-rshared / && exec /lib/systemd/systemd --system'
+    --bind root / --bind docker /var/lib/docker --bind containerd /var/lib/containerd --bind home /root \
+    --proc /proc --ro-bind /proc/sys /proc/sys --bind /proc/sys/net /proc/sys/net --dev /dev \
+    --ro-bind /sys /sys --bind "$cgroup" /sys/fs/cgroup --tmpfs /run "$@" \
+    setpriv --bounding-set -sys_module,-sys_time,-sys_boot,-sys_rawio,-syslog \
+    sh -c 'mount --make-rshared / && echo booting && exec /lib/systemd/systemd --system'

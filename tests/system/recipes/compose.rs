@@ -1,84 +1,94 @@
-//! The instances of the compose file, used from the host.
-
-use serde_json::Value;
-use tempfile::TempDir;
+//! The Compose file, used from its host.
 
 use super::{
-    container::Container,
-    files::{commands, deploy, items, text, yaml},
-    image::Image,
-    process::{PROGRAM, Process, get, shell, succeed},
+    docker::task,
+    files::commands,
+    machine::Machine,
+    process::{PROGRAM, Process, get},
+    room::Room,
 };
-use crate::support::net::{Access, Host, Net};
+use crate::support::{
+    eventually_eq,
+    net::{Access, Host, Net},
+};
 
-fn pairs(list: &Value) -> impl Iterator<Item = (&str, &str)> {
-    items(list).map(|item| text(item).split_once(':').unwrap())
+const COMPOSE: &str = "docker compose -f deploy/docker/compose.yml";
+
+fn start(host: &Host) -> Machine {
+    let machine = Machine::boot(host);
+    // With this image store, parallel builds of one tag fail at random.
+    machine.run(
+        r#"echo '{"features": {"containerd-snapshotter": true}}' > /etc/docker/daemon.json
+           systemctl restart docker; systemctl disable --now nginx"#,
+    );
+    machine.make_base_images();
+    assert_eq!(machine.run(&format!("{COMPOSE} config")).matches(" build:").count(), 1);
+    machine.run(&format!("{COMPOSE} up --build -d"));
+    expect_running(&machine);
+    machine
 }
 
-fn create(service: &Value, image: &Image, host: &Host) -> Container {
-    assert_eq!(service["network_mode"], "host", "no other network is replayed");
-    let build = &service["build"];
-    let dockerfile =
-        deploy("docker").join(text(&build["context"])).join(text(&build["dockerfile"]));
-    assert!(dockerfile.is_file());
-    let hosts = pairs(&service["extra_hosts"]).map(|(name, ip)| format!("{ip} {name}\n"));
-    let mut container = Container::new(image, host, &hosts.collect::<String>());
-    for (name, value) in service["environment"].as_object().unwrap() {
-        container.config.env.insert(name.clone(), text(value).to_owned());
+fn expect_running(machine: &Machine) {
+    for n in 1..=3 {
+        machine.wait_for(&format!("{COMPOSE} exec emnetchain-{n} EMNetChain health"));
     }
-    pairs(&service["volumes"]).for_each(|(_name, target)| container.volume(target));
-    pairs(&service["tmpfs"]).for_each(|(target, options)| container.tmpfs(target, options));
-    container
-}
-
-/// Fetches the targets of the configuration that the Prometheus container mounts.
-fn scrape(prometheus: &Value) {
-    assert_eq!(prometheus["network_mode"], "host");
-    let mut mounts = pairs(&prometheus["volumes"]);
-    let (source, _) = mounts.find(|(_, target)| target.contains("/prometheus.yml")).unwrap();
-    let config = yaml(&deploy("docker").join(source));
-    let targets = items(&config["scrape_configs"][0]["static_configs"][0]["targets"]);
-    let pages = targets.filter_map(|target| get(&format!("http://{}/metrics", text(target))));
-    assert_eq!(pages.count(), 3);
+    let targets = || machine.run("curl -s 127.0.0.1:9090/api/v1/targets || :");
+    eventually_eq("the scraped instances", || targets().matches(r#""health":"up""#).count(), 3);
+    machine
+        .wait_for(&format!("{COMPOSE} exec grafana ls /var/lib/grafana/dashboards/overview.json"));
 }
 
 #[test]
-#[ignore = "needs root, bwrap, python3"]
+#[ignore = "needs root, bwrap, machines"]
 fn page_commands_and_failover_work_from_the_host() {
-    let (image, mut net, dir) = (Image::build(), Net::new(), TempDir::new().unwrap());
+    let mut net = Net::new();
     let host = net.add(1, Access::Server);
-    let services = &yaml(&deploy("docker/compose.yml"))["services"];
-    let containers = [1, 2, 3].map(|n| create(&services[format!("emnetchain-{n}")], &image, host));
-    let [first, second, _third] = containers.each_ref().map(Container::start);
-    for container in &containers {
-        container.wait_for_health(true);
-    }
+    let machine = start(host);
     host.within(|| {
         for port in 9181..=9183 {
             assert!(get(&format!("http://127.0.0.1:{port}/")).unwrap().contains("<title>"));
             assert!(get(&format!("http://127.0.0.1:{port}/status")).is_some());
         }
-        for line in commands("README.md", "Compose") {
-            shell(dir.path(), &line);
-        }
-        scrape(&services["prometheus"]);
     });
+    machine.run(&commands("README.md", "Compose").join("\n"));
     let listeners = host.shell("ss -Htuln");
     let is_local = |line: &str| line.split_whitespace().nth(4).unwrap().starts_with("127.");
     assert!(listeners.lines().all(is_local), "{listeners}");
 
     let on_host = Process::node(host.command(PROGRAM), "127.0.0.1", "host");
     let middle = Process::node(host.command(PROGRAM), "127.0.0.1", "middle");
-    let contained = Process::node(containers[2].entrypoint(), "127.0.0.1", "contained");
+    let container = machine.command(r#"docker run --network host emnetchain "$0" "$@""#);
+    let contained = Process::node(container, "127.0.0.1", "contained");
     on_host.wait_for_link("middle");
     contained.wait_for_link("middle");
     // The only instance that the nodes were given dies, so the repair needs a failover.
-    drop((first, middle));
+    machine.run(&format!("{COMPOSE} kill emnetchain-1"));
+    drop(middle);
     on_host.wait_for_link("contained");
 
-    drop(second);
-    assert!(containers[2].wait_for_health(false).contains("not ready"));
-    succeed(containers[1].entrypoint().arg("check"));
-    let _second = containers[1].start();
-    containers[2].wait_for_health(true);
+    let health = format!("{COMPOSE} exec emnetchain-3 EMNetChain health");
+    machine.run(&format!("{COMPOSE} kill emnetchain-2"));
+    machine.wait_for(&format!("{health} 2>&1 | grep 'not ready'"));
+    machine.run(&format!("{COMPOSE} run --rm emnetchain-2 check; {COMPOSE} start emnetchain-2"));
+    machine.wait_for(&health);
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn reloaded_instances_return_after_a_reboot_and_a_power_cut() {
+    let mut net = Net::new();
+    let host = net.add(1, Access::Server);
+    let mut machine = start(host);
+    let room = Room::open(&machine, host, "emnet://127.0.0.1");
+    for n in 1..=3 {
+        machine.run(&task("reload").replace("emnetchain", &format!("docker-emnetchain-{n}-1")));
+    }
+    machine.reboot();
+    expect_running(&machine);
+    room.expect_intact(&machine);
+
+    machine.cut_power();
+    machine.power_on();
+    expect_running(&machine);
+    room.expect_intact(&machine);
 }

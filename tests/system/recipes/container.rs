@@ -1,4 +1,4 @@
-//! A container: the image as a read-only root, its mounts, its user and its environment.
+//! A pod's container: the image as a read-only root, its mounts, its user and its environment.
 
 use std::{
     fs,
@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use super::{
     image::{Image, ImageConfig},
-    process::{Process, shell, succeed},
+    process::{Process, shell},
 };
-use crate::support::{Finish as _, eventually, net::Host};
+use crate::support::net::Host;
 
 pub(crate) struct Container {
     pub(crate) config: ImageConfig,
@@ -34,7 +34,7 @@ impl Container {
     }
 
     /// Returns where a path of the image is on this machine.
-    pub(crate) fn path(&self, inside: &str) -> PathBuf {
+    fn path(&self, inside: &str) -> PathBuf {
         self.dir.path().join("root").join(&inside[1..])
     }
 
@@ -47,18 +47,6 @@ impl Container {
             fs::create_dir_all(point).unwrap();
         }
         self.mounts.push(format!("mount --bind '{}' .{target}", source.display()));
-    }
-
-    /// Mounts a new volume which, as in Docker, starts as the image's directory.
-    pub(crate) fn volume(&mut self, target: &str) {
-        let volume = self.dir.path().join(format!("volume-{}", self.mounts.len()));
-        succeed(Command::new("cp").arg("-a").arg(self.path(target)).arg(&volume));
-        self.bind(&volume, target);
-    }
-
-    pub(crate) fn tmpfs(&mut self, target: &str, options: &str) {
-        fs::create_dir_all(self.path(target)).unwrap();
-        self.mounts.push(format!("mount -t tmpfs -o {options} tmpfs .{target}"));
     }
 
     /// Returns a command that runs its arguments in the container.
@@ -75,22 +63,7 @@ impl Container {
         command
     }
 
-    pub(crate) fn entrypoint(&self) -> Command {
-        let mut command = self.exec();
-        command.args(&self.config.entrypoint);
-        command
-    }
-
     pub(crate) fn start(&self) -> Process {
-        Process::spawn(self.entrypoint().args(&self.config.cmd))
-    }
-
-    /// Waits until the health check gives this result, and returns its standard error.
-    pub(crate) fn wait_for_health(&self, is_healthy: bool) -> String {
-        eventually(if is_healthy { "it is healthy" } else { "it is unhealthy" }, || {
-            let output = self.exec().args(&self.config.healthcheck).finish();
-            (output.status.success() == is_healthy)
-                .then(|| String::from_utf8(output.stderr).unwrap())
-        })
+        Process::spawn(self.exec().args(&self.config.command))
     }
 }

@@ -1,26 +1,39 @@
-//! The image on its own.
+//! The image under Docker: one container, and a cluster on three hosts.
 
-use std::fs;
+use std::{fs, path::Path, process::Command};
 
 use super::{
-    container::Container,
-    files::{commands, deploy, text, yaml},
-    image::Image,
-    process::{PROGRAM, Process, succeed},
+    files::{commands, deploy, repository, scripts},
+    machine::Machine,
+    process::{PROGRAM, Process, shell},
+    room::Room,
 };
 use crate::support::net::{Access, Net};
 
+/// Returns the command for a task in the manual's table.
+pub(crate) fn task(name: &str) -> String {
+    let page = fs::read_to_string(deploy("README.md")).unwrap();
+    let (_, row) = page.split_once(&format!("\n| {name}")).expect(name);
+    row.split('`').nth(1).unwrap().to_owned()
+}
+
+fn start_container(net: &mut Net) -> Machine {
+    let machine = Machine::boot(net.add(1, Access::Server));
+    machine.make_base_images();
+    machine.run(&commands("README.md", "Docker").join("\n"));
+    machine.wait_for(&task("health check"));
+    machine
+}
+
 #[test]
-#[ignore = "needs root, bwrap, python3"]
+#[ignore = "needs root, bwrap, machines"]
 fn the_image_builds_serves_checks_and_backs_up() {
-    let (image, mut net) = (Image::build(), Net::new());
-    let mut container = Container::new(&image, net.add(1, Access::Server), "");
-    // Like Docker's default network. The health check must do without it.
+    let mut net = Net::new();
+    let machine = start_container(&mut net);
+    // Like Docker's default network. The health check must do without this address.
     net.host(1).shell("ip addr del ::1/128 dev lo");
-    container.volume("/data");
-    container.volume("/tmp");
-    let server = container.start();
-    container.wait_for_health(true);
+    machine.run(&task("health check"));
+    machine.wait_for("docker ps --filter health=healthy | grep emnetchain");
 
     let mut node = |site, access, url: &str, name| {
         Process::node(net.add(site, access).command(PROGRAM), url, name)
@@ -30,19 +43,126 @@ fn the_image_builds_serves_checks_and_backs_up() {
     first.wait_for_link("second");
     let _by_ipv6 = node(4, Access::Server, "emnet://[2001:db8:1::2]/six", "third");
 
-    let run = |line: &str| succeed(container.entrypoint().args(line.split(' ')));
-    assert!(run("backup /data/online.backup").contains("3 clients"));
-    server.stop();
-    assert!(container.wait_for_health(false).contains("cannot connect to"));
-    assert!(run("check").contains("raft log: whole"));
-    assert!(run("backup /data/chain.backup --data-dir /data/emnetchain").contains("3 clients"));
+    let online = machine.run("docker exec emnetchain EMNetChain backup /data/online.backup");
+    assert!(online.contains("3 clients"));
+    assert_eq!(machine.run("docker wait $(docker stop emnetchain)"), "0\n");
+    let health = machine.fail("docker run --rm --network host emnetchain health");
+    assert!(health.contains("cannot connect to"), "{health}");
+    assert!(machine.run(&task("check a stopped")).contains("raft log: whole"));
+    assert!(machine.run(&task("back up a stopped")).contains("3 clients"));
 
-    for file in ["emnetchain/LICENSE-THIRD-PARTY", "libc6/copyright"] {
-        assert!(container.path(&format!("/usr/share/doc/{file}")).is_file(), "{file}");
+    machine.run(
+        "cd /root; docker export emnetchain | tar -x
+         ls usr/share/doc/{emnetchain/LICENSE-THIRD-PARTY,libc6/copyright}
+         grep -q 'BEGIN CERTIFICATE' etc/ssl/certs/ca-certificates.crt",
+    );
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn a_reloaded_container_returns_after_a_crash_a_reboot_and_a_power_cut() {
+    let mut net = Net::new();
+    let mut machine = start_container(&mut net);
+    let room = Room::open(&machine, net.add(2, Access::Home), "emnet://host1.test");
+
+    machine.run(&task("reload"));
+    machine.run("kill -9 $(docker inspect -f {{.State.Pid}} emnetchain)");
+    room.expect_intact(&machine);
+
+    machine.run(&task("reload"));
+    machine.reboot();
+    room.expect_intact(&machine);
+
+    machine.cut_power();
+    machine.power_on();
+    room.expect_intact(&machine);
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn a_mount_that_the_container_cannot_use_is_reported_with_its_remedy() {
+    const CHOWN: &str = "chown -R 65532:65532";
+    let mut net = Net::new();
+    let machine = start_container(&mut net);
+    machine.run("install -D -m 600 /dev/null /srv/data/secret");
+    for arguments in [
+        "serve",
+        "serve --config /data/secret",
+        "serve --admin-token-file /data/secret",
+        "serve --access-keys-file /data/secret",
+        "serve --client-tls-cert /data/secret --client-tls-key /data/secret",
+    ] {
+        let error = machine.fail(&format!("docker run -v /srv/data:/data emnetchain {arguments}"));
+        assert!(error.contains(CHOWN), "{arguments}: {error}");
     }
-    let authorities = fs::read_to_string(container.path("/etc/ssl/certs/ca-certificates.crt"));
-    assert!(authorities.unwrap().contains("BEGIN CERTIFICATE"));
-    let manifest = yaml(&deploy("kubernetes/statefulset.yaml"));
-    let tag = text(&manifest["spec"]["template"]["spec"]["containers"][0]["image"]);
-    assert!(commands("README.md", "Docker")[0].contains(&format!("-t {tag} ")));
+    machine.run(&format!("{CHOWN} /srv/data"));
+    let error = machine.fail("docker run -v /srv/data:/data:ro emnetchain");
+    assert!(error.contains("writable volume"), "{error}");
+    machine.run("docker run -d --name repaired -v /srv/data:/data emnetchain");
+    machine.wait_for("docker exec repaired EMNetChain health");
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn three_hosts_serve_one_name_through_an_upgrade_and_power_cuts() {
+    const SCP: &str = r#"scp() { install -D -t "/root/${!#}" "${@:1:$#-1}"; }"#;
+    let [build, configure, start, check, remove] = scripts("docker/README.md");
+    let mut net = Net::new();
+    let mut hosts = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));
+    net.name(&[1, 2, 3]);
+    hosts[0].make_base_images();
+    hosts[0].run(&format!("{SCP}\n{build}"));
+    for (n, host) in (1..).zip(&hosts) {
+        shell(&hosts[0].home(), &format!("mv root@host{n}.test:/* '{}'", host.home().display()));
+        host.run(&format!("cd\n{}{start}", configure.replacen("n=1", &format!("n={n}"), 1)));
+    }
+    hosts.iter().for_each(|host| assert!(host.run(&check).contains("leader")));
+    let room = Room::open(&hosts[0], net.add(4, Access::Home), "emnet://chain.test");
+
+    hosts[0].run("echo 'colour = 1' >> /etc/emnetchain/emnetchain.toml");
+    assert!(hosts[0].fail(&task("reload")).contains("unknown key colour"));
+    hosts[0].run("sed -i /colour/d /etc/emnetchain/emnetchain.toml");
+    for host in &hosts {
+        host.run(&format!("cd\n{remove}{start}{check}"));
+    }
+
+    hosts[0].cut_power();
+    room.expect_intact(&hosts[1]);
+    let relayed = [(5, Access::Symmetric), (6, Access::NoUdp)].map(|(site, access)| {
+        Process::node(net.add(site, access).command(PROGRAM), "chain.test", "node")
+    });
+    relayed.iter().for_each(Process::wait_for_relayed_link);
+
+    hosts.iter_mut().for_each(Machine::cut_power);
+    hosts.iter_mut().for_each(Machine::power_on);
+    hosts.iter().for_each(|host| room.expect_intact(host));
+}
+
+/// The base image's `cargo` compiles nothing, so this machine's cargo repeats its command.
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn the_dockerfiles_cargo_command_compiles_the_build_context() {
+    let dockerfile = fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    assert!(dockerfile.contains(concat!("FROM rust:", env!("CARGO_PKG_RUST_VERSION"))));
+    let mut net = Net::new();
+    let mut machine = Machine::boot(net.add(1, Access::Server));
+    machine.make_base_images();
+    machine.run(
+        "docker build -f deploy/docker/Dockerfile --build-arg PROFILE=dev --target build -t stage .
+         docker cp $(docker create stage true):/src /root",
+    );
+    machine.cut_power();
+
+    // A build in the real target directory would replace the program under other tests.
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("image");
+    let mut copy = Command::new(repository().join("tests/stages/copy-dependencies"));
+    copy.arg(Path::new(PROGRAM).parent().unwrap()).arg(target.join("debug"));
+    let mut build = Command::new("bash");
+    build.arg("cargo-command").current_dir(machine.home().join("src"));
+    build.env("CARGO_TARGET_DIR", target).env("CARGO_NET_OFFLINE", "true");
+    for mut command in [copy, build] {
+        // No time limit: this may compile every dependency.
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    }
 }

@@ -19,11 +19,7 @@ pub(crate) fn deploy(name: &str) -> PathBuf {
     repository().join("deploy").join(name)
 }
 
-/// Returns the lines of a file without comments, and with continuation lines joined.
-pub(crate) fn instructions(name: &str) -> Vec<String> {
-    logical_lines(&fs::read_to_string(deploy(name)).unwrap())
-}
-
+/// Returns the lines of a script without comments, and with continuation lines joined.
 fn logical_lines(text: &str) -> Vec<String> {
     let text = text.replace("\\\n", "");
     let lines = text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -39,6 +35,14 @@ pub(crate) fn commands(page: &str, heading: &str) -> Vec<String> {
         blocks.flat_map(|block| logical_lines(block.split_once("```").unwrap().0)).collect();
     assert!(!commands.is_empty(), "{heading} has no commands");
     commands
+}
+
+/// Returns all `shell` blocks of a page, with the test network's names. The count is fixed, so that
+/// a new block cannot go untested.
+pub(crate) fn scripts<const N: usize>(page: &str) -> [String; N] {
+    let page = fs::read_to_string(deploy(page)).unwrap().replace(".example", ".test");
+    let blocks = page.split("```shell\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    blocks.map(str::to_owned).collect::<Vec<_>>().try_into().expect("the test knows every block")
 }
 
 pub(crate) fn yaml(path: &Path) -> Value {

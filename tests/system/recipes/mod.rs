@@ -1,7 +1,7 @@
 //! The recipes of `deploy/`, run from their own files.
 //!
-//! systemd is the real one. Docker and Kubernetes are replayed: the tests interpret the Dockerfile,
-//! the compose file and the manifests, and run the containers as chroots in the test network.
+//! systemd, Docker and Compose are the real ones, on the machines of [`machine`]. Kubernetes is
+//! replayed: the tests interpret the manifests, and run the pods as chroots in the test network.
 
 mod compose;
 mod container;
@@ -10,7 +10,11 @@ mod files;
 mod image;
 mod kubectl;
 mod kubernetes;
+mod machine;
 mod pods;
 mod process;
 mod replace;
+mod room;
+mod single_server;
+mod supervision;
 mod systemd;

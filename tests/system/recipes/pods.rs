@@ -137,9 +137,7 @@ impl StatefulSet {
             shell(self.storage.path(), &format!("install -d -m 2775 -g {group} {claim}"));
             return container.bind(&self.storage(&claim), target);
         };
-        if volume["emptyDir"].is_object() {
-            return container.tmpfs(target, "mode=777");
-        }
+        assert!(volume["emptyDir"].is_null(), "`kubectl drain` would refuse the pod");
         if let Some(name) = volume["configMap"]["name"].as_str() {
             assert_eq!(volume["configMap"]["optional"], true);
             shell(self.storage.path(), &format!("install -d -m 755 {name}"));

@@ -1,103 +1,25 @@
-//! The unit under the real systemd, which runs as the init of a container on each host.
+//! The unit under the real systemd.
 
-use std::{
-    fs,
-    os::{
-        linux::net::SocketAddrExt as _,
-        unix::net::{SocketAddr, UnixDatagram},
-    },
-    path::{Path, PathBuf},
-    process::Command,
-    thread,
-    time::Duration,
-};
+use std::{path::Path, thread};
 
 use emnetchain::cluster::contact::LOST_AFTER;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, deploy, items, repository},
-    process::{PROGRAM, Process, shell, succeed},
+    files::{commands, items},
+    machine::Machine,
+    process::{PROGRAM, Process, shell},
+    room::Room,
 };
 use crate::support::{
-    self, Client, Finish as _, PATIENCE, eventually,
-    net::{Access, Host, Net},
-    privileged::require,
+    Client,
+    net::{Access, Net},
 };
 
 const MEMBERS: &str = "1=host1.test:7000,2=host2.test:7000,3=host3.test:7000";
 
-/// A control group below the test's own, for one systemd to manage.
-struct Cgroup(PathBuf);
-
-impl Cgroup {
-    fn new(name: &str) -> Self {
-        let mounts = succeed(Command::new("findmnt").args(["-fnt", "cgroup2", "-o", "TARGET"]));
-        let groups = fs::read_to_string("/proc/self/cgroup").unwrap();
-        let own = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap();
-        let path = Path::new(mounts.trim()).join(own).join(name);
-        fs::create_dir(&path).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for Cgroup {
-    fn drop(&mut self) {
-        // It is busy until its killed processes are gone.
-        for _ in 0..100 {
-            Command::new("find").arg(&self.0).args(["-type", "d", "-delete"]).finish();
-            if !self.0.exists() {
-                break;
-            }
-            thread::sleep(Duration::from_millis(100));
-        }
-    }
-}
-
-struct Machine {
-    sandbox: Process,
-    _cgroup: Cgroup,
-    root: TempDir,
-}
-
 impl Machine {
-    fn boot(host: &Host) -> Self {
-        require(&["systemctl", "systemd-sysusers", "bwrap", "findmnt"]);
-        let root = TempDir::with_prefix("emnetchain-test-").unwrap();
-        let cgroup = Cgroup::new(root.path().file_name().unwrap().to_str().unwrap());
-        let mut boot = host.command("sh");
-        boot.arg(repository().join("tests/system/recipes/boot.sh"));
-        boot.arg(&cgroup.0).arg(root.path()).arg(PROGRAM).arg(deploy(""));
-        let machine = Self { sandbox: Process::spawn(&mut boot), _cgroup: cgroup, root };
-        // systemd writes this file. Any earlier, a command could land outside the container.
-        let machine_id = machine.root.path().join("etc/machine-id");
-        eventually("systemd starts", || machine_id.exists().then_some(()));
-        machine.wait_for("systemctl is-active default.target");
-        machine
-    }
-
-    fn command(&self, script: &str) -> Command {
-        let children = format!("/proc/{0}/task/{0}/children", self.sandbox.pid());
-        let init = fs::read_to_string(children).unwrap();
-        let mut command = Command::new("nsenter");
-        command.args(["--all", "--root", "--target", init.trim(), "sh", "-ec"]);
-        command
-            .arg(format!("cd /src; {script}"))
-            .env_clear()
-            .env("PATH", "/usr/local/bin:/usr/bin");
-        command
-    }
-
-    #[track_caller]
-    fn run(&self, script: &str) -> String {
-        succeed(&mut self.command(script))
-    }
-
-    fn wait_for(&self, script: &str) {
-        eventually(script, || self.command(script).finish().status.success().then_some(()));
-    }
-
     fn wait_for_status(&self, text: &str) {
         self.wait_for(&format!("systemctl show -P StatusText emnetchain | grep '{text}'"));
     }
@@ -107,20 +29,18 @@ impl Machine {
         let mut steps = commands("README.md", "systemd");
         let start = steps.pop().unwrap();
         self.run(&steps.join("\n"));
-        let etc = self.root.path().join("etc/emnetchain");
-        shell(certs, &format!("cp ca.pem node-{id}.* '{}'", etc.display()));
-        self.run("systemd-sysusers; chown emnetchain /etc/emnetchain/*.key");
-        let example = fs::read_to_string(etc.join("emnetchain.toml")).unwrap();
+        shell(certs, &format!("cp ca.pem node-{id}.* '{}'", self.home().display()));
+        self.run("cp /root/* /etc/emnetchain; systemd-sysusers");
+        self.run("chown emnetchain /etc/emnetchain/*.key");
         let config = format!(
-            "{example}
-             node_id = {id}
+            "node_id = {id}
              raft_addr = '[::]:7000'
              initial_cluster = '{MEMBERS}'
              raft_tls_ca = '/etc/emnetchain/ca.pem'
              raft_tls_cert = '/etc/emnetchain/node-{id}.pem'
              raft_tls_key = '/etc/emnetchain/node-{id}.key'"
         );
-        fs::write(etc.join("emnetchain.toml"), config).unwrap();
+        self.run(&format!("echo \"{config}\" >> /etc/emnetchain/emnetchain.toml"));
         self.run(&start);
     }
 }
@@ -138,7 +58,7 @@ fn relay_grant(instance: std::net::SocketAddr) -> Value {
 }
 
 #[test]
-#[ignore = "needs root, systemd, bwrap"]
+#[ignore = "needs root, bwrap, machines"]
 fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
@@ -159,7 +79,7 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
 }
 
 #[test]
-#[ignore = "needs root, systemd, bwrap"]
+#[ignore = "needs root, bwrap, machines"]
 fn port_443_needs_the_drop_in_of_the_hosting_guide() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
@@ -182,11 +102,11 @@ fn port_443_needs_the_drop_in_of_the_hosting_guide() {
 }
 
 #[test]
-#[ignore = "needs root, systemd, bwrap"]
+#[ignore = "needs root, bwrap, machines"]
 fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
     let (mut net, certs) = (Net::new(), TempDir::new().unwrap());
     shell(certs.path(), &format!("EMNetChain cluster certs . --initial-cluster {MEMBERS}"));
-    let machines = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));
+    let mut machines = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));
     let [first, second, third] = &machines;
     first.install_member(1, certs.path());
     first.wait_for_status("^not serving: bootstrapping");
@@ -197,18 +117,20 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
         machine.run("systemctl restart emnetchain; EMNetChain health");
     }
 
-    for machine in &machines {
-        machine.run("systemctl stop emnetchain");
-    }
-    // As at a boot, which must not wait for the quorum.
-    first.run("systemctl stop multi-user.target; systemctl start --no-block multi-user.target");
-    first.wait_for_status("no majority");
-    first.wait_for("systemctl is-active multi-user.target");
-    assert_eq!(first.run("systemctl show -P ActiveState emnetchain"), "activating\n");
-    third.run("systemctl start emnetchain");
-    first.wait_for("systemctl is-active emnetchain");
+    let room = Room::open(first, net.add(4, Access::Home), "emnet://host1.test");
 
-    fs::remove_dir_all(second.root.path().join("var/lib/emnetchain")).unwrap();
+    machines.iter_mut().for_each(Machine::cut_power);
+    let [first, second, third] = &mut machines;
+    // A boot must not wait for the quorum.
+    first.power_on();
+    first.wait_for_status("no majority");
+    assert_eq!(first.run("systemctl show -P ActiveState emnetchain"), "activating\n");
+    third.power_on();
+    first.wait_for("systemctl is-active emnetchain");
+    second.power_on();
+    room.expect_intact(second);
+
+    second.run("systemctl stop emnetchain; rm -r /var/lib/emnetchain");
     thread::sleep(LOST_AFTER);
     let replace = &commands("README.md", "Replace a lost instance")[0];
     let mut replace = Process::spawn(&mut first.command(replace));
@@ -219,17 +141,42 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
 }
 
 #[test]
-fn readiness_is_reported_to_an_abstract_socket_too() {
-    let dir = TempDir::new().unwrap();
-    let name = dir.path().file_name().unwrap().to_str().unwrap();
-    let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(name).unwrap()).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut command = support::command(&[], dir.path(), &[]);
-    let _instance = Process::spawn(command.env("NOTIFY_SOCKET", format!("@{name}")));
-    let ready = eventually("READY is sent", || {
-        let mut message = [0; 4096];
-        let length = socket.recv(&mut message).unwrap();
-        String::from_utf8(message[..length].to_vec()).ok().filter(|text| text.contains("READY"))
-    });
-    assert_eq!(ready, "READY=1\nSTATUS=serving\n");
+#[ignore = "needs root, bwrap, machines"]
+fn an_invalid_file_fails_the_reload_and_the_journal_lists_the_error() {
+    let mut net = Net::new();
+    let machine = Machine::boot(net.add(1, Access::Server));
+    machine.run(&commands("README.md", "systemd").join("\n"));
+    for (line, error) in [
+        ("colour = 1", "unknown key colour"),
+        ("admin_token_file = \"/etc/emnetchain/token\"", "chown -R"),
+    ] {
+        machine.run("install -m 600 /etc/hosts /etc/emnetchain/token");
+        machine.run(&format!("echo '{line}' >> /etc/emnetchain/emnetchain.toml"));
+        machine.fail("systemctl reload emnetchain");
+        for source in ["was not reloaded", "EMNetChain: "] {
+            machine.wait_for(&format!("journalctl -p err | grep '{source}.*{error}'"));
+        }
+        machine.run("sed -i '$d' /etc/emnetchain/emnetchain.toml; systemctl reload emnetchain");
+    }
+    machine.run("EMNetChain health");
+    assert_eq!(machine.run("systemctl show -P NRestarts emnetchain"), "0\n");
+    let warnings = machine.run("journalctl -u emnetchain -p warning");
+    assert!(warnings.contains("ERROR") && !warnings.contains("INFO"), "{warnings}");
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn the_watchdog_restarts_a_frozen_instance_but_not_one_without_a_quorum() {
+    let (mut net, certs) = (Net::new(), TempDir::new().unwrap());
+    shell(certs.path(), &format!("EMNetChain cluster certs . --initial-cluster {MEMBERS}"));
+    let [waiting, frozen] = [1, 4].map(|site| Machine::boot(net.add(site, Access::Server)));
+    waiting.install_member(1, certs.path());
+    frozen.run(&commands("README.md", "systemd").join("\n"));
+    frozen.run(
+        "pid=$(systemctl show -P MainPID emnetchain)
+         kill -STOP $pid
+         while kill -0 $pid; do sleep 1; done",
+    );
+    frozen.wait_for("EMNetChain health");
+    assert_eq!(waiting.run("systemctl show -P NRestarts emnetchain"), "0\n");
 }

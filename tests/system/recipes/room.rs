@@ -1,0 +1,47 @@
+//! A stored chain with two members, which must outlast the restarts of a recipe.
+
+use serde_json::Value;
+
+use super::{
+    files::items,
+    machine::Machine,
+    process::{PROGRAM, Process},
+};
+use crate::support::{eventually_eq, net::Host};
+
+/// The admin addresses of a lone instance and of the Compose file. Commands use whichever answers.
+const ADMIN: &str = "--http-addr 127.0.0.1:9180,127.0.0.1:9181";
+
+pub(crate) struct Room {
+    nodes: [Process; 2],
+    ids: Vec<Value>,
+}
+
+impl Room {
+    pub(crate) fn open(server: &Machine, clients: &Host, service: &str) -> Self {
+        server.wait_for(&format!("EMNetChain chain create kept --max 7 {ADMIN}"));
+        let url = format!("{service}/kept");
+        let nodes = ["ada", "bob"].map(|name| Process::node(clients.command(PROGRAM), &url, name));
+        nodes[0].wait_for_link("bob");
+        eventually_eq("the number of members", || member_ids(server).len(), 2);
+        Self { nodes, ids: member_ids(server) }
+    }
+
+    /// Waits until the service has the chain's join policy, and both nodes under their old ids.
+    pub(crate) fn expect_intact(&self, server: &Machine) {
+        // A change needs a quorum, and is refused for a chain that was never created.
+        server.wait_for(&format!("EMNetChain chain change kept --max 7 {ADMIN}"));
+        for node in &self.nodes {
+            let is_connected =
+                || node.output().rsplit("\"trouble\":").next().unwrap().starts_with("null");
+            eventually_eq("the node's connection", is_connected, true);
+        }
+        eventually_eq("the members", || member_ids(server), &self.ids[..]);
+    }
+}
+
+fn member_ids(server: &Machine) -> Vec<Value> {
+    let room: Value =
+        server.run(&format!("EMNetChain chain members kept --json {ADMIN}")).parse().unwrap();
+    items(&room["members"]).map(|member| member.get("id").unwrap().clone()).collect()
+}
