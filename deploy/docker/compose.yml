@@ -100,6 +100,8 @@ services:
       - ../grafana/datasource.yml:/etc/grafana/provisioning/datasources/emnetchain.yml:ro
       - ../grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/emnetchain.yml:ro
       - ../grafana/dashboards:/var/lib/grafana/dashboards:ro
+      # The overview's alerts link to this file.
+      - ../RUNBOOK.md:/usr/share/grafana/public/emnetchain-runbook.txt:ro
       - grafana:/var/lib/grafana
 
 volumes:
