@@ -51,6 +51,8 @@ fn a_server_with_tls_and_a_page_survives_a_renewal_and_a_power_cut() {
         assert_eq!(report.matches("0 with a warning, 0 failed").count(), 2, "{report}");
         let html = visitor.run("curl -fsS --fail-early https://chain.test/{,client/index.js}");
         assert!(html.contains("\"wss://chain.test/emnet/lobby\""), "{html}");
+        let target = visitor.run("curl -sS -o /dev/null -w '%{redirect_url}' http://chain.test/");
+        assert_eq!(target, "https://chain.test/", "a page without TLS could not join");
     };
     visit();
     let room = Room::open(&server, net.host(2), "emnet://chain.test");
