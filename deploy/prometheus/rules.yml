@@ -142,10 +142,10 @@ groups:
           runbook: deploy/RUNBOOK.md#partial-failures
 
       - alert: EMNetChainLeaderStalled
-        # If the instance knows a fault of its network, the two alerts above name that cause.
+        # If a path of the instance is broken, an alert above names that cause. A DNS fault stalls nothing.
         expr: |
           increase(emnetchain_raft_handovers_total{reason="stalled"}[15m]) > 0
-          unless on (job, instance) last_over_time(emnetchain_raft_peer_fault[15m])
+          unless on (job, instance) last_over_time(emnetchain_raft_peer_fault{fault!="dns"}[15m])
         for: 1m
         labels: {severity: warning}
         annotations:
