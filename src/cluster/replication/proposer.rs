@@ -4,7 +4,7 @@
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
 //! earlier batches are applied, or 5 ms after the previous one. So a lone join is proposed at
 //! once, concurrent commands share a sync, and distant instances keep several batches in flight.
-//! Under a steady load, batches wait a little longer ([`Linger`]).
+//! Under a steady load, batches wait a little longer; the module `linger` says when.
 //!
 //! Batches are numbered, and the registry applies each number once, in order. The outcome of a
 //! failed batch is unknown, so it and all later ones are retried under their original numbers.
