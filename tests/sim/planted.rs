@@ -216,7 +216,7 @@ found! {
         "S6: what was durable survives a crash or S14: a vote never goes back"
     reads_anywhere ReadsAnywhere Rooms 0 "R2: versions never go back"
     secrets_by_prefix SecretsByPrefix Wild 1 "P5: a wrong secret never gets a place"
-    seqs_ignored SeqsIgnored Wild 1 "P4: a stale seq changes nothing"
+    seqs_ignored SeqsIgnored Wild 3 "P4: a stale seq changes nothing"
     sessions_outlive_lives SessionsOutliveLives Wild 19
         "L3: a majority that is well answers or I7: "
     sides_swapped SidesSwapped Wild 1 "P6: the present state follows WELCOME"
