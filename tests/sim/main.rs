@@ -174,6 +174,8 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
             let outcome = run(seed, Scenario::Wild, Planted::Nothing);
             failed.fetch_or(outcome.failure.is_some(), Ordering::Relaxed);
             assert_passes(seed, &outcome);
+            // A refactoring must leave these lines as they were.
+            eprintln!("seed {seed}: digest of all events {:016x}", outcome.digest);
             all.push(outcome.stats);
         }
         all
