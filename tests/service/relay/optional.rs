@@ -29,13 +29,27 @@ fn join(service: &Service, chain: &str, number: u8) -> (Asker, Value) {
     (member, welcome["node"].clone())
 }
 
-/// Allocates over TCP for a link with another member.
-fn allocate(service: &Service, member: &mut Asker, other: &Value) -> End {
+/// Connects to the relay over TCP, with the grant for a link with another member.
+fn connect(service: &Service, member: &mut Asker, other: &Value) -> End {
     member.0.send(format!("{}\n", json!({"msg": "RELAY", "node": other})));
     let [own, _] = signers(&member.next("RELAY"));
-    let mut end = End::new(Wire::tcp(service.chain()), own);
+    End::new(Wire::tcp(service.chain()), own)
+}
+
+fn allocate(mut end: End) -> End {
     assert_eq!(code(&end.ask(Ask::Allocate)), SUCCESS);
     end
+}
+
+/// A connection that finds no slot is closed. The relay has a thread of its own, so the response
+/// to the allocation may or may not be written first.
+fn expect_no_slot(End { mut wire, mut signer, .. }: End) {
+    let mut challenge = None;
+    signer.ask(Ask::Allocate, |request| {
+        wire.send(request);
+        challenge.get_or_insert_with(|| wire.receive()).clone()
+    });
+    wire.expect_end();
 }
 
 #[test]
@@ -46,10 +60,15 @@ fn a_meshed_room_leaves_every_slot_to_sessions_and_to_links_between_neighbours()
     let mut ends = Vec::new();
     for (own, member) in members.iter_mut().enumerate() {
         for (_, other) in ids.iter().enumerate().filter(|(other, _)| own.abs_diff(*other) > 1) {
-            ends.push(allocate(&service, member, other));
+            let end = connect(&service, member, other);
+            if ends.len() < 15 {
+                ends.push(allocate(end));
+                service.expect_metric(ADMITTED, ends.len() as f64);
+            } else {
+                expect_no_slot(end);
+            }
         }
     }
-    assert_eq!(ends.len(), 20);
     service.expect_metric(REJECTED, 5.0);
     let mut neighbours =
         link([(); 2].map(|()| Wire::tcp(service.chain())), signers(&members[0].ask()));
@@ -70,5 +89,5 @@ fn a_meshed_room_leaves_every_slot_to_sessions_and_to_links_between_neighbours()
 
     drop(newcomers);
     service.expect_metric("emnetchain_sessions_admitted", 8.0);
-    allocate(&service, &mut members[0], &ids[5]).sync();
+    allocate(connect(&service, &mut members[0], &ids[5])).sync();
 }
