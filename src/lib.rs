@@ -69,8 +69,6 @@ pub mod cluster;
 mod compat;
 #[cfg(feature = "server")]
 pub mod config;
-#[cfg(test)]
-mod fuzz;
 #[cfg(feature = "server")]
 pub mod instance;
 #[cfg(feature = "server")]
@@ -92,3 +90,9 @@ mod telemetry;
 pub mod wire;
 
 pub use compat::*;
+#[cfg(test)]
+use emnetchain_fuzz as fuzz;
+
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: fuzz::memory::CountingAllocator = fuzz::memory::CountingAllocator;

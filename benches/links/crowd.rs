@@ -12,7 +12,7 @@ use emnetchain::{
 };
 use tokio::{runtime::Runtime, sync::oneshot};
 
-use crate::support::{eventually, net::Net};
+use emnetchain_test_support::{eventually, net::Net};
 
 /// The site of the first node. Sites are in the order of the nodes' starts.
 pub(crate) const FIRST_SITE: u8 = 2;

@@ -9,7 +9,7 @@ use std::{
 
 use emnetchain::clock;
 
-use crate::support::{eventually, net::Host};
+use emnetchain_test_support::{eventually, net::Host};
 
 /// How long the receiver outlives the sender's last message.
 const DRAIN: Duration = Duration::from_millis(500);

@@ -5,9 +5,6 @@
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
-#[path = "../../tests/support/chance.rs"]
-#[expect(dead_code, unreachable_pub, clippy::print_stderr, reason = "it is made for tests")]
-mod chance;
 #[path = "../support/report.rs"]
 #[expect(dead_code, reason = "the other benchmark uses all of it")]
 mod report;
@@ -20,7 +17,6 @@ use std::{
     time::Duration,
 };
 
-use chance::TestRng;
 use clap::Parser;
 use emnetchain::{
     clock,
@@ -31,6 +27,7 @@ use emnetchain::{
     limits,
     registry::{Client, Command, Effect, Message, Place, Proposal, Registry},
 };
+use emnetchain_fuzz::TestRng;
 use report::{Table, whole};
 
 const INSTANCE: InstanceId = InstanceId(1);

@@ -8,8 +8,6 @@
 #[path = "../support/report.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 
 use std::{
     process::ExitCode,
@@ -23,6 +21,7 @@ use std::{
 
 use clap::{Parser, ValueEnum};
 use emnetchain::clock;
+use emnetchain_test_support as support;
 use report::{Table, milliseconds};
 use support::{Client, Service, cluster::Cluster, eventually, reconnect, repaired};
 

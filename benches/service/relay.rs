@@ -10,8 +10,6 @@ mod messages;
 #[path = "../support/report.rs"]
 #[expect(dead_code, reason = "other benchmarks use the rest")]
 mod report;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 
 use std::{
     net::{SocketAddr, TcpStream},
@@ -23,6 +21,7 @@ use std::{
 use clap::Parser;
 use client::{Asker, End, Wire, address, link, signers};
 use emnetchain::clock;
+use emnetchain_test_support as support;
 use messages::{Ask, channel_data};
 use report::{Table, median, ratio, whole};
 use support::{Service, cpu_time, eventually, free_address};

@@ -5,8 +5,6 @@
 
 #[path = "../support/report.rs"]
 mod report;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 
 use std::{
     path::{Path, PathBuf},
@@ -17,6 +15,7 @@ use std::{
 
 use clap::Parser;
 use emnetchain::clock;
+use emnetchain_test_support as support;
 use report::{Table, median, milliseconds, ratio, whole};
 use serde_json::json;
 use support::{

@@ -60,14 +60,10 @@ pub(crate) mod offline;
 #[cfg(feature = "server")]
 pub mod raft_types;
 #[cfg(test)]
-#[path = "../../tests/support/sim_disk/mod.rs"]
+#[path = "../../tests/sim/sim_disk/mod.rs"]
 pub(crate) mod sim_disk;
 #[cfg(test)]
 mod tests;
-
-// The simulated disk expects it in its parent.
-#[cfg(test)]
-use crate::fuzz::chance;
 
 pub use crate::base::ids::ClusterId;
 pub use compat::*;

@@ -5,9 +5,6 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod chains;
 mod changes;
 mod deaths;
@@ -27,5 +24,7 @@ mod runbook;
 mod stopping;
 #[cfg(feature = "rules-3")]
 mod upgrade;
+mod wrong;
 
-use support::{cluster as replicas, slow, strangers, wrong};
+use emnetchain_test_support as support;
+use support::{cluster as replicas, slow, strangers};

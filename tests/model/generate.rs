@@ -22,7 +22,7 @@ use emnetchain::{
     },
 };
 
-use crate::chance::TestRng;
+use emnetchain_fuzz::TestRng;
 
 /// The only chain token that the sequences use.
 const TOKEN: SecretHash = SecretHash([9; 32]);

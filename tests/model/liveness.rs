@@ -15,7 +15,7 @@ use emnetchain::{
 };
 
 use crate::{
-    chance::TestRng,
+    TestRng,
     generate::{Generator, Weights},
 };
 

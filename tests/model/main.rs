@@ -12,9 +12,6 @@
 //! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0.
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs that many sequences of each kind.
 
-#[path = "../support/chance.rs"]
-#[allow(dead_code, unreachable_pub, clippy::print_stderr, reason = "other programs use the rest")]
-mod chance;
 mod client_sim;
 mod generate;
 mod liveness;
@@ -28,6 +25,7 @@ mod told;
 
 use client_sim::Scenario;
 use emnetchain::registry::{Registry, Rules};
+use emnetchain_fuzz::TestRng;
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, OUTAGES, PROTOCOL_2, RUNS, TIGHT,
     Weights,

@@ -25,7 +25,7 @@ use emnetchain::{
     },
 };
 
-use crate::{chance::TestRng, mirror::Mirror};
+use crate::{TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
 

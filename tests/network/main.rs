@@ -14,9 +14,6 @@
     reason = "a test fails by panicking, and says why"
 )]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod c_library;
 mod calibration;
 mod churn;
@@ -46,9 +43,12 @@ mod timeline;
 mod uses;
 mod web;
 mod webkit;
+#[path = "../cluster/wrong.rs"]
+mod wrong;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
+use emnetchain_test_support as support;
 use support::is_soak;
 
 /// Returns the program under test. `EMNETCHAIN_TEST_PROGRAM` may name another build of it, by an

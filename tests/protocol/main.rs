@@ -3,9 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod backend;
 mod clients;
 mod compat;
@@ -14,3 +11,5 @@ mod protocol_2;
 mod python_client;
 mod python_wheel;
 mod transcripts;
+
+use emnetchain_test_support as support;

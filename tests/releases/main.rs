@@ -4,9 +4,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod c_library;
 mod chat;
 mod counter;
@@ -26,6 +23,7 @@ use std::{
     process::Command,
 };
 
+use emnetchain_test_support as support;
 use support::Service;
 use tempfile::TempDir;
 

@@ -3,9 +3,6 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod awkward;
 mod backup;
 mod basics;
@@ -24,3 +21,5 @@ mod relay;
 mod service_bench;
 mod transfer;
 mod views;
+
+use emnetchain_test_support as support;

@@ -105,16 +105,6 @@ impl Scene {
     }
 }
 
-impl Process {
-    #[track_caller]
-    fn exits(mut self, code: i32, texts: &[&str]) {
-        self.expect_exit(code);
-        let output = self.output();
-        assert!(texts.iter().all(|text| output.contains(text)), "{texts:?}");
-        assert!(!output.contains(|c: char| c.is_control() && c != '\n'), "{output:?}");
-    }
-}
-
 fn varint(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while number >= 0x80 {

@@ -14,7 +14,7 @@ use emnetchain::{
 };
 
 use crate::{
-    chance::TestRng,
+    TestRng,
     planted::Planted,
     sim_disk::{Faults, Pace, SimDisk, Survives},
 };

@@ -18,8 +18,8 @@ use std::{
 use emnetchain::ids::InstanceId;
 
 use crate::{
+    TestRng,
     bootstrap::Loss,
-    chance::TestRng,
     given_budget,
     run::{Outcome, run_case},
     world::{Event, World},

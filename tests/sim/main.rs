@@ -24,9 +24,6 @@
 )]
 
 mod bootstrap;
-#[path = "../support/chance.rs"]
-#[allow(dead_code, unreachable_pub, reason = "other test programs use the rest")]
-mod chance;
 mod client_stream;
 mod clients;
 mod disk;
@@ -35,9 +32,6 @@ mod health;
 mod instance;
 mod late;
 mod leaders;
-#[path = "../support/links.rs"]
-#[allow(unreachable_pub, reason = "other test programs use it as well")]
-mod links;
 mod log_store;
 mod lost_disks;
 mod mailbox;
@@ -59,7 +53,6 @@ mod restore;
 mod rooms;
 mod run;
 mod sim_client;
-#[path = "../support/sim_disk/mod.rs"]
 mod sim_disk;
 #[path = "../model/told/mod.rs"]
 mod told;
@@ -75,9 +68,10 @@ use std::{
     time::Duration,
 };
 
+use emnetchain_test_support::links;
 use tokio::time::Instant;
 
-use chance::TestRng;
+use emnetchain_fuzz::TestRng;
 use oracle::Stats;
 use planted::Planted;
 use run::{Outcome, Scenario, run};

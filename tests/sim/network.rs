@@ -18,8 +18,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
-    chance::TestRng,
-    now,
+    TestRng, now,
     pipe::{End, Impairment, Pipe},
     planted::Planted,
 };

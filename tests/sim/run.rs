@@ -11,8 +11,7 @@ use emnetchain::{
 };
 
 use crate::{
-    begin_time,
-    chance::TestRng,
+    TestRng, begin_time,
     instance::Shared,
     late,
     lost_disks::{self, Case},

@@ -11,7 +11,7 @@ use emnetchain::ids::{Endpoint, InstanceId, Part};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    chance::TestRng,
+    TestRng,
     disk::Disk,
     faults::Fault,
     health::Health,

@@ -63,7 +63,7 @@ impl Cluster {
 
     /// Creates Raft TLS certificates, which every instance uses from its next start on.
     pub fn make_certificates(&self) {
-        let made = Command::new(env!("CARGO_BIN_EXE_EMNetChain"))
+        let made = Command::new(crate::program())
             .args(["cluster", "certs", "--initial-cluster", &member_list(&self.raft)])
             .arg(self.certificates())
             .output()

@@ -20,10 +20,10 @@ use super::{
 };
 
 /// Flags that make the service's deadlines too long to pass during a test, even on a busy machine.
-pub(crate) const UNHURRIED: [&str; 4] = ["--gather", "10min", "--resume-grace", "10min"];
+pub const UNHURRIED: [&str; 4] = ["--gather", "10min", "--resume-grace", "10min"];
 
 /// The flags that enable the EMNet server.
-pub(crate) const EMNET: [&str; 2] = ["--emnet-addr", "127.0.0.1:0"];
+pub const EMNET: [&str; 2] = ["--emnet-addr", "127.0.0.1:0"];
 
 /// How many clients act at once. A single client would wait for a neighbour for ever.
 const WORKERS: usize = 6;
@@ -37,7 +37,7 @@ const ASKING_AGAIN: usize = 24;
 
 /// Lengthens the Raft log by about `entries`, without leaving anything in the registry. The service
 /// must have been started with [`EMNET`].
-pub(crate) fn lengthen_log(service: &Service, entries: usize) {
+pub fn lengthen_log(service: &Service, entries: usize) {
     thread::scope(|scope| {
         // One thread for each proposal that can be in flight, so that each command gets its own
         // entry.
@@ -67,7 +67,7 @@ enum Server {
 
 /// One request on its own connection, and the answers to it.
 #[derive(Debug)]
-pub(crate) struct Talk<'a> {
+pub struct Talk<'a> {
     door: &'a dyn Door,
     place: Place,
     request: String,
@@ -129,11 +129,11 @@ impl<'a> Talk<'a> {
 
 /// The workload's clients, and the state that their threads share.
 #[derive(Debug)]
-pub(crate) struct Crowd<'a> {
+pub struct Crowd<'a> {
     /// How the clients find the service.
-    pub(crate) door: &'a dyn Door,
+    pub door: &'a dyn Door,
     /// The record of the answers that they got.
-    pub(crate) history: &'a History,
+    pub history: &'a History,
     next_member: AtomicU16,
     next_repair: AtomicU16,
     connects: AtomicUsize,
@@ -155,7 +155,7 @@ impl Drop for Stopping<'_> {
 
 impl<'a> Crowd<'a> {
     /// Creates a workload for a chain that is still empty.
-    pub(crate) fn new(door: &'a dyn Door, history: &'a History) -> Self {
+    pub fn new(door: &'a dyn Door, history: &'a History) -> Self {
         Self {
             door,
             history,
@@ -169,12 +169,12 @@ impl<'a> Crowd<'a> {
 
     /// Runs the workload while `drive` runs. Afterwards every client has all its answers, except
     /// the tip of the chain, which is returned with its open connection.
-    pub(crate) fn work_while(&self, rng: &mut TestRng, drive: impl FnOnce()) -> (Member, Talk<'a>) {
+    pub fn work_while(&self, rng: &mut TestRng, drive: impl FnOnce()) -> (Member, Talk<'a>) {
         self.resume_while(None, rng, drive)
     }
 
     /// As [`Self::work_while`], beginning with the tip that an earlier call has returned.
-    pub(crate) fn resume_while(
+    pub fn resume_while(
         &self,
         mut tip: Option<Member>,
         rng: &mut TestRng,
@@ -207,7 +207,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// How many CONNECTs were answered in full.
-    pub(crate) fn connects(&self) -> usize {
+    pub fn connects(&self) -> usize {
         self.connects.load(Ordering::SeqCst)
     }
 
@@ -237,12 +237,12 @@ impl<'a> Crowd<'a> {
     }
 
     /// Returns the sockets for a new client.
-    pub(crate) fn newcomer(&self) -> Member {
+    pub fn newcomer(&self) -> Member {
         Member(self.next_member.fetch_add(1, Ordering::SeqCst))
     }
 
     /// A new client joins and waits until it has its neighbours.
-    pub(crate) fn join(&self) {
+    pub fn join(&self) {
         let member = self.newcomer();
         self.history.announce(member);
         self.await_neighbours(member);
@@ -292,7 +292,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// Repeats the CONNECT of a linked client, and asserts that it gets the same answers again.
-    pub(crate) fn come_back(&self, member: Member) {
+    pub fn come_back(&self, member: Member) {
         let expected = self.history.expected(member);
         loop {
             let Ok(mut talk) = Talk::open(self.door, Server::Chain, member.connect()) else {
@@ -394,7 +394,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// Repeats both requests of a finished repair, which must get the same answers.
-    pub(crate) fn ask_about(&self, repair: &Repair) {
+    pub fn ask_about(&self, repair: &Repair) {
         for (id, socket) in &repair.requests {
             let ask = || {
                 let request = reconnect(id, socket);
@@ -434,7 +434,7 @@ fn field<'t>(answer: &'t str, pattern: &str) -> Option<&'t str> {
 
 /// The final check: every client gets the same answers again, the chain is one path in join order,
 /// and the service's metrics count as many clients and links as the history.
-pub(crate) fn assert_all_is_as_told(service: &Service, door: &dyn Door, history: &History) {
+pub fn assert_all_is_as_told(service: &Service, door: &dyn Door, history: &History) {
     let crowd = Crowd::new(door, history);
     let members = history.settled();
     thread::scope(|scope| {
@@ -449,7 +449,7 @@ pub(crate) fn assert_all_is_as_told(service: &Service, door: &dyn Door, history:
 }
 
 /// Asserts that the service's metrics match the history, for a chain without gaps.
-pub(crate) fn assert_totals(service: &Service, history: &History, when: &str) {
+pub fn assert_totals(service: &Service, history: &History, when: &str) {
     let figure = |name: &str| service.metric(&format!("emnetchain_{name}"));
     let linked = history.settled().len() + 1;
     let expected = [

@@ -5,7 +5,6 @@ use std::{
     fs,
     io::{BufRead, BufReader},
     net::SocketAddr,
-    path::Path,
     process::{Command, Stdio},
     sync::mpsc,
     thread,
@@ -50,7 +49,7 @@ pub struct Series {
 
 /// Returns a file of `deploy/`.
 pub fn read(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy").join(name);
+    let path = crate::repository().join("deploy").join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -86,7 +85,7 @@ pub fn queries(name: &str) -> Vec<Query> {
 /// A Prometheus with this repository's rules. Its instances are `node1`, `node2` and so on.
 pub struct Prometheus {
     dir: TempDir,
-    child: ChildGuard,
+    _child: ChildGuard,
     /// Paths to GET. They go to a thread that stays in the network namespace of Prometheus.
     requests: mpsc::Sender<(String, mpsc::Sender<String>)>,
     /// Grafana's `$__rate_interval`.
@@ -164,7 +163,7 @@ impl Prometheus {
             }
         });
         let job = "emnetchain".to_owned();
-        let prometheus = Self { dir, child: ChildGuard(child), requests, rate_interval, job };
+        let prometheus = Self { dir, _child: ChildGuard(child), requests, rate_interval, job };
         eventually("Prometheus is ready", || {
             prometheus.get("/-/ready").starts_with("HTTP/1.0 200").then_some(())
         });

@@ -17,24 +17,24 @@ use super::{Member, TestRng, told};
 
 /// The answers that clients have got. The workload's threads share it.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<State>);
+pub struct History(Mutex<State>);
 
 /// The two clients on either side of a client that has left.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Gap {
+pub struct Gap {
     /// The earlier neighbour of the client that left.
-    pub(crate) before: Member,
+    pub before: Member,
     /// Its later neighbour.
-    pub(crate) after: Member,
+    pub after: Member,
 }
 
 /// A repair that both sides were told of.
 #[derive(Clone, Debug)]
-pub(crate) struct Repair {
+pub struct Repair {
     /// What each side sent: the id and its own socket.
-    pub(crate) requests: [(String, String); 2],
+    pub requests: [(String, String); 2],
     /// The two clients that it linked. Empty for a pair of unknown sockets.
-    pub(crate) members: Vec<Member>,
+    pub members: Vec<Member>,
 }
 
 #[derive(Debug, Default)]
@@ -102,12 +102,12 @@ impl History {
     }
 
     /// Returns the number of answers so far.
-    pub(crate) fn count(&self) -> u64 {
+    pub fn count(&self) -> u64 {
         self.state().count
     }
 
     /// Returns the longest period after `since` in which no client got an answer.
-    pub(crate) fn longest_silence(&self, since: Instant) -> Duration {
+    pub fn longest_silence(&self, since: Instant) -> Duration {
         let state = self.state();
         let told = state.journal.iter().map(|answer| answer.at).filter(|at| *at > since);
         let ends = told.clone().chain([clock::now()]);
@@ -116,7 +116,7 @@ impl History {
     }
 
     /// Records a new client, just before it sends its first CONNECT.
-    pub(crate) fn announce(&self, member: Member) {
+    pub fn announce(&self, member: Member) {
         let mut state = self.state();
         let now = state.count;
         state.announced.extend([member.head(), member.tail()]);
@@ -125,13 +125,13 @@ impl History {
     }
 
     /// Records an unknown socket, just before its first RECONNECT.
-    pub(crate) fn announce_stranger(&self, socket: &str) {
+    pub fn announce_stranger(&self, socket: &str) {
         self.state().announced.insert(socket.to_owned());
     }
 
     /// Records an answer that gave a socket its partner. Panics if it contradicts an earlier
     /// answer.
-    pub(crate) fn told(&self, socket: &str, partner: &str, request: &str) {
+    pub fn told(&self, socket: &str, partner: &str, request: &str) {
         let mut state = self.state();
         let [socket_, partner_, request] = [socket, partner, request].map(str::to_owned);
         state.journal.push(Answer {
@@ -158,37 +158,37 @@ impl History {
     }
 
     /// Lists the answers to or about these sockets, one per line, for a failure message.
-    pub(crate) fn story(&self, sockets: &[&str]) -> String {
+    pub fn story(&self, sockets: &[&str]) -> String {
         self.state().story(sockets)
     }
 
     /// Records that a request for this socket got no answer, and may still take effect.
-    pub(crate) fn doubt(&self, socket: &str) {
+    pub fn doubt(&self, socket: &str) {
         if !is_stranger(socket) {
             self.state().doubtful.insert(owner(socket));
         }
     }
 
     /// Returns the exact answers that a client must get if it repeats its CONNECT.
-    pub(crate) fn expected(&self, member: Member) -> String {
+    pub fn expected(&self, member: Member) -> String {
         self.state().expected(member)
     }
 
     /// Returns every client that must be in the chain, with its expected answers. Both are read
     /// under one lock, because a client that left in between would seem to have no neighbours.
-    pub(crate) fn settled_as_told(&self) -> Vec<(Member, String)> {
+    pub fn settled_as_told(&self) -> Vec<(Member, String)> {
         let state = self.state();
         let settled = state.settled.iter().copied().map(Member);
         settled.map(|member| (member, state.expected(member))).collect()
     }
 
     /// Whether no other client has been recorded as the first of the chain.
-    pub(crate) fn may_be_first(&self, member: Member) -> bool {
+    pub fn may_be_first(&self, member: Member) -> bool {
         self.state().first.is_none_or(|first| first == member.0)
     }
 
     /// Records a client as the first of the chain. Panics if another client already is.
-    pub(crate) fn record_first(&self, member: Member) {
+    pub fn record_first(&self, member: Member) {
         let mut state = self.state();
         let first = *state.first.get_or_insert(member.0);
         if member.0 != first {
@@ -200,7 +200,7 @@ impl History {
     }
 
     /// Records that a client has got all its answers, and releases it.
-    pub(crate) fn settle(&self, member: Member) {
+    pub fn settle(&self, member: Member) {
         let mut state = self.state();
         state.settled.insert(member.0);
         state.fresh.insert(member.0);
@@ -209,7 +209,7 @@ impl History {
 
     /// Reserves a random settled client that is not reserved yet. [`Self::release`] ends the
     /// reservation.
-    pub(crate) fn take_any(&self, rng: &mut TestRng) -> Option<Member> {
+    pub fn take_any(&self, rng: &mut TestRng) -> Option<Member> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let member = rng.pick_any(&free)?;
@@ -218,7 +218,7 @@ impl History {
     }
 
     /// Reserves every free settled client that has got an answer since the last call.
-    pub(crate) fn take_fresh(&self) -> Vec<Member> {
+    pub fn take_fresh(&self) -> Vec<Member> {
         let mut state = self.state();
         let state = &mut *state;
         let free: Vec<u16> = state.fresh.difference(&state.busy).copied().collect();
@@ -228,7 +228,7 @@ impl History {
     }
 
     /// Ends the reservation of these clients.
-    pub(crate) fn release(&self, members: &[Member]) {
+    pub fn release(&self, members: &[Member]) {
         let mut state = self.state();
         for member in members {
             state.busy.remove(&member.0);
@@ -237,7 +237,7 @@ impl History {
 
     /// Makes a random settled client leave, forgets its links, and reserves its two neighbours.
     /// Returns `None` unless all three are settled and free, and have no request in doubt.
-    pub(crate) fn take_gap(&self, rng: &mut TestRng) -> Option<Gap> {
+    pub fn take_gap(&self, rng: &mut TestRng) -> Option<Gap> {
         let mut state = self.state();
         let free: Vec<u16> = state.settled.difference(&state.busy).copied().collect();
         let gone = Member(rng.pick_any(&free)?);
@@ -260,7 +260,7 @@ impl History {
     }
 
     /// Records that both sides of a repair were answered, and releases its clients.
-    pub(crate) fn repaired(&self, repair: Repair) {
+    pub fn repaired(&self, repair: Repair) {
         let mut state = self.state();
         for member in &repair.members {
             state.busy.remove(&member.0);
@@ -270,13 +270,13 @@ impl History {
     }
 
     /// How many repairs both sides were told of.
-    pub(crate) fn repairs(&self) -> usize {
+    pub fn repairs(&self) -> usize {
         self.state().repairs.len()
     }
 
     /// Picks a random finished repair, and reserves its clients. Returns `None` if its link has
     /// ended since, or a client is not free.
-    pub(crate) fn take_repair(&self, rng: &mut TestRng) -> Option<Repair> {
+    pub fn take_repair(&self, rng: &mut TestRng) -> Option<Repair> {
         let mut state = self.state();
         let repair = rng.pick_any(&state.repairs)?;
         let free =
@@ -290,17 +290,17 @@ impl History {
     }
 
     /// All clients that must be in the chain.
-    pub(crate) fn settled(&self) -> Vec<Member> {
+    pub fn settled(&self) -> Vec<Member> {
         self.state().settled.iter().copied().map(Member).collect()
     }
 
     /// How many clients left.
-    pub(crate) fn gone(&self) -> usize {
+    pub fn gone(&self) -> usize {
         self.state().gone
     }
 
     /// Asserts that the links form one path of `members` clients, in join order.
-    pub(crate) fn assert_one_path(&self, members: usize) {
+    pub fn assert_one_path(&self, members: usize) {
         let state = self.state();
         let ends: Vec<u16> = (state.settled.iter().copied())
             .filter(|number| !state.partners.contains_key(&Member(*number).tail()))

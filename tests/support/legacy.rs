@@ -15,7 +15,7 @@ pub const FLAGS: [&str; 4] = ["--emnet-addr", "127.0.0.1:0", "--resume-grace", "
 /// Returns the path of a fixture. `EMNETCHAIN_LEGACY_FIXTURES` selects another directory, for
 /// larger fixtures that were made the same way.
 pub fn fixture(name: &str) -> PathBuf {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
+    let kept = crate::repository().join("tests/fixtures/v0.2.0");
     std::env::var_os("EMNETCHAIN_LEGACY_FIXTURES").map_or(kept, PathBuf::from).join(name)
 }
 

@@ -21,7 +21,7 @@ for disk in [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]:
 
 /// A file system in its own mount namespace. Both disappear when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Mount {
+pub struct Mount {
     holder: Child,
     dir: TempDir,
     /// The `nsenter` command that enters the namespace.
@@ -30,7 +30,7 @@ pub(crate) struct Mount {
 
 impl Mount {
     /// Mounts by a shell command, which finds the mount point in `$0`.
-    pub(crate) fn new(mount: &str) -> Self {
+    pub fn new(mount: &str) -> Self {
         let dir = TempDir::new().unwrap();
         let script = format!("{mount}\necho mounted\nread _");
         let (holder, line) =
@@ -41,7 +41,7 @@ impl Mount {
     }
 
     /// An ext4 file system in a file.
-    pub(crate) fn ext4(image: &Path) -> Self {
+    pub fn ext4(image: &Path) -> Self {
         let file = fs::File::create(image).unwrap();
         file.set_len(64 << 20).unwrap();
         run(&["mkfs.ext4", "-q", "-F", path(image)]);
@@ -49,27 +49,27 @@ impl Mount {
     }
 
     /// Returns the path for the service's data directory, which is valid inside the namespace.
-    pub(crate) fn data(&self) -> PathBuf {
+    pub fn data(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
     /// Returns a command line that enters the namespace, and runs `then` there.
-    pub(crate) fn wrapper<'a>(&'a self, then: &[&'a str]) -> Vec<&'a str> {
+    pub fn wrapper<'a>(&'a self, then: &[&'a str]) -> Vec<&'a str> {
         self.enter.iter().map(String::as_str).chain(then.iter().copied()).collect()
     }
 
     /// Runs a shell command inside the namespace, with the mount point in `$0`.
-    pub(crate) fn run(&self, command: &str) {
+    pub fn run(&self, command: &str) {
         run(&self.wrapper(&["sh", "-ec", command, path(self.dir.path())]));
     }
 
     /// Discards all unsynced data. Every later operation fails until [`Self::restore_power`].
-    pub(crate) fn cut_power(&self) {
+    pub fn cut_power(&self) {
         cut_power_of([self]);
     }
 
     /// Blocks all writes, as a volume snapshot or an unreachable storage network does.
-    pub(crate) fn freeze(&self) -> Frozen {
+    pub fn freeze(&self) -> Frozen {
         // However the test ends, the script's input closes, and the script thaws the file system.
         let script = "fsfreeze -f \"$0\"; echo frozen; read _ || true; fsfreeze -u \"$0\"";
         let command = self.wrapper(&["sh", "-ec", script, path(self.dir.path())]);
@@ -80,13 +80,13 @@ impl Mount {
     }
 
     /// Remounts the file system, with the data that had reached the disk.
-    pub(crate) fn restore_power(&self, image: &Path) {
+    pub fn restore_power(&self, image: &Path) {
         self.run(&format!("umount \"$0\"; mount -o loop {} \"$0\"", path(image)));
     }
 }
 
 /// As [`Mount::cut_power`], for several file systems at once.
-pub(crate) fn cut_power_of<'a>(mounts: impl IntoIterator<Item = &'a Mount>) {
+pub fn cut_power_of<'a>(mounts: impl IntoIterator<Item = &'a Mount>) {
     // `/proc/PID/root` of a process in the namespace gives access to the mounts there.
     let seen =
         |mount: &Mount| format!("/proc/{}/root{}", mount.holder.id(), mount.dir.path().display());
@@ -97,7 +97,7 @@ pub(crate) fn cut_power_of<'a>(mounts: impl IntoIterator<Item = &'a Mount>) {
 
 /// A file system on which all writes wait until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Frozen(Child);
+pub struct Frozen(Child);
 
 impl Drop for Frozen {
     fn drop(&mut self) {
@@ -116,12 +116,12 @@ impl Drop for Mount {
 }
 
 /// Converts a path into a command-line argument.
-pub(crate) fn path(path: &Path) -> &str {
+pub fn path(path: &Path) -> &str {
     path.to_str().expect("temporary folders have plain names")
 }
 
 /// Runs a command, which must succeed.
-pub(crate) fn run(command: &[&str]) {
+pub fn run(command: &[&str]) {
     let status = Command::new(command[0]).args(&command[1..]).status().unwrap();
     assert!(status.success(), "{command:?}: {status}");
 }

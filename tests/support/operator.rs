@@ -14,7 +14,7 @@ pub fn operate(service: &Service, words: &[&str]) -> (i32, String) {
 /// Runs `EMNetChain WORDS` against this instance. Returns the exit code, and the standard output
 /// followed by the standard error.
 pub fn run(service: &Service, words: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    let mut command = Command::new(crate::program());
     command.args(words).env_clear();
     command.arg("--http-addr").arg(service.address("HTTP").to_string());
     let output = command.finish();

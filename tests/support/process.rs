@@ -115,6 +115,36 @@ impl Process {
     pub fn expect_exit(&mut self, code: i32) {
         assert_eq!(self.wait().code(), Some(code));
     }
+
+    /// Expects this exit code, and output with all the texts and without control characters.
+    #[track_caller]
+    pub fn exits(mut self, code: i32, texts: &[&str]) {
+        self.expect_exit(code);
+        let output = self.output();
+        assert!(texts.iter().all(|text| output.contains(text)), "{texts:?}");
+        assert!(!output.contains(|c: char| c.is_control() && c != '\n'), "{output:?}");
+    }
+
+    /// Starts a node by a command for the program, and waits until it has joined.
+    pub fn node(mut program: Command, url: &str, name: &str) -> Self {
+        let node = Self::spawn(program.args(["node", url, "--json", "--name", name]));
+        node.expect("\"trouble\":null");
+        node
+    }
+
+    pub fn wait_for_link(&self, neighbour: &str) {
+        self.expect(&format!("\"name\":\"{neighbour}\""));
+    }
+
+    pub fn wait_for_relayed_link(&self) {
+        self.expect("\"path\":\"relayed\"");
+    }
+
+    /// Sends SIGTERM, and expects a clean exit.
+    pub fn stop(mut self) {
+        self.terminate();
+        self.expect_exit(0);
+    }
 }
 
 impl Drop for Process {

@@ -7,7 +7,7 @@ use std::{
 };
 
 /// The directory with the one-file client and the examples from its documentation.
-pub const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/clients");
+pub const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/clients");
 
 /// Returns a command for the Python interpreter, with the one-file client on its path.
 pub fn python() -> Command {
@@ -55,7 +55,7 @@ pub fn run_build_command(build: &mut Command) -> String {
 /// Runs a `unittest` program, and fails unless all of its tests have run and passed.
 #[track_caller]
 pub fn assert_unittest_passes(command: &mut Command) {
-    assert_unittest_passes_with(Path::new(env!("CARGO_BIN_EXE_EMNetChain")), command);
+    assert_unittest_passes_with(&crate::program(), command);
 }
 
 /// As [`assert_unittest_passes`], with another build of the service.

@@ -11,7 +11,7 @@ use std::{
 use super::{PATIENCE, Service};
 
 /// How a workload's clients find the service.
-pub(crate) trait Door: std::fmt::Debug + Sync {
+pub trait Door: std::fmt::Debug + Sync {
     /// Waits until an instance is available, and returns its addresses.
     fn find(&self) -> Place;
 
@@ -45,23 +45,23 @@ pub(crate) trait Door: std::fmt::Debug + Sync {
 
 /// The addresses of one process of the service, which may have exited since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub struct Place {
     /// Distinguishes this process from earlier and later processes of the service.
-    pub(crate) life: u32,
+    pub life: u32,
     /// Where CONNECT is answered.
-    pub(crate) chain: SocketAddr,
+    pub chain: SocketAddr,
     /// Where RECONNECT is answered.
-    pub(crate) repair: SocketAddr,
+    pub repair: SocketAddr,
 }
 
 /// The service went away before it answered.
 #[derive(Debug)]
-pub(crate) struct Lost;
+pub struct Lost;
 
 /// The [`Door`] for a single instance. It must answer unless the test has declared it down, or has
 /// allowed it to fail.
 #[derive(Debug, Default)]
-pub(crate) struct Site {
+pub struct Site {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -76,14 +76,14 @@ struct State {
 
 impl Site {
     /// Creates a site for a running service.
-    pub(crate) fn of(service: &Service) -> Self {
+    pub fn of(service: &Service) -> Self {
         let site = Self::default();
         site.mark_up(service);
         site
     }
 
     /// Records that the service has started, perhaps at new addresses.
-    pub(crate) fn mark_up(&self, service: &Service) {
+    pub fn mark_up(&self, service: &Service) {
         let mut state = self.state();
         let life = state.life + 1;
         let place = Place { life, chain: service.chain(), repair: service.repair() };
@@ -92,12 +92,12 @@ impl Site {
     }
 
     /// Allows the service to exit by itself, until its next start.
-    pub(crate) fn may_fail(&self) {
+    pub fn may_fail(&self) {
         self.state().may_fail = true;
     }
 
     /// Records that the service is about to be stopped. Clients wait for its next start.
-    pub(crate) fn mark_down(&self) {
+    pub fn mark_down(&self) {
         self.state().place = None;
     }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// A delay that is longer than any test.
-pub(crate) const FOR_EVER: Duration = Duration::from_secs(3600);
+pub const FOR_EVER: Duration = Duration::from_secs(3600);
 
 /// The C source of the preloaded library that delays `fsync` and `fdatasync`. The environment
 /// variable `SYNCS_TAKE` names a control file, which has the delay in milliseconds, and a text that
@@ -57,7 +57,7 @@ int fdatasync(int file) { take_time(file); return syscall(SYS_fdatasync, file); 
 "#;
 
 /// Compiles the library in a directory, and returns its path.
-pub(crate) fn make_library(dir: &Path) -> PathBuf {
+pub fn make_library(dir: &Path) -> PathBuf {
     let (source, library) = (dir.join("slow.c"), dir.join("slow.so"));
     fs::write(&source, LIBRARY).unwrap();
     let mut compiler = Command::new("cc");
@@ -68,7 +68,7 @@ pub(crate) fn make_library(dir: &Path) -> PathBuf {
 
 /// Controls the sync latency of one instance.
 #[derive(Debug)]
-pub(crate) struct Syncs {
+pub struct Syncs {
     library: PathBuf,
     /// The directory of the file that sets the delay.
     dir: PathBuf,
@@ -76,24 +76,24 @@ pub(crate) struct Syncs {
 
 impl Syncs {
     /// Starts without a delay. The control file will be in `dir`, which must exist.
-    pub(crate) fn new(library: &Path, dir: &Path) -> Self {
+    pub fn new(library: &Path, dir: &Path) -> Self {
         Self { library: library.to_owned(), dir: dir.to_owned() }
     }
 
     /// Returns the wrapper command through which the instance must be started.
-    pub(crate) fn wrapper(&self) -> Vec<String> {
+    pub fn wrapper(&self) -> Vec<String> {
         let (library, takes) = (self.library.display(), self.dir.join("takes"));
         let set = [format!("LD_PRELOAD={library}"), format!("SYNCS_TAKE={}", takes.display())];
         ["env".to_owned()].into_iter().chain(set).collect()
     }
 
     /// Makes every sync take this long, including the syncs that are already waiting.
-    pub(crate) fn take(&self, time: Duration) {
+    pub fn take(&self, time: Duration) {
         self.take_of("/", time);
     }
 
     /// As [`Self::take`], but only for files whose path contains `file`. Other files get no delay.
-    pub(crate) fn take_of(&self, file: &str, time: Duration) {
+    pub fn take_of(&self, file: &str, time: Duration) {
         let draft = self.dir.join("draft");
         fs::write(&draft, format!("{} {file}", time.as_millis())).unwrap();
         fs::rename(draft, self.dir.join("takes")).unwrap();

@@ -17,7 +17,7 @@ use super::{Client, Service, eventually, reconnect, repaired};
 
 /// The times at which pairs were answered.
 #[derive(Debug, Default)]
-pub(crate) struct Told {
+pub struct Told {
     times: Mutex<Vec<Instant>>,
     over: AtomicBool,
 }
@@ -33,7 +33,7 @@ impl Drop for Over<'_> {
 
 impl Told {
     /// Waits until 20 more pairs have been answered.
-    pub(crate) fn more(&self) {
+    pub fn more(&self) {
         let goal = self.count() + 20;
         eventually("strangers are told", || (self.count() >= goal).then_some(()));
     }
@@ -61,7 +61,7 @@ impl Told {
 
 /// Runs the load at two instances before, during and after `during`. Returns the longest interval
 /// between the answers of two consecutive pairs.
-pub(crate) fn longest_wait_while(at: [&Service; 2], during: impl FnOnce(&Told)) -> Duration {
+pub fn longest_wait_while(at: [&Service; 2], during: impl FnOnce(&Told)) -> Duration {
     let told = Told::default();
     thread::scope(|scope| {
         let _over = Over(&told);

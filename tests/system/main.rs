@@ -4,9 +4,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod observability;
 mod page;
 mod recipes;
+
+use emnetchain_test_support as support;

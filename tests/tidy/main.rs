@@ -68,7 +68,7 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
 /// so there is no circle.
-const LAYERS: [(&str, &str); 17] = [
+const LAYERS: [(&str, &str); 16] = [
     ("platform", ""),
     ("base", ""),
     ("telemetry", "base platform"),
@@ -85,8 +85,6 @@ const LAYERS: [(&str, &str); 17] = [
     ("instance", "base cluster config net ops platform registry relay server storage telemetry"),
     ("cli", "base client cluster config ops platform storage telemetry"),
     ("main", "base cli config emnetchain instance platform telemetry"),
-    // The fuzzer is used by the tests of every layer.
-    ("fuzz", "base"),
 ];
 
 #[test]
@@ -114,9 +112,8 @@ fn each_layer_knows_only_those_below_it() {
     let mut faults = Vec::new();
     for (layer, used) in &folders[""] {
         let known = LAYERS.iter().find(|(name, _)| name == layer).map_or("", |(_, known)| *known);
-        let wrong = used.iter().filter(|used| {
-            *used != "fuzz" && !known.split_whitespace().any(|known| known == *used)
-        });
+        let wrong =
+            used.iter().filter(|used| !known.split_whitespace().any(|known| known == *used));
         faults.extend(wrong.map(|used| format!("{layer} must not know {used}")));
     }
     assert!(faults.is_empty(), "{faults:#?}");

@@ -4,9 +4,6 @@
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
 mod driver;
-#[path = "../../../src/fuzz/memory.rs"]
-#[allow(dead_code, reason = "the fuzz targets use the rest")]
-mod memory;
 #[path = "../../support/protocol.rs"]
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod protocol;
@@ -14,8 +11,6 @@ mod protocol;
 #[allow(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
 mod server;
-#[path = "../../../tests/support/mod.rs"]
-mod support;
 
 use std::{
     path::PathBuf,
@@ -26,6 +21,8 @@ use std::{
 use clap::{Parser, ValueEnum};
 use driver::{Driver, Payload};
 use emnetchain::{ids::Age, registry::Totals};
+use emnetchain_fuzz::memory;
+use emnetchain_test_support as support;
 use report::{Table, whole};
 use support::cpu_time;
 
@@ -73,6 +70,9 @@ enum Job {
     /// The rooms of `pairs` at a real instance.
     Server,
 }
+
+#[global_allocator]
+static ALLOCATOR: memory::CountingAllocator = memory::CountingAllocator;
 
 fn main() -> ExitCode {
     let options = Options::parse();

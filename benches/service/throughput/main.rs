@@ -11,9 +11,6 @@
 
 mod fill;
 mod hold;
-#[allow(dead_code, unreachable_pub, clippy::unwrap_used, reason = "it is written for tests")]
-#[path = "../../../tests/support/identity.rs"]
-mod identity;
 mod large;
 mod ledger;
 mod load;
@@ -33,6 +30,7 @@ mod tokens;
 use std::{io, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Parser, ValueEnum};
+use emnetchain_test_support::identity;
 use fill::fill;
 use hold::{Held, hold, sessions};
 use large::{CASES, large};

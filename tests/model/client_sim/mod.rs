@@ -20,7 +20,7 @@ use emnetchain::{
     registry::{Command, Effect, Message, Proposal, Record, Registry, Rules, Then},
 };
 
-use crate::{chance::TestRng, model::Model};
+use crate::{TestRng, model::Model};
 use scenarios::{Behaviour, HEAD, Side, SimClient, TAIL, generate_clients};
 
 /// The service under test: the registry, or the model with a planted bug.

@@ -2,7 +2,7 @@
 
 use emnetchain::ids::Endpoint;
 
-use crate::chance::TestRng;
+use emnetchain_fuzz::TestRng;
 
 pub(super) const TAIL: usize = 0;
 pub(super) const HEAD: usize = 1;

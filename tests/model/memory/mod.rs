@@ -3,11 +3,13 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[path = "../../../src/fuzz/memory.rs"]
-#[allow(dead_code, reason = "the fuzz targets use the rest")]
-mod allocator;
 #[path = "../../../benches/service/rooms/driver.rs"]
 #[allow(dead_code, reason = "the benchmark uses the rest")]
 mod driver;
 mod heap;
 mod sizing;
+
+use emnetchain_fuzz::memory as allocator;
+
+#[global_allocator]
+static ALLOCATOR: allocator::CountingAllocator = allocator::CountingAllocator;

@@ -1,10 +1,6 @@
 //! The simulator's random scripts, played by a page and Python nodes behind NATs on three
 //! instances, and judged by the simulator's oracle. A seed fixes the script, but not the timing.
 
-#[path = "../../support/guarantees/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "only the simulator parses and shrinks scripts")]
-mod guarantees;
-
 use std::{
     collections::BTreeMap,
     thread,
@@ -12,6 +8,7 @@ use std::{
 };
 
 use emnetchain::clock;
+use emnetchain_fuzz::guarantees;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

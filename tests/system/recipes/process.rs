@@ -1,4 +1,4 @@
-//! Commands, background processes and nodes.
+//! Runs commands.
 
 use std::{env, path::Path, process::Command};
 
@@ -27,27 +27,4 @@ pub(crate) fn shell(dir: &Path, line: &str) -> String {
 pub(crate) fn get(url: &str) -> Option<String> {
     let output = Command::new("curl").args(["-sf", "--noproxy", "*", "-m", "10", url]).finish();
     output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
-}
-
-impl Process {
-    /// Starts a node by a command for the program, and waits until it has joined.
-    pub(crate) fn node(mut program: Command, url: &str, name: &str) -> Self {
-        let node = Self::spawn(program.args(["node", url, "--json", "--name", name]));
-        node.expect("\"trouble\":null");
-        node
-    }
-
-    pub(crate) fn wait_for_link(&self, neighbour: &str) {
-        self.expect(&format!("\"name\":\"{neighbour}\""));
-    }
-
-    pub(crate) fn wait_for_relayed_link(&self) {
-        self.expect("\"path\":\"relayed\"");
-    }
-
-    /// Sends SIGTERM, and expects a clean exit.
-    pub(crate) fn stop(mut self) {
-        self.terminate();
-        self.expect_exit(0);
-    }
 }

@@ -12,8 +12,8 @@ use crate::{
         Member, chain, eventually,
         net::{Access, SERVICE_NAME},
         operator::read_status,
-        wrong::make_registry_wrong,
     },
+    wrong::make_registry_wrong,
 };
 
 impl Hosted {

@@ -10,8 +10,6 @@
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
 mod backlog;
-#[path = "../../../../../tests/support/guarantees/mod.rs"]
-pub(crate) mod guarantees;
 pub(super) mod internet;
 mod program;
 mod scripted;
@@ -32,6 +30,7 @@ use self::{
 };
 use super::instance::Instance;
 use crate::fuzz::TestRng;
+pub(crate) use emnetchain_fuzz::guarantees;
 
 /// Returns the first violation of each kind, and counts the excuses if asked to.
 fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violation> {

@@ -16,7 +16,7 @@ use super::{Millis, SECOND, seconds};
 
 /// The options of all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Mode {
+pub enum Mode {
     #[default]
     Default,
     Strict,
@@ -24,9 +24,9 @@ pub(crate) enum Mode {
 }
 
 impl Mode {
-    pub(crate) const ALL: [Self; 3] = [Self::Default, Self::Strict, Self::ChainOnly];
+    pub const ALL: [Self; 3] = [Self::Default, Self::Strict, Self::ChainOnly];
 
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
             Self::Strict => "strict",
@@ -37,7 +37,7 @@ impl Mode {
 
 /// Something that lasts for a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
+pub enum Fault {
     /// The process is stopped. Its clock runs on, and its sockets fill.
     Pause,
     /// The machine sleeps. Its monotonic clock stands still, and nothing arrives.
@@ -62,7 +62,7 @@ impl Fault {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
+pub enum Act {
     /// Starts a process, with the secret of the member's earlier ones.
     Start,
     /// Sets the round trip to the service, in seconds.
@@ -86,23 +86,23 @@ pub(crate) enum Act {
 }
 
 /// Stands for the member in a step that concerns the service.
-pub(crate) const SERVICE: char = '*';
+pub const SERVICE: char = '*';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
-    pub(crate) at: Millis,
+pub struct Step {
+    pub at: Millis,
     /// A member is a letter, and has a machine of its own.
-    pub(crate) member: char,
-    pub(crate) act: Act,
+    pub member: char,
+    pub act: Act,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Script {
-    pub(crate) mode: Mode,
+pub struct Script {
+    pub mode: Mode,
     /// Determines the random numbers of the nodes and the network.
-    pub(crate) seed: u64,
+    pub seed: u64,
     /// In the order of time.
-    pub(crate) steps: Vec<Step>,
+    pub steps: Vec<Step>,
 }
 
 fn parse_time(text: &str) -> Option<Millis> {
@@ -141,7 +141,7 @@ impl Act {
 }
 
 impl Script {
-    pub(crate) fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let mut script = Self::default();
         for line in text.split(['\n', ';']) {
             let words: Vec<_> = line.split_whitespace().collect();

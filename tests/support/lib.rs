@@ -3,7 +3,8 @@
 //! directories, every wait has a timeout, and every process is killed by the handle that started
 //! it.
 
-#![allow(dead_code, unreachable_pub, reason = "each test program uses its own part")]
+#![cfg(unix)]
+#![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
 #![allow(
     clippy::unwrap_used,
     clippy::print_stderr,
@@ -11,7 +12,6 @@
 )]
 
 pub mod backend;
-mod chance;
 pub mod cluster;
 pub mod crowd;
 pub mod dashboards;
@@ -32,11 +32,8 @@ pub mod python;
 pub mod site;
 pub mod slow;
 pub mod strangers;
-pub mod wrong;
 
-#[allow(unused_imports, reason = "not every test program needs random numbers")]
-pub use chance::TestRng;
-#[allow(unused_imports, reason = "not every test program runs others to their end")]
+pub use emnetchain_fuzz::TestRng;
 pub use finish::{Finish, output_of};
 
 use std::{
@@ -63,6 +60,20 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long to listen before concluding that nothing was sent.
 pub const SILENCE: Duration = Duration::from_millis(300);
+
+fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
+}
+
+/// Returns the folder of this build, such as `target/debug`. Tests run from its `deps`.
+fn profile_folder() -> PathBuf {
+    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
+}
+
+/// Returns the program under test. Cargo compiles its path only into the targets of its package.
+fn program() -> PathBuf {
+    profile_folder().join("EMNetChain")
+}
 
 /// Returns whether `EMNETCHAIN_SOAK=1` asks for the long form of a test. That form expects an idle
 /// machine, and also checks timings.
@@ -401,7 +412,7 @@ fn command_at(
     data_dir: &Path,
     arguments: &[String],
 ) -> Command {
-    let program = env!("CARGO_BIN_EXE_EMNetChain");
+    let program = program();
     let mut command = match wrapper.split_first() {
         Some((first, rest)) => {
             let mut command = Command::new(first);
@@ -713,6 +724,6 @@ fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
 pub fn build_example(name: &str) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
-    python::run_build_command(cargo.current_dir(env!("CARGO_MANIFEST_DIR")));
-    Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("debug/examples").join(name)
+    python::run_build_command(cargo.current_dir(repository()));
+    profile_folder().with_file_name("debug/examples").join(name)
 }

@@ -1,17 +1,20 @@
-//! A seeded mutation fuzzer. Its targets live beside the parsers: `cargo test --lib fuzz`.
+//! Tools for randomised tests: a seeded generator, a mutation fuzzer, and random histories with
+//! their oracle. This crate does not depend on the product, so every crate's unit tests can use it.
+//!
+//! The fuzzer's targets live beside the parsers: `cargo test --lib fuzz`.
 //!
 //! A target has a corpus of valid inputs and a dictionary. Each case mutates one input (bit flips,
 //! truncation, splices, repeats, lengths, dictionary words), and the target must neither panic nor
 //! exceed its memory bound. A failure prints the input, the case's seed and the command that
 //! repeats it. `EMNETCHAIN_FUZZ_CASES` sets the number of cases; the default takes a few seconds.
 
-#![allow(dead_code, reason = "the words of chance are shared with other tests")]
+#![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stderr, reason = "a seed must be told before its test fails")]
 
-#[allow(unreachable_pub, reason = "test programs share this file")]
-#[path = "../../tests/support/chance.rs"]
-pub(crate) mod chance;
-mod memory;
+pub mod guarantees;
+pub mod memory;
+mod rng;
 
 use std::{
     fs,
@@ -20,13 +23,15 @@ use std::{
     task::{Context, Poll},
 };
 
-pub(crate) use chance::TestRng;
+pub use rng::TestRng;
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::base::clock;
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: memory::CountingAllocator = memory::CountingAllocator;
 
 /// One reader of hostile bytes.
-pub(crate) struct Target {
+pub struct Target {
     name: &'static str,
     corpus: Vec<Vec<u8>>,
     words: Vec<Vec<u8>>,
@@ -39,8 +44,8 @@ pub(crate) struct Target {
 impl Target {
     /// Makes a target with the files of `tests/fuzz/corpus/NAME`. Each line of a file `words` there
     /// is a word.
-    pub(crate) fn new(name: &'static str, memory_max: usize) -> Self {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz/corpus").join(name);
+    pub fn new(name: &'static str, memory_max: usize) -> Self {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
         let (mut corpus, mut words) = (Vec::new(), Vec::new());
         let mut paths: Vec<_> = fs::read_dir(folder)
             .map(|files| files.map(|file| file.unwrap().path()).collect())
@@ -58,25 +63,27 @@ impl Target {
     }
 
     /// Adds valid inputs.
-    pub(crate) fn with(mut self, inputs: impl IntoIterator<Item = Vec<u8>>) -> Self {
+    pub fn with(mut self, inputs: impl IntoIterator<Item = Vec<u8>>) -> Self {
         self.corpus.extend(inputs);
         self
     }
 
     /// Sets how long an input may become.
-    pub(crate) fn inputs_below(mut self, input_max: usize) -> Self {
+    pub fn inputs_below(mut self, input_max: usize) -> Self {
         self.input_max = input_max;
         self
     }
 
     /// Runs the cases, `cases` of them by default. `one` says whether the input was taken as valid.
-    pub(crate) fn run(&self, cases: u64, mut one: impl FnMut(&[u8], &mut TestRng) -> bool) {
+    pub fn run(&self, cases: u64, mut one: impl FnMut(&[u8], &mut TestRng) -> bool) {
         let cases = match std::env::var("EMNETCHAIN_FUZZ_CASES") {
             Ok(text) => text.parse().expect("a number"),
             Err(_) => cases,
         };
         let seed = TestRng::given_seed().unwrap_or_else(TestRng::any_seed);
-        let begun = clock::now();
+        memory::assert_is_counting();
+        #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
+        let begun = std::time::Instant::now();
         let (mut taken, mut memory) = (0_u64, 0);
         for number in 0..cases {
             let seed = seed.wrapping_add(number);
@@ -87,7 +94,7 @@ impl Target {
             taken += u64::from(valid);
             memory = memory.max(peak);
         }
-        let seconds = clock::now().duration_since(begun).as_secs_f64();
+        let seconds = begun.elapsed().as_secs_f64();
         eprintln!(
             "fuzz {}: {cases} inputs from EMNETCHAIN_TEST_SEED={seed} in {seconds:.1} s, {taken} \
              taken, at most {memory} bytes of memory",
@@ -117,7 +124,7 @@ impl Target {
     }
 
     /// Changes an input at one place.
-    pub(crate) fn change(&self, input: &mut Vec<u8>, chance: &mut TestRng) {
+    pub fn change(&self, input: &mut Vec<u8>, chance: &mut TestRng) {
         let at = chance.below(input.len() + 1);
         let reach = 1 << chance.below(12);
         let end = at + chance.below(1 + reach.min(input.len() - at));
@@ -191,7 +198,7 @@ impl Drop for Case {
 }
 
 /// Cuts bytes at a few places of chance.
-pub(crate) fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]> {
+pub fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]> {
     let (mut rest, mut pieces) = (bytes, Vec::new());
     let most = 1 + bytes.len() / (1 + chance.below(8));
     while !rest.is_empty() && pieces.len() < 100 {
@@ -205,11 +212,11 @@ pub(crate) fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]>
 
 /// A connection that brings these pieces, one a read, and then ends. It is always ready.
 #[derive(Debug)]
-pub(crate) struct Arriving<'a>(std::vec::IntoIter<&'a [u8]>, &'a [u8]);
+pub struct Arriving<'a>(std::vec::IntoIter<&'a [u8]>, &'a [u8]);
 
 impl<'a> Arriving<'a> {
     /// Makes one.
-    pub(crate) fn new(bytes: &'a [u8], chance: &mut TestRng) -> Self {
+    pub fn new(bytes: &'a [u8], chance: &mut TestRng) -> Self {
         Self(pieces(bytes, chance).into_iter(), &[])
     }
 }

@@ -20,7 +20,7 @@ use emnetchain::storage::Disk;
 use tokio::sync::Notify;
 
 use self::{image::Images, state::Sim};
-pub(crate) use super::chance::TestRng;
+pub(crate) use emnetchain_fuzz::TestRng;
 
 /// The faults to inject. Operations that modify the disk are numbered from 1.
 #[derive(Clone, Copy, Debug, Default)]

@@ -12,13 +12,13 @@ use std::{
 macro_rules! excuses {
     ($($name:ident: $sentence:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub(crate) enum Excuse {
+        pub enum Excuse {
             $(#[doc = $sentence] $name,)*
         }
 
         impl Excuse {
             /// Every excuse, with its sentence of the guide.
-            pub(crate) const ALL: &[(Self, &str)] = &[$((Self::$name, $sentence),)*];
+            pub const ALL: &[(Self, &str)] = &[$((Self::$name, $sentence),)*];
         }
     };
 }
@@ -87,13 +87,13 @@ excuses! {
 
 /// In how many histories of a run each excuse was used.
 #[derive(Default)]
-pub(crate) struct ExcuseCounts {
+pub struct ExcuseCounts {
     histories: usize,
     counts: BTreeMap<Excuse, usize>,
 }
 
 impl ExcuseCounts {
-    pub(crate) fn add_history(&mut self, used: BTreeSet<Excuse>) {
+    pub fn add_history(&mut self, used: BTreeSet<Excuse>) {
         self.histories += 1;
         for excuse in used {
             *self.counts.entry(excuse).or_default() += 1;

@@ -46,7 +46,7 @@ struct Author {
 
 impl Script {
     /// Returns a history of two to eight members at a time.
-    pub(crate) fn random(seed: u64) -> Self {
+    pub fn random(seed: u64) -> Self {
         let mut chance = TestRng::from_seed(seed);
         let size = chance.pick(&[2, 2, 2, 3, 3, 3, 3, 4, 4, 5, 5, 6, 7, 8]);
         let incidents = Vec::from_iter((0..5).map(|_| chance.pick(&INCIDENTS)));

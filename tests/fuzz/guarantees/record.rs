@@ -10,19 +10,19 @@ use super::{
 };
 
 /// A message: the index of its sender's process, and its index among that one's messages.
-pub(crate) type MessageId = (usize, usize);
+pub type MessageId = (usize, usize);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sent {
-    pub(crate) at: Millis,
+pub struct Sent {
+    pub at: Millis,
     /// The addressee's id.
-    pub(crate) to: Option<u64>,
-    pub(crate) bytes: usize,
+    pub to: Option<u64>,
+    pub bytes: usize,
 }
 
 /// An event that a program has read. Members are given by their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub enum Seen {
     /// `is_verified` if it has its sender's key.
     Message {
         id: MessageId,
@@ -41,7 +41,7 @@ pub(crate) enum Seen {
 
 /// The result of a flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Flushed,
     Lost,
     NotReceived { is_expected: bool },
@@ -51,40 +51,40 @@ pub(crate) enum Outcome {
 
 /// A call of `flush`, `leave` or `detach`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
-    pub(crate) act: Act,
-    pub(crate) at: Millis,
+pub struct Call {
+    pub act: Act,
+    pub at: Millis,
     /// How many messages the process had sent.
-    pub(crate) sent: usize,
-    pub(crate) result: Option<(Millis, Outcome)>,
+    pub sent: usize,
+    pub result: Option<(Millis, Outcome)>,
 }
 
 /// One run of a member's program.
 #[derive(Clone, Debug)]
-pub(crate) struct Life {
-    pub(crate) member: char,
-    pub(crate) name: String,
-    pub(crate) id: Option<u64>,
+pub struct Life {
+    pub member: char,
+    pub name: String,
+    pub id: Option<u64>,
     /// The node has started at some time in this period.
-    pub(crate) start: Span,
-    pub(crate) joined_at: Millis,
+    pub start: Span,
+    pub joined_at: Millis,
     /// From the call that ends it until its exit, and how it has exited.
-    pub(crate) end: Span,
-    pub(crate) exit: Option<Act>,
-    pub(crate) sent: Vec<Sent>,
-    pub(crate) seen: Vec<(Millis, Seen)>,
-    pub(crate) calls: Vec<Call>,
+    pub end: Span,
+    pub exit: Option<Act>,
+    pub sent: Vec<Sent>,
+    pub seen: Vec<(Millis, Seen)>,
+    pub calls: Vec<Call>,
 }
 
 impl Life {
-    pub(crate) fn begin_call(&mut self, act: Act, at: Millis) {
+    pub fn begin_call(&mut self, act: Act, at: Millis) {
         self.calls.push(Call { act, at, sent: self.sent.len(), result: None });
         if act != Act::Flush {
             self.end.start = at;
         }
     }
 
-    pub(crate) fn end_call(&mut self, outcome: Outcome, at: Millis) {
+    pub fn end_call(&mut self, outcome: Outcome, at: Millis) {
         let call = self.calls.last_mut().expect("a call has begun");
         call.result = Some((at, outcome));
         if call.act != Act::Flush {
@@ -92,11 +92,11 @@ impl Life {
         }
     }
 
-    pub(crate) fn kill(&mut self, at: Millis) {
+    pub fn kill(&mut self, at: Millis) {
         (self.end, self.exit) = (self.end.start.min(at)..at, Some(Act::Kill));
     }
 
-    pub(crate) fn is_calling(&self) -> bool {
+    pub fn is_calling(&self) -> bool {
         self.exit.is_none() && self.calls.last().is_some_and(|call| call.result.is_none())
     }
 
@@ -107,7 +107,7 @@ impl Life {
     }
 
     /// Returns when it has first read each message.
-    pub(crate) fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
+    pub fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
         let arrival = |(at, seen): &(Millis, Seen)| {
             if let Seen::Message { id, .. } = seen { Some((*id, *at)) } else { None }
         };
@@ -118,24 +118,24 @@ impl Life {
 /// All that the oracle knows. Nothing here may come from the inner state of a node or the service,
 /// or from their traffic: a bug could then produce its own excuse.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Record {
-    pub(crate) mode: Mode,
-    pub(crate) lives: Vec<Life>,
-    pub(crate) faults: Vec<(char, Fault, Span)>,
+pub struct Record {
+    pub mode: Mode,
+    pub lives: Vec<Life>,
+    pub faults: Vec<(char, Fault, Span)>,
     /// The slowest uplink that the script has set, in kbit/s.
-    pub(crate) slow_uplink: Option<u64>,
+    pub slow_uplink: Option<u64>,
     /// The highest packet loss that the script has set, in per cent.
-    pub(crate) loss: u64,
+    pub loss: u64,
     /// The longest round trip, if a line is slower than the usual 40 ms.
-    pub(crate) slow_trip: Millis,
+    pub slow_trip: Millis,
     /// How late something may have been recorded.
-    pub(crate) lag: Millis,
-    pub(crate) now: Millis,
+    pub lag: Millis,
+    pub now: Millis,
 }
 
 impl Record {
     /// Adds a process, and returns its index.
-    pub(crate) fn start(&mut self, member: char) -> usize {
+    pub fn start(&mut self, member: char) -> usize {
         let earlier = self.lives.iter().filter(|life| life.member == member).count();
         self.lives.push(Life {
             member,
@@ -153,17 +153,17 @@ impl Record {
     }
 
     /// Returns the process of a member, if it has one.
-    pub(crate) fn running(&self, member: char) -> Option<usize> {
+    pub fn running(&self, member: char) -> Option<usize> {
         self.lives.iter().position(|life| life.member == member && life.exit.is_none())
     }
 
     /// Returns the latest id of a member.
-    pub(crate) fn id_of(&self, member: char) -> Option<u64> {
+    pub fn id_of(&self, member: char) -> Option<u64> {
         self.lives.iter().rev().filter(|life| life.member == member).find_map(|life| life.id)
     }
 
     /// Returns when a member's faults of these kinds end, if it has one now.
-    pub(crate) fn suffers(&self, member: char, kinds: &[Fault]) -> Option<Millis> {
+    pub fn suffers(&self, member: char, kinds: &[Fault]) -> Option<Millis> {
         let current = self.faults.iter().filter(|(victim, fault, span)| {
             *victim == member && self.now < span.end && kinds.contains(fault)
         });
@@ -171,13 +171,13 @@ impl Record {
     }
 
     /// Returns the text of a message, which begins with its id.
-    pub(crate) fn payload((sender, number): MessageId, bytes: usize) -> String {
+    pub fn payload((sender, number): MessageId, bytes: usize) -> String {
         let id = format!("{sender} {number} ");
         id.repeat(bytes.div_ceil(id.len()).max(1))
     }
 
     /// Returns the message that has exactly this text.
-    pub(crate) fn identify(&self, payload: &[u8]) -> Option<MessageId> {
+    pub fn identify(&self, payload: &[u8]) -> Option<MessageId> {
         let mut words = str::from_utf8(payload).ok()?.split(' ');
         let id: MessageId = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         let sent = self.lives.get(id.0)?.sent.get(id.1)?;

@@ -60,7 +60,7 @@ const LINK_TRIPS: u64 = 12;
 
 /// A way to break the guarantees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Breach {
+pub enum Breach {
     /// A node has panicked, or was refused.
     Ended,
     /// A message is altered, misattributed or for another member.
@@ -90,9 +90,9 @@ pub(crate) enum Breach {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Violation {
-    pub(crate) breach: Breach,
-    pub(crate) text: String,
+pub struct Violation {
+    pub breach: Breach,
+    pub text: String,
 }
 
 impl fmt::Display for Violation {
@@ -123,7 +123,7 @@ fn hold_downs_after_two_faults(record: &Record) -> impl Iterator<Item = Span> {
 }
 
 /// Processes are given by their indices in the record.
-pub(crate) struct Oracle<'a> {
+pub struct Oracle<'a> {
     pub(super) record: &'a Record,
     pub(super) lives: &'a [Life],
     arrivals: Vec<BTreeMap<MessageId, Millis>>,
@@ -137,11 +137,11 @@ pub(crate) struct Oracle<'a> {
 }
 
 impl<'a> Oracle<'a> {
-    pub(crate) fn new(record: &'a Record) -> Self {
+    pub fn new(record: &'a Record) -> Self {
         Self::without(record, None)
     }
 
-    pub(crate) fn without(record: &'a Record, withheld: Option<Excuse>) -> Self {
+    pub fn without(record: &'a Record, withheld: Option<Excuse>) -> Self {
         let (mut outages, mut delays) = (Vec::new(), Vec::new());
         for (_, fault, Span { start, end }) in record.faults.iter().cloned() {
             match fault {
@@ -174,7 +174,7 @@ impl<'a> Oracle<'a> {
 
     /// Returns the excuses without which the history would have more violations. If either of two
     /// excuses is enough, neither is needed.
-    pub(crate) fn needed_excuses(&self) -> BTreeSet<Excuse> {
+    pub fn needed_excuses(&self) -> BTreeSet<Excuse> {
         let violations = self.judge().len();
         let is_needed =
             |it: &Excuse| Self::without(self.record, Some(*it)).judge().len() > violations;
@@ -218,7 +218,7 @@ impl<'a> Oracle<'a> {
     }
 
     /// Returns all violations, the gravest first.
-    pub(crate) fn judge(&self) -> Vec<Violation> {
+    pub fn judge(&self) -> Vec<Violation> {
         let mut found = Vec::new();
         for (index, life) in self.lives.iter().enumerate() {
             let mut report = |breach, text: String| {
@@ -233,7 +233,7 @@ impl<'a> Oracle<'a> {
     }
 
     /// Returns whether no fault lasts, no call is open, and no message can still be expected.
-    pub(crate) fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         let is_running = |life: usize| self.lives[life].exit.is_none();
         let awaits = |reader| {
             self.missed_by(reader).any(|id| {

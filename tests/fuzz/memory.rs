@@ -13,10 +13,9 @@ thread_local! {
     static TAKEN: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
-struct Counting;
-
-#[global_allocator]
-static COUNTING: Counting = Counting;
+/// A program that measures its memory declares this as its `#[global_allocator]`.
+#[derive(Debug)]
+pub struct CountingAllocator;
 
 fn note(more: usize, less: usize) {
     // A thread that ends frees memory when its counter is gone.
@@ -28,7 +27,7 @@ fn note(more: usize, less: usize) {
 }
 
 // SAFETY: every call goes to the system's allocator as it is.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         note(layout.size(), 0);
         // SAFETY: the caller keeps the promises of `alloc`.
@@ -54,15 +53,20 @@ unsafe impl GlobalAlloc for Counting {
     }
 }
 
-/// Runs it, and returns with its result how many bytes it had taken at one time.
-pub(super) fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
+/// Fails if the program has another allocator, under which every bound would hold.
+pub(crate) fn assert_is_counting() {
+    let (_, peak) = peak_of(|| std::hint::black_box(Box::new(0_u8)));
+    assert!(peak > 0, "the global allocator must be `CountingAllocator`");
+}
+
+/// Returns the closure's result, and the most bytes that it had allocated at once.
+pub fn peak_of<T>(run: impl FnOnce() -> T) -> (T, usize) {
     TAKEN.set((0, 0));
     let result = run();
     (result, usize::try_from(TAKEN.get().1).unwrap_or(0))
 }
 
-/// Returns the bytes that this thread has allocated and not freed. The benchmark `rooms` and
-/// `tests/model/memory` include this file for it.
-pub(super) fn allocated() -> isize {
+/// Returns the bytes that this thread has allocated and not freed.
+pub fn allocated() -> isize {
     TAKEN.get().0
 }
