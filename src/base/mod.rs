@@ -15,6 +15,8 @@ pub(crate) mod limits;
 #[cfg(feature = "client")]
 pub(crate) mod link_tls;
 #[cfg(feature = "client")]
+pub(crate) mod log;
+#[cfg(feature = "client")]
 pub(crate) mod mutex;
 #[cfg(feature = "client")]
 pub(crate) mod network;

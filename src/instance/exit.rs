@@ -1,13 +1,14 @@
 //! Logs why an instance ends, and chooses its exit code.
 
 use crate::{
+    base::log,
     platform::{console::Exit, remedy},
     storage::fault,
 };
 
 /// Reports a storage fault.
 pub(super) fn on_fault(fault: &fault::Fault) -> Exit {
-    tracing::error!("leaving service: {fault}");
+    log::error!("leaving service: {fault}");
     match fault {
         fault::Fault::Disk(_) => Exit::Disk,
         fault::Fault::Data(_) => Exit::Data,
@@ -16,7 +17,7 @@ pub(super) fn on_fault(fault: &fault::Fault) -> Exit {
 
 /// Reports a configuration that the instance cannot start with.
 pub(super) fn on_usage_error(error: &(dyn std::error::Error + 'static)) -> Exit {
-    tracing::error!("{}", with_remedy(error));
+    log::error!("{}", with_remedy(error));
     Exit::Usage
 }
 
@@ -25,7 +26,7 @@ pub(super) fn on_start_failure(faults: &fault::FaultWatch, error: &dyn std::erro
     match faults.current() {
         Some(fault) => on_fault(&fault),
         None => {
-            tracing::error!("{}", error_chain(error));
+            log::error!("{}", error_chain(error));
             Exit::Internal
         }
     }

@@ -11,7 +11,7 @@ use tokio::{net::TcpListener, time::sleep};
 
 use super::exit::error_chain;
 use crate::{
-    base::clock,
+    base::{clock, log},
     config::{Automatic, ChainsOpen, Config},
     net::{
         directory::{STUN_PORT, covers},
@@ -90,11 +90,11 @@ pub(super) async fn bind(
         };
         let BindFailure { flag, why, .. } = &failure;
         if !failure.is_transient() || clock::now() >= deadline {
-            tracing::error!("{flag}: {why}; {}", failure.remedy());
+            log::error!("{flag}: {why}; {}", failure.remedy());
             return Err(failure.exit());
         }
         if !has_warned {
-            tracing::warn!("{flag}: {why}; waiting for it, {} s at most", BIND_TIMEOUT.as_secs());
+            log::warn!("{flag}: {why}; waiting for it, {} s at most", BIND_TIMEOUT.as_secs());
             has_warned = true;
         }
         sleep(RETRY_DELAY).await;
@@ -128,7 +128,7 @@ fn bind_now(
         let bound = servers.bind_default_reflector(wanted);
         // The operator did not ask for it, so it must not prevent a start.
         let effect = "nodes behind a NAT are relayed over TCP, and older ones cannot join";
-        bound.inspect_err(|error| tracing::warn!(%error, "no STUN: {effect}")).ok()
+        bound.inspect_err(|error| log::warn!(%error, "no STUN: {effect}")).ok()
     };
     let default_stun =
         default_reflectors(config, automatic).into_iter().filter_map(bind_stun).collect();
@@ -185,8 +185,8 @@ impl Banner {
     pub(super) fn print(&self, logs: &LogHandle) {
         for address in &self.default_stun {
             match address.port() == STUN_PORT || address.ip().is_loopback() {
-                true => tracing::info!(%address, "STUN server listening"),
-                false => tracing::warn!(
+                true => log::info!(%address, "STUN server listening"),
+                false => log::warn!(
                     %address,
                     "UDP port {STUN_PORT} is taken, so the STUN server listens on a free port; \
                      behind a firewall, choose one with --udp-addr"
@@ -194,7 +194,7 @@ impl Banner {
             }
         }
         for address in &self.chains {
-            tracing::info!("{}", join_hint(*address));
+            log::info!("{}", join_hint(*address));
         }
         for (server, address) in &self.lines {
             logs.say(&format!("{server} Server listening on {address}"));

@@ -28,7 +28,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use self::{listeners::Banner, reload::Reload};
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         Cluster, ClusterError,
         tcp::{NodeName, Security},
@@ -55,12 +55,12 @@ fn run_boxed(config: Config, sources: Sources, logs: LogHandle) -> BoxFuture<'st
 
 async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     if let Err(error) = raise_descriptor_limit() {
-        tracing::warn!(%error, "cannot raise the limit on open files");
+        log::warn!(%error, "cannot raise the limit on open files");
     }
     let mut signals = match Signals::new() {
         Ok(signals) => signals,
         Err(error) => {
-            tracing::error!(%error, "cannot install signal handlers");
+            log::error!(%error, "cannot install signal handlers");
             return Exit::Internal;
         }
     };

@@ -9,7 +9,7 @@ use std::{future::pending, time::Duration};
 
 use tokio::{sync::watch, time::sleep};
 
-use crate::{ops::Readiness, platform::notify::ServiceManager};
+use crate::{base::log, ops::Readiness, platform::notify::ServiceManager};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -43,7 +43,7 @@ pub(super) async fn report(
         let message = message(&readiness.borrow_and_update(), awaits_peers);
         if let Err(error) = manager.send(&message) {
             if !std::mem::replace(&mut has_warned, true) {
-                tracing::warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET");
+                log::warn!(%error, "cannot notify the service manager at NOTIFY_SOCKET");
             }
             sleep(RETRY_DELAY).await;
         } else if readiness.changed().await.is_err() {

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use super::{exit::with_remedy, listeners::server_options};
 use crate::{
+    base::log,
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
     config::{
         Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys, changed_room_keys,
@@ -161,18 +162,18 @@ impl Reload {
         match outcome {
             Ok(Changes { adopted, postponed }) => {
                 if adopted.is_empty() {
-                    tracing::info!("the configuration was reloaded; nothing has changed");
+                    log::info!("the configuration was reloaded; nothing has changed");
                 } else {
                     let changed = adopted.join(" ");
-                    tracing::info!(changed, "the configuration was reloaded");
+                    log::info!(changed, "the configuration was reloaded");
                 }
                 if !postponed.is_empty() {
                     let keys = postponed.join(" ");
-                    tracing::warn!(keys, "these keys have changed too, and need a restart");
+                    log::warn!(keys, "these keys have changed too, and need a restart");
                 }
             }
             Err(why) => {
-                tracing::error!("the configuration was not reloaded: {}", with_remedy(&why))
+                log::error!("the configuration was not reloaded: {}", with_remedy(&why))
             }
         }
         if let Some(Security::Tls(tls)) = security {
@@ -181,12 +182,12 @@ impl Reload {
                     let outcome =
                         if has_changed { "they have changed" } else { "they are the same" };
                     metrics.raft_certificate.set(tls.good_until());
-                    tracing::info!("the certificates were reloaded; {outcome} (raft)");
+                    log::info!("the certificates were reloaded; {outcome} (raft)");
                     tls.log_validity();
                 }
                 Err(error) => {
                     metrics.reload_failed.set(1);
-                    tracing::error!("the certificates were not reloaded: {}", with_remedy(&error));
+                    log::error!("the certificates were not reloaded: {}", with_remedy(&error));
                 }
             }
         }
@@ -250,14 +251,14 @@ impl Reload {
 fn load_rooms(sources: &Sources) -> Result<RoomOptions, KeyFileError> {
     let rooms = sources.rooms().load()?;
     if let Some(flaw) = rooms.keys.flaw() {
-        tracing::warn!("--access-keys-file, {flaw}");
+        log::warn!("--access-keys-file, {flaw}");
     }
     Ok(rooms)
 }
 
 fn log_if_out_of_date(tls: &ClientTls) {
     if let Err(error) = tls.check_dates() {
-        tracing::error!("clients cannot connect with TLS: --client-tls-cert {error}");
+        log::error!("clients cannot connect with TLS: --client-tls-cert {error}");
     }
 }
 

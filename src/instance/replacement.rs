@@ -13,7 +13,7 @@ use tokio::{
 };
 
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         Cluster,
         tcp::{NodeName, RpcServer},
@@ -48,7 +48,7 @@ pub(super) async fn new_id(
         return pending().await;
     }
     let id = assigned.borrow().node;
-    tracing::info!(id = id.0, "the cluster expects a replacement here; restarting under its id");
+    log::info!(id = id.0, "the cluster expects a replacement here; restarting under its id");
     id
 }
 

@@ -6,6 +6,7 @@ use tokio::task::JoinSet;
 
 use super::exit;
 use crate::{
+    base::log,
     cluster::tcp::{NodeName, Security, Tls, check_readable},
     config::Config,
     net::certificates::{CertificateFileError, Reminder},
@@ -38,7 +39,7 @@ pub(super) fn load(
         if !matches!(error, CertificateFileError::Foreign { .. }) {
             return exit::on_usage_error(&error);
         }
-        tracing::error!(
+        log::error!(
             "{error}; if the cluster is new, as after a restore, create its certificates with \
              `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`",
             me.cluster

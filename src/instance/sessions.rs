@@ -5,7 +5,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::{
-    base::ids::{Incarnation, SessionId, Timestamp},
+    base::{
+        ids::{Incarnation, SessionId, Timestamp},
+        log,
+    },
     cluster::{ClientSessions, replication::signals::SignalRouter},
     registry::{LinkSignal, Registry, Rules, Serial},
     server::{Outbox, Phase, RegistryReader, SignalForwarder},
@@ -29,7 +32,7 @@ impl ClientSessions for ServerSessions {
 
     fn open(&self, incarnation: Incarnation) {
         self.outbox.begin(incarnation);
-        tracing::info!(life = incarnation.0, "serving");
+        log::info!(life = incarnation.0, "serving");
         self.phase.send_if_modified(|phase| {
             let is_first = *phase == Phase::Starting;
             if is_first {
@@ -40,7 +43,7 @@ impl ClientSessions for ServerSessions {
     }
 
     fn close(&self, reason: &'static str) {
-        tracing::warn!("{reason}; its clients have to reconnect");
+        log::warn!("{reason}; its clients have to reconnect");
         self.outbox.stop_all();
     }
 

@@ -6,7 +6,7 @@ use tokio::time::{timeout, timeout_at};
 
 use super::{Instance, exit};
 use crate::{
-    base::clock,
+    base::{clock, log},
     platform::console::Exit,
     relay::allocation_count,
     server::{Outbox, Phase},
@@ -29,7 +29,7 @@ const HTTP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 impl Instance {
     /// Drains, then stops in order: new clients, leadership, sessions, commands, and finally Raft.
     pub(super) async fn stop(mut self, within: Duration) -> Exit {
-        tracing::info!("stopping");
+        log::info!("stopping");
         // One deadline covers all steps, because a service manager kills the process after it.
         let deadline = tokio::time::Instant::from_std(clock::now() + within);
         self.metrics.draining.set(1);
@@ -54,20 +54,20 @@ impl Instance {
             }
             self.background.shutdown().await;
             if let Err(error) = self.cluster.shutdown().await {
-                tracing::warn!(%error, "raft did not stop cleanly");
+                log::warn!(%error, "raft did not stop cleanly");
             }
             drop(self.cluster);
             self.image.ended().await;
         };
         if timeout_at(deadline, closing).await.is_err() {
-            tracing::warn!(
+            log::warn!(
                 "not finished within the shutdown deadline; every answer that was sent is on disk"
             );
         }
         match self.faults.current() {
             Some(fault) => exit::on_fault(&fault),
             None => {
-                tracing::info!("stopped");
+                log::info!("stopped");
                 Exit::Clean
             }
         }

@@ -21,7 +21,7 @@ use super::{
     tasks,
 };
 use crate::{
-    base::{ids::InstanceId, limits::PROPOSER_QUEUE_MAX},
+    base::{ids::InstanceId, limits::PROPOSER_QUEUE_MAX, log},
     cluster::{
         Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
         node::bootstrap::Bootstrap,
@@ -49,7 +49,7 @@ impl Instance {
         let automatic = *live.automatic.borrow();
         let mut listeners = listeners::bind(config, &live.options, automatic).await?;
         listeners.servers.start_relay(live.relay.clone(), &metrics).map_err(|error| {
-            tracing::error!(%error, "cannot start the relay");
+            log::error!(%error, "cannot start the relay");
             Exit::Lacking
         })?;
         let (reporter, faults) = fault::channel();
@@ -167,11 +167,11 @@ async fn open_stores(
     match opening.await {
         Ok(Ok(stores)) => Ok(stores),
         Ok(Err(error)) => {
-            tracing::error!("{}", exit::with_remedy(&error));
+            log::error!("{}", exit::with_remedy(&error));
             Err(Exit::of(error.exit_code()))
         }
         Err(panic) => {
-            tracing::error!("panic while opening the data directory: {panic}");
+            log::error!("panic while opening the data directory: {panic}");
             Err(Exit::Internal)
         }
     }

@@ -13,6 +13,7 @@ use super::{
     replacement,
 };
 use crate::{
+    base::log,
     ops::Readiness,
     platform::{
         console::Exit,
@@ -62,7 +63,7 @@ impl Instance {
                 if exit == Exit::Clean { next } else { Shutdown::Exit(exit) }
             }
             () = signals.stop() => {
-                tracing::warn!("stopping at once");
+                log::warn!("stopping at once");
                 Shutdown::Exit(Exit::Clean)
             }
         }
@@ -86,11 +87,11 @@ impl Instance {
                     Ok(Ok(())) if self.is_draining() => {}
                     Ok(Ok(())) => break "the main loop stopped unexpectedly".to_owned(),
                     Ok(Err(error)) if error.refuses_data() => {
-                        tracing::error!("{error}");
+                        log::error!("{error}");
                         if error.condemns_data()
                             && let Err(fault) = refuse(data_dir, &error.to_string())
                         {
-                            tracing::error!(%fault, "cannot mark the data directory as unusable");
+                            log::error!(%fault, "cannot mark the data directory as unusable");
                         }
                         return Exit::Data;
                     }
@@ -105,7 +106,7 @@ impl Instance {
         if let Ok(fault) = timeout(FAULT_REPORT_DELAY, self.faults.wait()).await {
             return exit::on_fault(&fault);
         }
-        tracing::error!("{why}");
+        log::error!("{why}");
         Exit::Internal
     }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use tokio::time::sleep;
 
 use crate::{
-    base::{ids::InstanceId, limits::CHAIN_LABELS_MAX},
+    base::{ids::InstanceId, limits::CHAIN_LABELS_MAX, log},
     cluster::{Cluster, ClusterStatus},
     platform::disk,
     registry::{Census, ChainTotals},
@@ -123,7 +123,7 @@ pub async fn watch_disk(data_dir: impl AsRef<Path>, metrics: Metrics) -> String 
                 metrics.disk_free.set(signed(disk.free));
                 metrics.disk_size.set(signed(disk.all));
             }
-            Ok(Err(error)) => tracing::debug!(%error, "cannot read the size of the disk"),
+            Ok(Err(error)) => log::debug!(%error, "cannot read the size of the disk"),
             Err(panic) => return panic.to_string(),
         }
         sleep(DISK_POLL_INTERVAL).await;

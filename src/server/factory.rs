@@ -22,7 +22,7 @@ use super::{
     web::WebOptions,
 };
 use crate::{
-    base::ids::ChainName,
+    base::{ids::ChainName, log},
     net::directory::Directory,
     registry::queue::Queued,
     telemetry::metrics::{GaugeGuard, Metrics},
@@ -130,8 +130,7 @@ impl SessionFactory {
         let registration = self.outbox.register(&connection);
         let server = Arc::clone(&self.server);
         // `explain` shows the same id; the address is for debugging.
-        let span =
-            tracing::debug_span!("request", id = %registration.session(), server = name, %peer);
+        let span = log::debug_span!("request", id = %registration.session(), server = name, %peer);
         let _counted = GaugeGuard::raise(metrics.connections.with_label_values(&[name]));
         let run = Session {
             server,

@@ -13,7 +13,7 @@ use super::{
     tls::MaybeTls,
 };
 use crate::{
-    base::clock,
+    base::{clock, log},
     net::listen,
     platform::sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
 };
@@ -138,7 +138,7 @@ impl Acceptor {
         let name = self.protocol.as_str();
         self.factory.server.metrics.accept_pauses.with_label_values(&[name]).inc();
         if backoff.should_log() {
-            tracing::warn!(server = name, %error, "cannot accept connections; retrying");
+            log::warn!(server = name, %error, "cannot accept connections; retrying");
         }
         sleep(backoff.next_pause()).await;
     }

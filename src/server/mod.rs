@@ -91,7 +91,10 @@ use relay::RelayService;
 use rooms::RoomService;
 
 use crate::{
-    base::ids::{ChainName, SessionId},
+    base::{
+        ids::{ChainName, SessionId},
+        log,
+    },
     net::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
@@ -294,7 +297,7 @@ impl Servers {
         let clients = self.addresses.connections_max();
         let allowed = self.options.borrow().connections_max;
         if allowed > clients {
-            tracing::warn!(
+            log::warn!(
                 allowed,
                 room = clients,
                 "connections_max is higher than the open file limit allows; the instance stops if \

@@ -29,6 +29,7 @@ use crate::{
     base::{
         ids::{Incarnation, InstanceId, MemberId, SessionId},
         limits::UNSENT_BYTES_MAX,
+        log,
     },
     net::sequence_map::SequenceMap,
     registry::{
@@ -157,7 +158,7 @@ impl Outbox {
         let mut corked = BTreeMap::<u64, Corked>::new();
         for (index, effect) in effects.iter().enumerate() {
             let Some(connection) = self.connection(effect.session()) else { continue };
-            tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
+            log::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let number = effect.session().connection;
             let earlier = corked.remove(&number);
             if let Effect::Tell { message: Message::News(news), .. } = effect {
@@ -212,7 +213,7 @@ impl Outbox {
             }),
             Effect::Release { why, .. } => connection.send_command(SessionCommand::Release(*why)),
             Effect::Refuse { why, .. } => {
-                tracing::debug!(request = %effect.session(), ?why, "request refused");
+                log::debug!(request = %effect.session(), ?why, "request refused");
                 Rejection::Refused(*why).count(&self.metrics);
                 connection.send_command(SessionCommand::Refused(*why));
             }
@@ -229,7 +230,7 @@ impl Outbox {
     pub fn dispatch_ice(&self, effects: &[IceEffect]) {
         for effect in effects {
             let Some(connection) = self.connection(effect.session()) else { continue };
-            tracing::trace!(request = %effect.session(), ?effect, "dispatching an effect");
+            log::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let sent = match effect {
                 // Otherwise a neighbour could overflow a slow reader's buffer and end its session.
                 IceEffect::Signal(_) if connection.is_congested() => {

@@ -12,7 +12,7 @@ use super::{
     reader::{Read, RequestReader, receive},
     session::Session,
 };
-use crate::base::ids::Source;
+use crate::base::{ids::Source, log};
 
 impl Session {
     /// Waits until the bytes that have arrived may be read. Returns false if the connection is
@@ -71,7 +71,7 @@ impl Session {
     }
 
     pub(super) fn count_shed(&self, reason: &str) {
-        tracing::debug!(reason, "handshake shed");
+        log::debug!(reason, "handshake shed");
         self.server.metrics.handshakes_shed.with_label_values(&[reason]).inc();
     }
 }

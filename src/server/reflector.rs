@@ -11,7 +11,7 @@ use tokio::{select, sync::watch, task::yield_now, time::sleep};
 
 use super::{LiveOptions, Phase, listener::reached, relay::RelayService};
 use crate::{
-    base::{clock, ids::Endpoint, mutex},
+    base::{clock, ids::Endpoint, log, mutex},
     net::{
         listen::{Batch, Datagrams, Ends},
         ratelimit::RateLimit,
@@ -88,7 +88,7 @@ impl Reflector {
                     Ok(()) => self.handle(&batch).await,
                     Err(error) => {
                         self.dropped("receive_error");
-                        tracing::debug!(%error, "cannot receive datagrams");
+                        log::debug!(%error, "cannot receive datagrams");
                         sleep(RECEIVE_BACKOFF).await;
                     }
                 },

@@ -49,6 +49,7 @@ use crate::{
         clock,
         ids::{ChainName, SessionId, Timestamp},
         limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
+        log,
     },
     net::directory::Directory,
     registry::{
@@ -448,7 +449,7 @@ impl Session {
 
     /// Handles a command from the outbox or from admission control.
     pub(super) async fn handle_command(&self, command: SessionCommand) -> Next {
-        tracing::trace!(?command, "handling a session command");
+        log::trace!(?command, "handling a session command");
         match command {
             SessionCommand::Sent(AfterSend::Stay | AfterSend::Confirm)
             | SessionCommand::Answered { .. } => {
@@ -563,7 +564,7 @@ impl Session {
     /// Submits a command, waiting while the proposer's queue is full. Returns false if the proposer
     /// has stopped.
     pub(super) fn submit(&self, queued: Queued) -> impl Future<Output = bool> {
-        tracing::trace!(command = ?queued.command, "submitting a request");
+        log::trace!(command = ?queued.command, "submitting a request");
         let full = match self.server.commands.try_send(queued) {
             Ok(()) => Ok(true),
             Err(TrySendError::Closed(_)) => Ok(false),
@@ -596,7 +597,7 @@ impl Session {
 
     pub(super) fn reject(&self, rejection: Rejection) {
         let reason = rejection.as_str();
-        tracing::debug!(reason, "rejected");
+        log::debug!(reason, "rejected");
         rejection.count(&self.server.metrics);
     }
 }

@@ -23,7 +23,7 @@ use tokio_rustls::rustls::{
 
 use super::{proxy, stream::ClientStream};
 use crate::{
-    base::mutex,
+    base::{log, mutex},
     net::certificates::{
         CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
     },
@@ -155,7 +155,7 @@ impl MaybeTls {
             return Ok(count);
         }
         WARNING.call_once(|| {
-            tracing::warn!(
+            log::warn!(
                 "a connection began with a PROXY protocol header, which is ignored: clients of \
                  that load balancer share its address and its per-source limits"
             );

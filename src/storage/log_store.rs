@@ -33,7 +33,7 @@ use super::{
     },
 };
 use crate::{
-    base::{codec, ids::StoreId, runtime::spawn_blocking},
+    base::{codec, ids::StoreId, log, runtime::spawn_blocking},
     storage::raft_types::{Entry, LogId, TypeConfig, Vote},
 };
 
@@ -164,7 +164,7 @@ impl LogStore {
 
     /// Reports what contradicts an applied entry; the instance ends.
     fn refuse(&self, fault: DataFault) -> io::Error {
-        tracing::error!(%fault, "the raft log refuses an operation");
+        log::error!(%fault, "the raft log refuses an operation");
         self.reader.faults.report(fault)
     }
 

@@ -19,6 +19,7 @@ use super::{
     snapshot::{self, SnapshotDir, SnapshotFile, SnapshotSurvey},
 };
 use crate::{
+    base::log,
     registry::Registry,
     storage::raft_types::{LogId, SnapshotMeta},
 };
@@ -79,7 +80,7 @@ pub(super) fn restore(
     }
     for (path, fault) in sources.snapshot_faults {
         let aside = snapshot::set_aside(&**dir.disk(), &path)?;
-        tracing::warn!(path = %path.display(), %fault, moved_to = %aside.display(),
+        log::warn!(path = %path.display(), %fault, moved_to = %aside.display(),
             "a snapshot is damaged; a new one will be written");
     }
     // openraft must not see a snapshot that ends before the log begins; it has a new one built
@@ -88,7 +89,7 @@ pub(super) fn restore(
     let connects = |file: &SnapshotFile| index(file.meta().last_log_id) >= begins;
     let snapshots = SnapshotDir::open(dir, offered.filter(connects))?;
     if begins.is_some() && snapshots.current().is_none() {
-        tracing::warn!("no snapshot connects with the raft log; a new one will be written");
+        log::warn!("no snapshot connects with the raft log; a new one will be written");
     }
     sources.images.remove_superseded()?;
     Ok(Restored { registry, at, digest, image, snapshots })
@@ -170,7 +171,7 @@ fn accept_short_log(dir: &DataDir, log: LogEnds, at: &SnapshotMeta) -> Result<()
             way_out: data_dir::REMEDY,
         });
     }
-    tracing::warn!(applied, ?last, "the raft log ends before the registry; it begins again there");
+    log::warn!(applied, ?last, "the raft log ends before the registry; it begins again there");
     Ok(())
 }
 
@@ -214,20 +215,20 @@ fn replace_image(dir: &DataDir, sources: &mut RegistrySources) -> Result<(), Sto
     let registry = dir.registry_dir();
     if let Some(fault) = &sources.image_fault {
         let aside = sources.images.set_aside()?;
-        tracing::warn!(path = %registry.display(), %fault, moved_to = %aside.display(),
+        log::warn!(path = %registry.display(), %fault, moved_to = %aside.display(),
             "the image is damaged and is rebuilt");
     } else if sources.image.take().is_some() {
         // sled has let go of its files now; the writer moves them.
-        tracing::info!("the image is behind the snapshot; it is rebuilt");
+        log::info!("the image is behind the snapshot; it is rebuilt");
     } else if !dir.is_new() {
-        tracing::warn!(path = %registry.display(), "the image is missing; it is rebuilt");
+        log::warn!(path = %registry.display(), "the image is missing; it is rebuilt");
     }
     match &sources.snapshot {
         Some(file) => {
-            tracing::warn!(path = %file.path().display(), "the registry comes from a snapshot");
+            log::warn!(path = %file.path().display(), "the registry comes from a snapshot");
         }
         None if dir.is_new() => {}
-        None => tracing::warn!("no image, no snapshot: the raft log is applied from its beginning"),
+        None => log::warn!("no image, no snapshot: the raft log is applied from its beginning"),
     }
     Ok(())
 }

@@ -40,7 +40,7 @@ use crate::{
         clock,
         codec::Newer,
         ids::{InstanceId, Timestamp},
-        mutex,
+        log, mutex,
         runtime::spawn_blocking,
     },
     registry::{Applied, ApplyOutcome, Command, Image, Registry, Rules, Verdict},
@@ -246,7 +246,7 @@ impl StateMachine {
         check_rules(installed.registry.rules(), self.options.newest_rules)
             .map_err(|newer| self.options.faults.refuse(format!("a snapshot: {newer}")))?;
         let at = snapshot.meta();
-        tracing::info!(entry = gauge_of(at), records = snapshot.records(), "snapshot installed");
+        log::info!(entry = gauge_of(at), records = snapshot.records(), "snapshot installed");
         let calls_writer = {
             let mut replica = mutex::lock(&self.replica);
             installed.unsaved = replica.unsaved.take();

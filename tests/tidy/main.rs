@@ -162,6 +162,26 @@ fn the_browser_is_known_in_three_files() {
     no_line(&all, |line| line.contains("wasm32").then(|| format!("it belongs in {known:?}")));
 }
 
+/// The macros of `tracing` would put an inner crate's name into the target, which users filter by.
+#[test]
+fn log_events_keep_their_released_targets() {
+    let macros = ["error", "warn", "info", "debug", "trace", "event", "span", "instrument", "*"];
+    let all = sources(false);
+    let modules = Modules::new(&all);
+    for source in all.iter().filter(|it| it.path != "base::log") {
+        for path in modules.resolved_paths(&source.path) {
+            let Some(name) = path.strip_prefix("tracing::") else { continue };
+            if macros.contains(&name.trim_end_matches("_span")) {
+                let call = format!("{name}!(");
+                let mut calls = source.code.split(&call).skip(1).peekable();
+                let names_targets = calls.peek().is_some()
+                    && calls.all(|arguments| arguments.trim_start().starts_with("target:"));
+                assert!(names_targets, "{} uses {path}: use base::log", source.path);
+            }
+        }
+    }
+}
+
 /// The reason is all that `cargo test` prints about a test that it did not run.
 #[test]
 fn an_ignored_test_is_slow_or_long_or_names_what_it_needs() {

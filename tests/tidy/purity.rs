@@ -8,6 +8,7 @@ const PURE: [&str; 3] = ["registry", "wire", "client::core"];
 /// Paths that a pure layer must not use, nor anything below them.
 const BANNED_PATHS: &[&str] = &[
     "crate::base::clock",
+    "crate::base::log",
     "crate::base::runtime",
     "crate::platform",
     "getrandom",
@@ -44,7 +45,8 @@ fn is_exempt(module: &str, path: &str) -> bool {
     // `Registry::from_image` builds two indexes in parallel and joins before it returns.
     let is_scoped = module == "registry" && ["std::thread", "std::thread::scope"].contains(&path);
     // Log events change no result, and are how a user learns why a link failed.
-    let is_logging = is_within(module, "client::core") && is_within(path, "tracing");
+    let is_logging = is_within(module, "client::core")
+        && ["tracing", "crate::base::log"].iter().any(|it| is_within(path, it));
     // This one converts times, and reads no clock.
     let is_conversion =
         is_within(module, "client::core") && is_within(path, "crate::base::clock::StdTimeline");

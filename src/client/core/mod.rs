@@ -61,6 +61,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
+        log,
         network::IpNetwork,
         room::RoomAction,
     },
@@ -365,7 +366,7 @@ impl Core {
                 self.shutdown.notify_neighbours(self.now);
             }
             ServiceEvent::Refused(trouble) => {
-                tracing::warn!(%trouble, "the service has refused this node");
+                log::warn!(%trouble, "the service has refused this node");
                 self.emit(NodeEvent::Refused(Arc::new(trouble)));
                 self.shutdown.notify_neighbours(self.now);
             }
@@ -499,7 +500,7 @@ impl Core {
         let text = format!("the {part} neighbour {peer} is unreachable: {cause}");
         let trouble = Arc::new(Trouble::of_side(Trouble::UNREACHABLE, part, text));
         if self.unreachable[part].as_ref() != Some(&trouble) {
-            tracing::warn!(link = %part, %peer, cause, "the neighbour is unreachable");
+            log::warn!(link = %part, %peer, cause, "the neighbour is unreachable");
             self.unreachable[part] = Some(Arc::clone(&trouble));
             self.messaging.set_unreachable(part, true);
             self.report(trouble);

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use crate::{base::clock::Instant, client::event::Trouble};
+use crate::{
+    base::{clock::Instant, log},
+    client::event::Trouble,
+};
 
 /// Shorter trouble, such as a failover, is routine. The Python and JavaScript clients wait as long.
 const LASTING: Duration = Duration::from_secs(5);
@@ -24,7 +27,7 @@ impl TroubleWarning {
             (None, _) => *self = Self::Healthy,
             (Some(_), Self::Healthy) => *self = Self::DueAt(now + LASTING),
             (Some(trouble), Self::DueAt(due)) if due <= now => {
-                tracing::warn!(%trouble, "still retrying");
+                log::warn!(%trouble, "still retrying");
                 *self = Self::Logged;
             }
             (Some(_), Self::DueAt(_) | Self::Logged) => {}

@@ -8,6 +8,7 @@ use std::{
 
 use super::key_file;
 use crate::{
+    base::log,
     client::{
         JoinFailed,
         core::keys::KeySeed,
@@ -34,7 +35,7 @@ fn key_seed(secret_file: Option<&Path>) -> io::Result<KeySeed> {
     let stored = secret_file.map(key_file::path_beside).and_then(|path| {
         let warn = |error: &io::Error| {
             let file = path.display();
-            tracing::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
+            log::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
         };
         key_file::load_or_store(&path, new).inspect_err(warn).ok()
     });

@@ -37,7 +37,7 @@ use super::peers::Peers;
 use crate::{
     base::{
         ids::{InstanceId, StoreId},
-        mutex, runtime,
+        log, mutex, runtime,
     },
     cluster::{
         rpc::{
@@ -344,7 +344,7 @@ impl Handshaker {
             // A member of the bootstrap entry writes that entry first; see `node::bootstrap`.
             Known::Named { store: None, .. } if self.is_empty() => {
                 if !self.0.gate.is_open() {
-                    tracing::info!(peer = by.0, "the cluster knows this instance; joining");
+                    log::info!(peer = by.0, "the cluster knows this instance; joining");
                 }
                 self.0.gate.open();
             }

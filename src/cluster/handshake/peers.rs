@@ -16,7 +16,7 @@ use crate::{
     base::{
         clock,
         ids::{InstanceId, StoreId},
-        mutex,
+        log, mutex,
     },
     cluster::{
         rpc::hello::{PeerFacts, PeerRefusal},
@@ -95,7 +95,7 @@ impl Peers {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         if peer.store.replace(facts.store).is_none() {
-            tracing::info!(peer = id.0, store = %facts.store, "peer introduced itself");
+            log::info!(peer = id.0, store = %facts.store, "peer introduced itself");
         }
         peer.run = Some(facts.run);
         peer.rules = Some(facts.rules);
@@ -126,7 +126,7 @@ impl Peers {
         peer.reasons.clear();
         let before = std::mem::replace(&mut peer.reach, Reachability::Reached);
         if before != Reachability::Reached {
-            tracing::info!(peer = id.0, "peer found");
+            log::info!(peer = id.0, "peer found");
         }
     }
 
@@ -143,7 +143,7 @@ impl Peers {
         peer.reach = Reachability::Lost(why.to_owned());
         if is_missed {
             peer.reasons.insert(why.to_owned());
-            tracing::info!(peer = id.0, why, "peer lost");
+            log::info!(peer = id.0, why, "peer lost");
             self.0.lost.notify_one();
         }
     }
@@ -166,7 +166,7 @@ impl Peers {
         let is_new = peer.reasons.len() < REASONS_MAX && peer.reasons.insert(why.to_owned());
         let before = std::mem::replace(&mut peer.reach, Reachability::Lost(why.to_owned()));
         if is_new && !matches!(before, Reachability::Refused(_)) {
-            tracing::info!(peer = id.0, why, "peer not reached");
+            log::info!(peer = id.0, why, "peer not reached");
         }
     }
 
@@ -176,7 +176,7 @@ impl Peers {
         let peer = peers.entry(id).or_default();
         peer.reach = Reachability::Refused(refusal.words().to_owned());
         if peer.told != Some(refusal) {
-            tracing::warn!(peer = id.0, "peer refused: {}", refusal.words());
+            log::warn!(peer = id.0, "peer refused: {}", refusal.words());
         }
         peer.told = Some(refusal);
     }
@@ -187,7 +187,7 @@ impl Peers {
         let peer = peers.entry(id).or_default();
         let why = format!("it refuses this instance: {}", refusal.words());
         if peer.reach != Reachability::Refused(why.clone()) {
-            tracing::warn!(peer = id.0, "refused by a peer: {}", refusal.words());
+            log::warn!(peer = id.0, "refused by a peer: {}", refusal.words());
         }
         peer.reach = Reachability::Refused(why);
     }

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::change::ChangeError;
 use crate::{
-    base::{clock, ids::InstanceId, runtime},
+    base::{clock, ids::InstanceId, log, runtime},
     cluster::{
         handshake::handshaker::Handshaker,
         replication::{
@@ -227,7 +227,7 @@ impl Upgrades {
                 Some(before @ (same, _)) if same == rules => before,
                 Some(_) | None => {
                     let seconds = raise_after.as_secs();
-                    tracing::info!(
+                    log::info!(
                         rules = rules.0,
                         seconds,
                         "all instances support a newer rules version; upgrading after"
@@ -239,8 +239,8 @@ impl Upgrades {
                 continue;
             }
             match self.write(rules).await {
-                Ok(()) => tracing::info!(rules = rules.0, "rules raised"),
-                Err(WriteError::Again(why)) => tracing::info!(why, "rules not raised yet"),
+                Ok(()) => log::info!(rules = rules.0, "rules raised"),
+                Err(WriteError::Again(why)) => log::info!(why, "rules not raised yet"),
                 Err(error @ WriteError::Stopped(_)) => return Err(error),
             }
         }

@@ -10,6 +10,7 @@ use tokio::{
 
 use super::{Cluster, local_member};
 use crate::{
+    base::log,
     cluster::{
         membership::change::is_leaving,
         replication::{proposer::EntryWriter as _, tracker::CommandTracker, writer::Leader},
@@ -127,7 +128,7 @@ impl Cluster {
         if change == Change::Remove(leader.id) || is_leaving(&self.raft, leader.id.0) {
             // A leader should belong to the cluster that it leads.
             let handed_over = self.change_at(&leader, Change::TransferLeader(None)).await;
-            tracing::debug!(?handed_over, "transferred leadership before removing the leader");
+            log::debug!(?handed_over, "transferred leadership before removing the leader");
             leader = find().await.ok_or(ChangeError::NoLeader)?;
         }
         self.change_at(&leader, change).await

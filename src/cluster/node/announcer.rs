@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::Cluster;
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         handshake::handshaker::{Handshaker, Roster},
         replication::{network::MemberNetwork, proposer::WriteError},
@@ -64,7 +64,7 @@ impl<'a> Announcer<'a> {
                 }
             }
             // The connection attempt has recorded why the member is unreachable.
-            Err(error) => tracing::debug!(peer = id.0, %error, "no response"),
+            Err(error) => log::debug!(peer = id.0, %error, "no response"),
         }
     }
 }

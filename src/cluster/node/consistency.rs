@@ -23,7 +23,7 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{Cluster, local_member::step_down};
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         membership::change::Leading,
         replication::proposer::WriteError,
@@ -113,8 +113,8 @@ impl<'a> ConsistencyChecker<'a> {
     fn report_change(&self, before: Divergence, now: Divergence) {
         self.metrics.replicas_differ.set(i64::from(now.trouble().is_some()));
         match (before.trouble(), now.trouble()) {
-            (_, Some(why)) => tracing::error!("leaving service: {why}"),
-            (Some(_), None) => tracing::info!("the registry agrees with the others: in service"),
+            (_, Some(why)) => log::error!("leaving service: {why}"),
+            (Some(_), None) => log::info!("the registry agrees with the others: in service"),
             (None, None) => {}
         }
     }
@@ -142,7 +142,7 @@ impl<'a> ConsistencyChecker<'a> {
                     known.insert(id, by_entry(theirs).collect());
                 }
                 Some((_, Ok(_))) => {}
-                Some((id, Err(error))) => tracing::debug!(id = id.0, %error, "no digests"),
+                Some((id, Err(error))) => log::debug!(id = id.0, %error, "no digests"),
                 None => return verdict,
             }
         }

@@ -38,6 +38,7 @@ use crate::{
     base::{
         clock,
         ids::InstanceId,
+        log,
         runtime::{Runtime, VOTE_MAX},
     },
     cluster::{
@@ -207,7 +208,7 @@ impl<'a> Election<'a> {
         }
         let term = self.member.raft.metrics().borrow_watched().current_term;
         campaigns.begin(now, term, heard);
-        tracing::debug!(term, failed = campaigns.failed, "starting an election");
+        log::debug!(term, failed = campaigns.failed, "starting an election");
         self.elect().await
     }
 

@@ -23,6 +23,7 @@ use crate::{
     base::{
         clock,
         ids::{Incarnation, InstanceId},
+        log,
     },
     cluster::{
         replication::{
@@ -117,7 +118,7 @@ impl<'a> FailureDetector<'a> {
             tokio::time::sleep(CHECK_INTERVAL).await;
             for (instance, last) in self.lost(&mut window) {
                 if logged.insert(instance, last) != Some(last) {
-                    tracing::warn!(
+                    log::warn!(
                         instance = instance.0,
                         "an instance is unresponsive; ending its incarnation"
                     );

@@ -8,7 +8,7 @@
 
 use super::{Cluster, consistency::ConsistencyChecker, error::ClusterError};
 use crate::{
-    base::ids::Incarnation,
+    base::{ids::Incarnation, log},
     cluster::{replication::proposer::EntryWriter as _, state::divergence::UNFIT},
     registry::Command,
 };
@@ -89,7 +89,7 @@ impl Cluster {
         let last = self.view().read(|registry| registry.incarnation(instance));
         let start = Command::Start { instance, incarnation: last.next() };
         if let Err(error) = self.router.write(None, vec![start]).await {
-            tracing::debug!(%error, "cannot end the incarnation; the leader will time it out");
+            log::debug!(%error, "cannot end the incarnation; the leader will time it out");
         }
     }
 

@@ -15,7 +15,7 @@ use super::{
     succession::{Handover, HandoverReason, Succession, Successor},
 };
 use crate::{
-    base::{clock, ids::InstanceId},
+    base::{clock, ids::InstanceId, log},
     cluster::{
         membership::change::{is_leaving, transfer::Urgency},
         replication::proposer::{EntryWriter as _, WriteError},
@@ -140,10 +140,10 @@ impl<'a> Leadership<'a> {
                 (Urgency::Orderly, "the successor is connected to more instances")
             }
         };
-        tracing::warn!(successor = to.0, "giving up the leadership: {why}");
+        log::warn!(successor = to.0, "giving up the leadership: {why}");
         self.0.metrics.raft_handovers.with_label_values(&[reason.label()]).inc();
         if let Err(error) = self.0.leading().hand_over(to, urgency).await {
-            tracing::warn!(successor = to.0, %error, "the leadership was not handed over");
+            log::warn!(successor = to.0, %error, "the leadership was not handed over");
         }
     }
 }

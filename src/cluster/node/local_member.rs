@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use openraft::{Raft, ServerState, async_runtime::WatchReceiver};
 
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         handshake::handshaker::{Handshaker, Roster},
         membership::change::{Change, Leading},
@@ -87,6 +87,6 @@ pub(super) async fn step_down(leading: &Leading<'_>) -> Option<String> {
         return None;
     }
     let error = leading.carry_out(Change::TransferLeader(None)).await.err()?;
-    tracing::debug!(%error, "leadership transfer failed");
+    log::debug!(%error, "leadership transfer failed");
     is_leader(leading.raft).then(|| error.to_string())
 }

@@ -11,7 +11,7 @@ use super::{
     local_member::{is_quorum, is_sole_voter},
 };
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::state::connectivity::{PeerFault, PeerReport},
     telemetry::metrics::show,
 };
@@ -28,12 +28,12 @@ impl FaultLog {
         }
         for (id, fault) in own.faults.iter().filter(|(id, fault)| self.0.get(id) != Some(fault)) {
             let text = cluster.describe_fault(cluster.instance, *id, *fault);
-            tracing::warn!(peer = id.0, "{text} (runbook: Partial failures)");
+            log::warn!(peer = id.0, "{text} (runbook: Partial failures)");
         }
         for id in
             self.0.keys().filter(|id| own.reaches.contains(id) && !own.faults.contains_key(id))
         {
-            tracing::info!(peer = id.0, "the path to the peer works again");
+            log::info!(peer = id.0, "the path to the peer works again");
         }
         self.0.clone_from(&own.faults);
         let labelled = self.0.iter().map(|(id, fault)| match fault {

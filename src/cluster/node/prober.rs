@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::Cluster;
 use crate::{
-    base::{clock, ids::InstanceId},
+    base::{clock, ids::InstanceId, log},
     cluster::{
         handshake::{handshaker::Handshaker, peers::Reachability},
         replication::{network::MemberNetwork, proposer::WriteError},
@@ -87,7 +87,7 @@ impl<'a> PathProber<'a> {
                 && probed_run.is_some()
                 && let Err(error) = self.probe_over_new_connection(id, member, size).await
             {
-                tracing::debug!(peer = id.0, ?size, %error, "a probe has failed");
+                log::debug!(peer = id.0, ?size, %error, "a probe has failed");
                 sleep(ProbeSize::Small.interval()).await;
             }
         }

@@ -5,7 +5,7 @@ use openraft::{Raft, RaftMetrics, ServerState, async_runtime::WatchReceiver};
 
 use super::Cluster;
 use crate::{
-    base::ids::InstanceId,
+    base::{ids::InstanceId, log},
     cluster::{
         handshake::handshaker::Handshaker,
         replication::proposer::WriteError,
@@ -51,7 +51,7 @@ impl<'a> RaftObserver<'a> {
                     if now.current_leader == Some(self.instance.0) {
                         self.lease.record_leader();
                     }
-                    tracing::info!(leader = now.current_leader, term = now.current_term, "leader");
+                    log::info!(leader = now.current_leader, term = now.current_term, "leader");
                 }
                 leader = now.current_leader.or(leader);
                 if let Err(fatal) = &now.running_state {

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 
 use super::{Cluster, bootstrap::Bootstrap, error::ClusterError, local_member::is_sole_voter};
 use crate::{
-    base::{ids::HistoryId, runtime::Runtime},
+    base::{ids::HistoryId, log, runtime::Runtime},
     cluster::membership::{
         change::{Change, apply},
         upgrade::draw_missing_issuer,
@@ -74,7 +74,7 @@ impl Cluster {
             }
             self.upgrades.mark_overdue(in_force);
             if let Err(error) = self.change(Change::Upgrade).await {
-                tracing::debug!(%error, "cannot upgrade the rules of the new cluster");
+                log::debug!(%error, "cannot upgrade the rules of the new cluster");
                 tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
             }
             self.catch_up().await?;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::Cluster;
 use crate::{
-    base::limits::DISK_WAIT_MAX,
+    base::{limits::DISK_WAIT_MAX, log},
     cluster::{replication::proposer::WriteError, state::ticker::Ticker},
     storage::{StallMonitor, StallMonitors},
     telemetry::metrics::Metrics,
@@ -45,9 +45,9 @@ impl<'a> Watchdog<'a> {
                 let stuck = monitor.stuck();
                 match stuck {
                     Some(pending) if !*was_stuck => {
-                        tracing::warn!(what, ?pending, "a write to the disk is pending");
+                        log::warn!(what, ?pending, "a write to the disk is pending");
                     }
-                    None if *was_stuck => tracing::info!(what, "the disk has recovered"),
+                    None if *was_stuck => log::info!(what, "the disk has recovered"),
                     Some(_) | None => {}
                 }
                 *was_stuck = stuck.is_some();

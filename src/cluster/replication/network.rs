@@ -34,7 +34,7 @@ use super::{
 use crate::{
     base::{
         ids::{InstanceId, StoreId},
-        mutex,
+        log, mutex,
     },
     cluster::{
         handshake::peers::Peers,
@@ -225,7 +225,7 @@ impl MemberNetwork {
         within: Duration,
     ) {
         let answer = self.calls(leader, member).call(&RpcRequest::Mark(mark), within).await;
-        tracing::trace!(?answer, "marked");
+        log::trace!(?answer, "marked");
     }
 
     /// Returns the link for calls to a member, a new one if its address has changed.

@@ -28,6 +28,7 @@ use crate::{
         clock,
         ids::{Incarnation, InstanceId},
         limits::{ENTRY_COMMANDS_MAX, PROPOSALS_IN_FLIGHT_MAX},
+        log,
     },
     registry::{BatchId, Command, Verdict, queue::Queued},
     storage::{ErrorSource, StallGuard, StallMonitor},
@@ -273,7 +274,7 @@ impl<W: EntryWriter> Proposer<W> {
         let pause = Duration::from_millis(5 << self.failures.min(3));
         self.failures += 1;
         self.metrics.raft_proposals_retried.inc_by(self.unacknowledged.len() as u64);
-        tracing::debug!(reason, batches = self.unacknowledged.len(), ?pause, "proposing again");
+        log::debug!(reason, batches = self.unacknowledged.len(), ?pause, "proposing again");
         // What is given up here may be written all the same. The numbers keep it from counting
         // twice, and the registry takes none of the later ones before the first.
         self.in_flight = FuturesOrdered::new();

@@ -26,7 +26,7 @@ use super::{
     frame::{self, RpcFrameError, RpcFrameReader},
 };
 use crate::{
-    base::{ids::InstanceId, mutex, runtime},
+    base::{ids::InstanceId, log, mutex, runtime},
     cluster::rpc::transport::{Lane, Stream, Transport},
     storage::raft_types::{Member, TypeConfig},
 };
@@ -107,7 +107,7 @@ impl PendingAnswer {
             Ok(Ok(Response::Failed(why))) => Err(CallError::Failed(why)),
             Ok(Ok(Response::Contradicted(why))) => {
                 let instance = self.target.0;
-                tracing::warn!(instance, %why, "an instance refuses the entries of this leader");
+                log::warn!(instance, %why, "an instance refuses the entries of this leader");
                 Err(CallError::Failed(why))
             }
             Ok(answer) => answer,
@@ -221,7 +221,7 @@ impl LinkTarget {
     fn tell(&self, what: &str, error: &dyn std::error::Error) {
         let (target, address, lane) =
             (self.target.0, self.member.raft_addr.as_str(), self.lane.as_str());
-        tracing::debug!(target, address, lane, %error, "{what}");
+        log::debug!(target, address, lane, %error, "{what}");
     }
 }
 

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{ServeError, ServiceOptions, check_author};
 use crate::{
-    base::{ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, runtime::spawn},
+    base::{ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, log, runtime::spawn},
     cluster::rpc::{
         Response, RpcFrameError, RpcFrameReader, RpcRequest, frame, link::write_out,
         transport::Stream,
@@ -115,7 +115,7 @@ async fn catch_up(raft: &Raft<TypeConfig, StateMachine>) {
     let waited =
         raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_applied, "all entries are applied").await;
     if waited.is_err() {
-        tracing::debug!("installing a snapshot in place of unapplied entries");
+        log::debug!("installing a snapshot in place of unapplied entries");
     }
 }
 

@@ -24,7 +24,7 @@ use super::{
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
-    base::{clock, mutex},
+    base::{clock, log, mutex},
     cluster::{
         handshake::handshaker::VerifiedPeer,
         rpc::{
@@ -132,7 +132,7 @@ impl RpcServer {
                     }
                     Err(error) => {
                         if !std::mem::replace(&mut warned, true) {
-                            tracing::warn!(%error, "cannot accept raft connections at the moment");
+                            log::warn!(%error, "cannot accept raft connections at the moment");
                         }
                         sleep(PAUSE).await;
                     }
@@ -163,7 +163,7 @@ async fn peek_hello(stream: &mut BufReader<Box<dyn Stream>>) -> Option<Hello> {
 impl AcceptChecks {
     fn refuse(&self, address: SocketAddr, reason: &'static str) {
         self.metrics.raft_refused.with_label_values(&[reason]).inc();
-        tracing::debug!(%address, reason, "raft connection refused");
+        log::debug!(%address, reason, "raft connection refused");
     }
 
     /// Logs a failed TLS handshake, rate-limited because anyone can connect.
@@ -172,7 +172,7 @@ impl AcceptChecks {
         let mut told = mutex::lock(&self.told);
         if told.is_none_or(|told| now - told >= QUIET) {
             *told = Some(now);
-            tracing::warn!(%address, %error, "a raft connection was refused: TLS failed");
+            log::warn!(%address, %error, "a raft connection was refused: TLS failed");
         }
     }
 
@@ -210,7 +210,7 @@ impl AcceptChecks {
                     self.refuse(address, reason);
                 }
             }
-            () = changed => tracing::info!(%address, "the CA has changed: connection closed"),
+            () = changed => log::info!(%address, "the CA has changed: connection closed"),
         }
     }
 
@@ -257,7 +257,7 @@ impl AcceptChecks {
     /// Returns the reason under which the end of a connection is counted as a refusal, if it is
     /// one.
     fn ended(address: SocketAddr, error: &ServeError) -> Option<&'static str> {
-        tracing::debug!(%address, %error, "raft connection ended");
+        log::debug!(%address, %error, "raft connection ended");
         error.refusal()
     }
 }

@@ -13,7 +13,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use crate::base::{ids::InstanceId, mutex};
+use crate::base::{ids::InstanceId, log, mutex};
 
 /// Far more peers than a cluster has. Without TLS, a stranger could claim any number of ids.
 const PEERS_MAX: usize = 64;
@@ -84,7 +84,7 @@ impl SourceAddresses {
         let Some(source) = table.get_mut(&peer) else { return };
         let was_in_use = std::mem::replace(&mut source.is_in_use, is_in_use);
         if is_in_use && !was_in_use {
-            tracing::warn!(
+            log::warn!(
                 peer = peer.0, name, address = %source.latest,
                 "the DNS does not give the peer's address; connected to the source address of the \
                  peer's own connection instead"

@@ -31,7 +31,7 @@ use super::{
     names::{PeerVerifier, is_of, server_name},
 };
 use crate::{
-    base::mutex,
+    base::{log, mutex},
     net::certificates::{
         CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
     },
@@ -129,7 +129,7 @@ impl Tls {
     pub fn log_validity(&self) {
         match check_dates(&self.files) {
             Ok(()) => self.reminder.begin(self.current().dates),
-            Err(error) => tracing::error!("this instance cannot connect to others: {error}"),
+            Err(error) => log::error!("this instance cannot connect to others: {error}"),
         }
     }
 

@@ -19,7 +19,10 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 pub use dates::{Dates, Stage, now};
 pub use pem::{read_certificates, read_key};
 
-use crate::{base::mutex, platform::secrets::Exposed};
+use crate::{
+    base::{log, mutex},
+    platform::secrets::Exposed,
+};
 
 /// How often a running instance checks for expiry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -98,7 +101,7 @@ impl Reminder {
         match self.check(dates, now) {
             (Stage::Good, _) => {
                 let days = dates.map(|dates| dates.days_left(now));
-                tracing::info!(days, "{} are valid", self.of);
+                log::info!(days, "{} are valid", self.of);
             }
             (stage, _) => Notice { of: self.of, stage }.log(),
         }
@@ -129,8 +132,8 @@ impl Reminder {
 impl Notice {
     fn log(self) {
         match self.stage {
-            Stage::Expired => tracing::error!("{self}"),
-            Stage::Good | Stage::Month | Stage::Days(_) => tracing::warn!("{self}"),
+            Stage::Expired => log::error!("{self}"),
+            Stage::Good | Stage::Month | Stage::Days(_) => log::warn!("{self}"),
         }
     }
 }

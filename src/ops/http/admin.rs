@@ -10,6 +10,7 @@ use super::{
     route::ApiRoute,
 };
 use crate::{
+    base::log,
     cluster::membership::change::{Change, ChangeError},
     ops::api::{AnyMember, NewMember, Nothing, OneMember},
 };
@@ -59,7 +60,7 @@ async fn drain(
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
     let outcome = sources.backend.drain().await;
-    tracing::info!(outcome, "drain requested");
+    log::info!(outcome, "drain requested");
     done(outcome)
 }
 
@@ -93,7 +94,7 @@ async fn upgrade(
 
 async fn change(sources: &HttpSources, change: Change) -> Response {
     let outcome = sources.backend.change(change.clone()).await;
-    tracing::info!(?change, ?outcome, "cluster change requested");
+    log::info!(?change, ?outcome, "cluster change requested");
     outcome.map_or_else(|error| error_response(status_of(&error), error), done)
 }
 

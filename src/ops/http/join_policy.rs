@@ -18,7 +18,7 @@ use crate::{
     base::{
         ids::{ChainName, MemberId},
         limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
-        runtime,
+        log, runtime,
     },
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
@@ -112,7 +112,7 @@ async fn operate(
             Ok(Err(refusal)) => Err(JoinPolicyError::of(&chain, &action, refusal).into()),
             Err(failure) => Err(failure),
         };
-        tracing::info!(chain = chain.shown(), ?outcome, "chain change requested");
+        log::info!(chain = chain.shown(), ?outcome, "chain change requested");
         outcome
     };
     outcome.await.map_or_else(|(status, why)| error_response(status, why), done)

@@ -50,7 +50,6 @@ use tokio::{
     task::spawn_blocking,
     time,
 };
-use tracing::warn;
 use utoipa::{
     PartialSchema as _,
     openapi::path::{ParameterBuilder, ParameterIn},
@@ -66,6 +65,7 @@ use super::{
     api::{Status, StatusReport},
 };
 use crate::{
+    base::log::warn,
     cluster::Cluster,
     net::{fd_budget::FdBudget, listen},
     platform::sockets,

@@ -10,7 +10,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 pub use self::compat::*;
 use crate::{
-    base::clock,
+    base::{clock, log},
     cluster::{Cluster, node::rejoin::Rejoin},
     server::Phase,
     telemetry::metrics::Metrics,
@@ -93,8 +93,8 @@ impl ReadinessMonitor {
                 && cause != logged
             {
                 match is_expected {
-                    true => tracing::info!("not ready: {why}"),
-                    false => tracing::warn!("not ready: {why}"),
+                    true => log::info!("not ready: {why}"),
+                    false => log::warn!("not ready: {why}"),
                 }
             }
             logged = cause;
@@ -187,8 +187,8 @@ impl OutageTimer {
         if let Some(since) = self.since.take() {
             let seconds = clock::now().saturating_duration_since(since).as_secs_f64();
             match self.has_been_ready {
-                true => tracing::info!("ready again after an outage of {seconds:.1} s"),
-                false => tracing::info!("ready after {seconds:.1} s"),
+                true => log::info!("ready again after an outage of {seconds:.1} s"),
+                false => log::info!("ready after {seconds:.1} s"),
             }
         }
         self.has_been_ready = true;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use crate::{
-    base::ids::is_local,
+    base::{ids::is_local, log},
     net::directory::{ClientAddrs, Route, STUN_PORT, covers, port_for},
     relay::PublicAddress,
 };
@@ -91,7 +91,7 @@ fn usable(bound: &[SocketAddr], interfaces: &[IpAddr], route: Route) -> Vec<Sock
 /// Returns the addresses of this host. Link-local ones are useless without their zone.
 pub(super) fn interfaces() -> Vec<IpAddr> {
     let all = if_addrs::get_if_addrs()
-        .inspect_err(|error| tracing::debug!(%error, "cannot list the network interfaces"));
+        .inspect_err(|error| log::debug!(%error, "cannot list the network interfaces"));
     all.into_iter().flatten().filter(|it| !it.is_link_local()).map(|it| it.ip()).collect()
 }
 

@@ -13,7 +13,7 @@ use tokio::{select, sync::oneshot, task::yield_now, time::sleep};
 
 use super::service::RelayService;
 use crate::{
-    base::clock,
+    base::{clock, log},
     net::ratelimit::{Rate, TokenBucket},
     relay::{ClientTransport, DropReason, FiveTuple, GrantKind, framing::split_message},
     server::{connection::Connection, stream::BULK_UNSENT_BYTES},
@@ -70,7 +70,7 @@ pub(in crate::server) async fn pump(
         allocated: Some(allocated),
     };
     if let Err(error) = pump.run().await {
-        tracing::debug!(%client, %error, "a relay connection ended");
+        log::debug!(%client, %error, "a relay connection ended");
     }
 }
 

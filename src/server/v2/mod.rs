@@ -48,6 +48,7 @@ use crate::{
         clock,
         ids::{Part, Source},
         limits::{JUNK_BYTES_MAX, MOVE_WITHIN, SESSION_READY_TIMEOUT},
+        log,
     },
     net::directory::Route,
     registry::{
@@ -549,14 +550,14 @@ impl Session {
     /// Sends an ERROR and ends the session.
     async fn send_error(&self, error: ErrorReply) -> Next {
         count_error(&self.server.metrics, error.code);
-        tracing::debug!(?error, "sending an error");
+        log::debug!(?error, "sending an error");
         self.send_message(&(&error).into()).await.and_close()
     }
 
     /// Does the same with a code that [`Code`] lacks.
     async fn send_final_error(&self, code: &str, text: &str) -> Next {
         self.server.metrics.v2_errors.with_label_values(&[code]).inc();
-        tracing::debug!(code, text, "sending an error");
+        log::debug!(code, text, "sending an error");
         self.send(&extensions::final_error(code, text)).await.and_close()
     }
 

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, mem};
 use prometheus::IntCounter;
 
 use crate::{
+    base::log,
     registry::{Image, Serial},
     storage::{
         image_store::{ImagePage, Stamp, Tally, number_of},
@@ -74,7 +75,7 @@ impl DirtyPages {
             self.pages.extend(changed.into_iter().map(number_of));
         }
         if self.pages.len() > PAGES_MAX {
-            tracing::warn!("the image writer cannot keep up; the image is discarded");
+            log::warn!("the image writer cannot keep up; the image is discarded");
             self.given_up.inc();
             return self.replace();
         }

@@ -25,6 +25,7 @@ use crate::{
     base::{
         codec::{self, Newer},
         ids::ClusterId,
+        log,
     },
     platform,
     registry::{Image, Record, Registry, Rules, Serial, Table},
@@ -277,7 +278,7 @@ fn silence_panics() {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if thread::current().name() == Some(THREAD_NAME) {
-                tracing::debug!(%info, "caught while opening the image");
+                log::debug!(%info, "caught while opening the image");
             } else {
                 print(info);
             }

@@ -19,7 +19,7 @@ use super::{
     open::panic_text,
 };
 use crate::{
-    base::clock,
+    base::{clock, log},
     registry::Image,
     storage::{
         disk::{
@@ -186,7 +186,7 @@ impl ImageWriter {
                 failed("write", &self.path)(source)
             }
         };
-        tracing::error!(%fault, "the image cannot be written");
+        log::error!(%fault, "the image cannot be written");
         self.faults.report(fault);
         // sled would sync once more in its drop, and panic if that fails as well.
         mem::forget(self.image.take());

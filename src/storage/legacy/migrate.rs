@@ -10,7 +10,7 @@ use super::{directory::OldDirectory, install, snapshot::load_backup};
 use crate::{
     base::{
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
-        runtime,
+        log, runtime,
     },
     registry::{Image, Table},
     storage::{
@@ -47,7 +47,7 @@ pub(in crate::storage) fn migrate_at_start(
         }
         let (header, image) = begin_history(old)?;
         install::stage(disk, dir, identity, &header, &image)?;
-        tracing::info!(path = %dir.display(), records = image.records.len(),
+        log::info!(path = %dir.display(), records = image.records.len(),
             "migrated the data directory of version 0.2.0");
     }
     install::finish(disk, dir)

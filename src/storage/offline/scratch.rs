@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    base::{mutex, runtime},
+    base::{log, mutex, runtime},
     platform,
     storage::{
         StorageError,
@@ -115,7 +115,7 @@ fn sweep(base: &Path, own: &Path) -> Result<(), StorageError> {
 
 fn remove(path: &Path) {
     if let Err(fault) = dirs::remove(path) {
-        tracing::warn!(%fault, "a temporary copy is left behind");
+        log::warn!(%fault, "a temporary copy is left behind");
     }
 }
 

@@ -67,7 +67,12 @@ use super::{
     fault::FaultReporter,
 };
 use crate::{
-    base::{clock, ids::StoreId, runtime},
+    base::{
+        clock,
+        ids::StoreId,
+        log::{debug, error, warn},
+        runtime,
+    },
     storage::raft_types::{LogId, Vote},
     telemetry::metrics::Metrics,
 };
@@ -211,12 +216,12 @@ impl Wal {
         disk.sync_dir(&dir)?;
         if repairs.torn_bytes > 0 {
             let (bytes, next) = (repairs.torn_bytes, log.end());
-            tracing::warn!(bytes, next, "truncated a torn write at the end of the raft log");
+            warn!(bytes, next, "truncated a torn write at the end of the raft log");
             metrics.log_torn_bytes.inc_by(bytes);
         }
         if repairs.one_slot_stale {
             // A kill soon after a vote leaves this: the second copy is made a moment later.
-            tracing::debug!("one of the two copies of the raft log's state is damaged or stale");
+            debug!("one of the two copies of the raft log's state is damaged or stale");
         }
         metrics.log_bytes.set(i64::try_from(log.bytes()).unwrap_or(i64::MAX));
         let shared = Arc::new(SharedLog::new(log, seal));
@@ -258,7 +263,7 @@ impl Drop for Wal {
         if let Some(thread) = self.running.take()
             && thread.join().is_err()
         {
-            tracing::error!("the thread that writes the raft log has panicked");
+            error!("the thread that writes the raft log has panicked");
         }
     }
 }

@@ -3,7 +3,10 @@
 use std::io;
 
 use super::{frame::SegmentHeader, recover::segment_path, segment::Segment, writer::LogWriter};
-use crate::{base::clock, storage::fault::DiskFault};
+use crate::{
+    base::{clock, log},
+    storage::fault::DiskFault,
+};
 
 impl LogWriter {
     /// Preallocates space for the next frames.
@@ -84,7 +87,7 @@ impl LogWriter {
         self.state.dropped.retain(|first| {
             let removed = self.disk.remove(&segment_path(&self.dir, *first));
             if let Err(fault) = &removed {
-                tracing::warn!(error = %fault, "an old segment of the raft log was not removed");
+                log::warn!(error = %fault, "an old segment of the raft log was not removed");
             }
             removed.is_err()
         });

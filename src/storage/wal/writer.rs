@@ -29,7 +29,7 @@ use super::{
     state::{SavedState, StateFile},
 };
 use crate::{
-    base::{clock, codec},
+    base::{clock, codec, log::error},
     storage::{
         disk::{Disk, DiskFile, stall::StallMonitor, worker::Worker},
         fault::{DiskFault, FaultReporter},
@@ -213,7 +213,7 @@ impl LogWriter {
         }
         let _beat = self.pulse.begin();
         self.repair().and_then(|()| job(self)).map_err(|fault| {
-            tracing::error!(error = %fault, "the raft log can no longer be written");
+            error!(error = %fault, "the raft log can no longer be written");
             let error = self.faults.report(fault);
             self.failed = Some((error.kind(), error.to_string()));
             self.shared.abort();

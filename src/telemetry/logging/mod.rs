@@ -21,7 +21,7 @@ use tracing_subscriber::{
 };
 
 use self::{priority::LogOutput, queue::LineQueue};
-use crate::base::ids::InstanceId;
+use crate::base::{ids::InstanceId, log};
 
 /// Longest time for the last lines at the end of the process.
 const LAST_LINES_MAX: Duration = Duration::from_millis(500);
@@ -183,7 +183,7 @@ pub fn start(
 /// serves all the same; what reads these lines misses one.
 fn warn_output_failed(error: &io::Error) {
     if error.kind() != io::ErrorKind::BrokenPipe {
-        tracing::warn!(%error, "standard output cannot be written");
+        log::warn!(%error, "standard output cannot be written");
     }
 }
 
@@ -193,9 +193,9 @@ fn log_panics() {
     panic::set_hook(Box::new(|info| {
         let backtrace = Backtrace::capture();
         if backtrace.status() == BacktraceStatus::Captured {
-            tracing::error!("{info}\n{backtrace}");
+            log::error!("{info}\n{backtrace}");
         } else {
-            tracing::error!("{info}");
+            log::error!("{info}");
         }
     }));
 }

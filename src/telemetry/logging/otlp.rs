@@ -14,7 +14,7 @@ use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, registry::LookupSpan};
 
 use super::OtlpEndpoint;
-use crate::base::ids::InstanceId;
+use crate::base::{ids::InstanceId, log};
 
 /// Longest wait for the collector with a batch, and with the last ones at the end.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -27,7 +27,7 @@ impl Traces {
     /// Sends what is left.
     pub(super) fn finish(&self) {
         if let Err(error) = self.0.shutdown_with_timeout(PATIENCE) {
-            tracing::warn!(%error, "the last traces were not sent");
+            log::warn!(%error, "the last traces were not sent");
         }
     }
 }
@@ -61,7 +61,7 @@ where
         .with_resource(resource)
         .build();
     // The exporter's own libraries must not be traced, or each batch would make another one.
-    let ours = Targets::new().with_target(env!("CARGO_CRATE_NAME"), LevelFilter::TRACE);
+    let ours = Targets::new().with_target("emnetchain", LevelFilter::TRACE);
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("emnetchain"));
     Ok(Some((layer.with_filter(ours), Traces(provider))))
 }

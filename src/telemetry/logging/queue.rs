@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use crate::base::clock;
+use crate::base::{clock, log};
 
 /// Bytes of lines that wait to be written.
 const WAITING_BYTES_MAX: usize = 1 << 20;
@@ -87,7 +87,7 @@ fn write_all(
         if outcome.is_ok() && left == 0 && now > told {
             let lines = now - told;
             told = now;
-            tracing::warn!(lines, "log lines were dropped because standard error was blocked");
+            log::warn!(lines, "log lines were dropped because standard error was blocked");
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod turn;
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
 
-use tracing::{debug, info, info_span, span::EnteredSpan};
+use tracing::span::EnteredSpan;
 
 use self::{
     datagram::{auth::NodeKey, state::PeerLink},
@@ -41,6 +41,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{Part, Sides},
+        log::{debug, info, info_span},
         network::IpNetwork,
     },
     client::event::{LinkInfo, Loss, Neighbour, PeerInfo},

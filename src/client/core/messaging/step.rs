@@ -16,6 +16,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
+        log,
     },
     client::core::{channel::LinkChannels, keys::Certified},
     wire::{presence::PresenceReply, v2::client::Beyond},
@@ -129,7 +130,7 @@ impl Messaging {
         self.reliable.settle(links);
         self.report_dropped();
         while let Some(event) = self.reliable.transport.logs.poll_unreached() {
-            tracing::debug!(?event, "messages have not met their addressee");
+            log::debug!(?event, "messages have not met their addressee");
             if self.options.is_watching {
                 self.deliver(event);
             }

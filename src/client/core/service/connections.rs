@@ -2,15 +2,13 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use tracing::debug;
-
 use super::{
     LinkMessage, ServiceClient,
     connector::{Alternatives, BACKOFF_MAX, PAGE_BACKOFF_MAX},
     session::SessionPhase,
 };
 use crate::{
-    base::ids::Part,
+    base::{ids::Part, log::debug},
     client::{
         core::action::{Action, ConnectionId},
         event::Trouble,

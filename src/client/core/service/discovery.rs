@@ -7,14 +7,15 @@ use std::{
     time::Duration,
 };
 
-use tracing::debug;
-
 use super::{
     ServiceClient,
     stun::{ServiceRoute, StunClient},
 };
 use crate::{
-    base::ids::{Part, Sides},
+    base::{
+        ids::{Part, Sides},
+        log::debug,
+    },
     client::{
         core::{
             action::{Action, SocketId},

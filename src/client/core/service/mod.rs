@@ -71,6 +71,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
+        log,
     },
     client::{
         event::{PeerInfo, Status, Trouble},
@@ -394,7 +395,7 @@ impl ServiceClient {
 
     fn set_trouble(&mut self, trouble: Option<Trouble>) {
         if self.trouble.as_deref() != trouble.as_ref() {
-            trouble.iter().for_each(|trouble| tracing::info!(%trouble, "trouble with the service"));
+            trouble.iter().for_each(|trouble| log::info!(%trouble, "trouble with the service"));
             self.trouble = trouble.map(Arc::new);
             self.emit(ServiceEvent::Status(self.status()));
         }

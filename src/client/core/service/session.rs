@@ -4,14 +4,17 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use tracing::{debug, info};
-
 use super::{
     LinkMessage, ServiceClient, ServiceEvent, outage::ISOLATED_PONG_TIMEOUT,
     round_trip::RoundTripEstimate, side::SideState,
 };
 use crate::{
-    base::{clock::Instant, ids::Part, sanitise::plain},
+    base::{
+        clock::Instant,
+        ids::Part,
+        log::{debug, info},
+        sanitise::plain,
+    },
     client::{
         core::{action::ConnectionId, channel::LinkRequest},
         event::{LinkPath, PeerInfo, Trouble},

@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    base::clock::Instant,
+    base::{clock::Instant, log},
     wire::{
         reflector,
         stun::client::{binding_request, parse_response},
@@ -206,7 +206,7 @@ impl StunClient {
     }
 
     fn finish(&mut self, reflector: SocketAddr, address: SocketAddr, origin: AddressOrigin) {
-        tracing::debug!(port = self.port, %address, %reflector, "public address");
+        log::debug!(port = self.port, %address, %reflector, "public address");
         self.address = Some(address);
         self.origin = origin;
         self.pending = None;

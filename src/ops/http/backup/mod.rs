@@ -38,7 +38,7 @@ use super::{
     route::ApiRoute,
 };
 use crate::{
-    base::clock,
+    base::{clock, log},
     ops::{BackupFile, api::Nothing},
 };
 
@@ -110,12 +110,12 @@ async fn download(
     let backup = match sources.backend.backup().await {
         Ok(backup) => backup,
         Err(why) => {
-            tracing::warn!(%why, "cannot create a backup");
+            log::warn!(%why, "cannot create a backup");
             return error_response(StatusCode::SERVICE_UNAVAILABLE, why);
         }
     };
     let BackupFile { bytes, entry, records, .. } = backup;
-    tracing::info!(bytes, entry, records, "sending a backup");
+    log::info!(bytes, entry, records, "sending a backup");
     let headers = [
         (header::CONTENT_TYPE, BYTES.to_owned()),
         (header::CONTENT_LENGTH, bytes.to_string()),

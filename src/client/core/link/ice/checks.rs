@@ -13,7 +13,10 @@ use is::{
 };
 
 use super::pace::CheckPace;
-use crate::base::clock::{Instant, StdTimeline};
+use crate::base::{
+    clock::{Instant, StdTimeline},
+    log,
+};
 
 /// Least time between two checks.
 const PACING: Duration = Duration::from_millis(10);
@@ -118,7 +121,7 @@ impl Checks {
             && !self.knows(address)
             && self.addresses.len() < ADDRESSES_MAX
         {
-            tracing::debug!(%address, "checking a candidate");
+            log::debug!(%address, "checking a candidate");
             self.addresses.push(RemoteAddress { address, answered_at: None });
             self.agent.add_remote_candidate(candidate);
             self.due_at = None;

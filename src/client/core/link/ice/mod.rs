@@ -27,7 +27,6 @@ mod timing;
 use std::{net::SocketAddr, sync::Arc};
 
 use is::IceCreds;
-use tracing::{debug, info};
 
 use self::{
     checks::Checks,
@@ -42,7 +41,11 @@ use super::{
     spec::{LinkRole, LinkSpec},
 };
 use crate::{
-    base::{network::IpNetwork, sanitise::plain},
+    base::{
+        log::{debug, info},
+        network::IpNetwork,
+        sanitise::plain,
+    },
     client::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
         event::{LinkInfo, LinkPath, Loss, PeerInfo},

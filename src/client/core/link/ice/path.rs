@@ -16,7 +16,7 @@ use super::{
     timing::RoundTrips,
 };
 use crate::{
-    base::clock::Instant,
+    base::{clock::Instant, log},
     client::core::{
         action::{Action, SocketId},
         link::spec::{LinkRole, LinkSpec},
@@ -244,7 +244,7 @@ impl Paths {
         );
         let selected = best.map(|(path, ..)| path);
         if std::mem::replace(&mut self.selected, selected) != selected {
-            tracing::debug!(?selected, "path selected");
+            log::debug!(?selected, "path selected");
         }
         let is_direct =
             matches!(best, Some((SelectedPath::Direct(_), at, _)) if self.is_fresh(at, now));

@@ -11,8 +11,6 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use tracing::{debug, info};
-
 use super::{
     checks::CheckCredentials,
     pace::CheckPace,
@@ -21,7 +19,12 @@ use super::{
     timing::RoundTrips,
 };
 use crate::{
-    base::{clock::Instant, ids::is_discard_only, sanitise::plain},
+    base::{
+        clock::Instant,
+        ids::is_discard_only,
+        log::{debug, info},
+        sanitise::plain,
+    },
     client::core::{
         action::Action,
         link::spec::{LinkRole, LinkSpec},

@@ -5,8 +5,6 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use tracing::{debug, info};
-
 use super::{
     checks::{CheckCredentials, CheckOutcome, Checks, is_stun},
     pace::CheckPace,
@@ -14,7 +12,11 @@ use super::{
     timing::RoundTrips,
 };
 use crate::{
-    base::{clock::Instant, sanitise::plain},
+    base::{
+        clock::Instant,
+        log::{debug, info},
+        sanitise::plain,
+    },
     client::core::{
         action::Action,
         link::turn::{Allocation, RelayTransport},

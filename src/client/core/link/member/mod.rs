@@ -14,8 +14,6 @@ mod signal;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use tracing::debug;
-
 use self::{
     failures::FailureTable,
     requests::RequestPacer,
@@ -31,6 +29,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part},
+        log::debug,
     },
     client::{
         core::{channel::LinkId, network::NetworkView},

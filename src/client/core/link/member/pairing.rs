@@ -5,14 +5,12 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use tracing::debug;
-
 use super::{
     shortcuts::ShortcutState,
     signal::{AttemptId, MemberDescription, PairingSignal, ShortcutWord},
 };
 use crate::{
-    base::ids::MemberId,
+    base::{ids::MemberId, log::debug},
     client::{
         core::{
             channel::LinkId,

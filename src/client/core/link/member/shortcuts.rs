@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use tracing::debug;
-
 use super::{STABLE_AFTER, failures::FailureTable, signal::ShortcutWord};
 use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part},
+        log::debug,
     },
     client::{
         core::{channel::LinkId, link::Links, network::NetworkView},

@@ -24,7 +24,7 @@ use super::{
     trust::{OpenedEnvelope, SealPurpose},
 };
 use crate::{
-    base::limits::LINK_DELIVERY_TIMEOUT,
+    base::{limits::LINK_DELIVERY_TIMEOUT, log},
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
@@ -224,7 +224,7 @@ impl IncomingMessages {
         } else if is_awaited {
             return false;
         }
-        tracing::debug!(%from, ?after, "the log before an addressed message has not arrived");
+        log::debug!(%from, ?after, "the log before an addressed message has not arrived");
         sender.overtaken = after;
         self.release(log, follows);
         self.add_gap(log, Some(from), after.0 - passed.0);
@@ -262,7 +262,7 @@ impl IncomingMessages {
             state.next = order.number.next();
             self.emit(log, ReaderEvent::Message(message));
         } else {
-            tracing::debug!(?from, ?order, "an addressed message is late, or is not taken");
+            log::debug!(?from, ?order, "an addressed message is late, or is not taken");
             state.lose_until(order.number.next());
             if is_receiving && !state.has_skipped(order) {
                 self.add_gap(log, from, 1);
@@ -300,7 +300,7 @@ impl IncomingMessages {
                 if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
                     break;
                 }
-                tracing::debug!(?log, has_ended, "gave up the message before a barrier");
+                log::debug!(?log, has_ended, "gave up the message before a barrier");
                 // If the whole log is from around this process's start, the message may not have
                 // been owed, since dates err towards later. Its gap could be a false alarm, so it
                 // is reported only if a later message of the sender ever arrives.

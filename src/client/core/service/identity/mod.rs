@@ -6,14 +6,13 @@ mod tests;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use tracing::{debug, warn};
-
 use super::{LinkMessage, ServiceClient, ServiceEvent};
 use crate::{
     base::{
         clock::Instant,
         ids::MemberId,
         limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE},
+        log::{debug, warn},
     },
     client::{
         core::{

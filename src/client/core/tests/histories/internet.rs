@@ -23,6 +23,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{Endpoint, Part},
+        log,
     },
     client::core::{
         Input,
@@ -522,7 +523,7 @@ impl Internet {
         if self.now < until && request.contains("\"SIGNAL\"") {
             return self.schedule(until, life, Transit::Request(connection, request));
         }
-        tracing::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
+        log::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
         let (from, now) = ((life, connection), self.origin + Duration::from_millis(self.now));
         let mut answers = self.service.handle_request(from, &request);
         answers.extend(self.relay.grant(&request, now).map(|grant| received(from, &grant)));
@@ -536,7 +537,7 @@ impl Internet {
             else {
                 panic!("no service causes {input:?}");
             };
-            tracing::debug!(now = self.now, to = %self.machines[life], "{input:?}");
+            log::debug!(now = self.now, to = %self.machines[life], "{input:?}");
             let stream = Stream::Session(connection);
             if matches!(input, Input::Disconnected { .. }) {
                 self.streams.remove(&(life, stream));

@@ -14,7 +14,10 @@ use super::{
     program::Program,
 };
 use crate::{
-    base::clock::{self, Instant},
+    base::{
+        clock::{self, Instant},
+        log,
+    },
     client::core::Input,
 };
 
@@ -213,7 +216,7 @@ impl Simulation {
         if now < due_at {
             return due_at;
         }
-        let _span = tracing::info_span!("turn", now, of = %self.record.lives[life].name).entered();
+        let _span = log::info_span!("turn", now, of = %self.record.lives[life].name).entered();
         for arrival in process.inbox.drain(..) {
             arrival.hand_to(|input| process.program.handle(input, now));
         }
