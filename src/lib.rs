@@ -47,51 +47,17 @@
     not(feature = "server"),
     allow(rustdoc::broken_intra_doc_links, reason = "most layers above are the service's")
 )]
-#![cfg_attr(
-    target_arch = "wasm32",
-    allow(dead_code, unused_imports, reason = "a browser starts no native node")
-)]
-
-#[cfg(test)]
-// A file that unit tests share with the simulator names this crate as the simulator does.
-extern crate self as emnetchain;
 
 #[cfg(all(feature = "rules-3", not(debug_assertions)))]
 compile_error!("the feature `rules-3` is a made-up version of the rules, for tests only");
 
-mod base;
 #[cfg(feature = "server")]
 pub mod cli;
-#[cfg(feature = "client")]
-pub mod client;
-#[cfg(feature = "server")]
-pub mod cluster;
-mod compat;
-#[cfg(feature = "server")]
-pub mod config;
-#[cfg(feature = "server")]
-pub mod instance;
-#[cfg(feature = "server")]
-mod net;
-#[cfg(feature = "server")]
-pub mod ops;
-#[cfg(all(feature = "client", not(target_arch = "wasm32")))]
-mod platform;
-#[cfg(feature = "server")]
-pub mod registry;
-#[cfg(feature = "server")]
-mod relay;
-#[cfg(feature = "server")]
-pub mod server;
-#[cfg(feature = "server")]
-pub mod storage;
-#[cfg(feature = "server")]
-mod telemetry;
-pub mod wire;
+mod facade;
 
-pub use compat::*;
 #[cfg(test)]
 use emnetchain_fuzz as fuzz;
+pub use facade::*;
 
 #[cfg(test)]
 #[global_allocator]

@@ -12,6 +12,10 @@
 use std::time::Duration;
 
 use axum::{body::Bytes, http::Method};
+use emnetchain_service::{
+    config::Sources,
+    ops::api::{ApiMessage, Status},
+};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
@@ -19,10 +23,6 @@ use tokio::time::timeout;
 use super::{
     endpoint::{AdminEndpoint, CallFailure, JsonResponse, runtime},
     failure::Failure,
-};
-use crate::{
-    config::Sources,
-    ops::api::{ApiMessage, Status},
 };
 
 /// How long a probe may be unanswered before the next address is probed as well.

@@ -8,15 +8,13 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand, ValueHint};
 use clap_complete::Shell;
+use emnetchain_client::client::MemberKey;
+use emnetchain_common::base::ids::{InstanceId, MemberId};
+use emnetchain_service::{
+    config::Setting, storage::raft_types::Member, telemetry::logging::LogLevel,
+};
 
 use super::{flags, help, parse};
-use crate::{
-    base::ids::{InstanceId, MemberId},
-    client::MemberKey,
-    config::Setting,
-    storage::raft_types::Member,
-    telemetry::logging::LogLevel,
-};
 
 /// A parsed command line.
 #[derive(Debug, Parser)]

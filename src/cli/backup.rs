@@ -2,16 +2,17 @@
 
 use std::path::Path;
 
-use super::{admin_client::AdminClient, failure::Failure};
-use crate::{
+use emnetchain_common::platform::{
+    self,
+    console::{complain, try_say},
+};
+use emnetchain_service::{
     config::Sources,
     ops::{api::Nothing, http::backup::PREPARATION_TIMEOUT},
-    platform::{
-        self,
-        console::{complain, try_say},
-    },
     storage::BackupDraft,
 };
+
+use super::{admin_client::AdminClient, failure::Failure};
 
 pub(super) fn run(file: &Path, sources: &Sources) -> Result<(), Failure> {
     let line =

@@ -3,6 +3,16 @@
 
 use std::{fmt::Write as _, net::SocketAddr, path::Path};
 
+use emnetchain_common::{
+    base::ids::InstanceId,
+    platform::console::{complain, try_say},
+};
+use emnetchain_service::{
+    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
+    config::{InitialCluster, Sources},
+    ops::api::{AnyMember, NewMember, Nothing, OneMember, Status, StatusReport},
+    storage::ClusterId,
+};
 use serde::Serialize;
 
 use super::{
@@ -12,14 +22,6 @@ use super::{
     failure::{Failure, confirm},
     replace,
     table::{OrDash as _, table},
-};
-use crate::{
-    base::ids::InstanceId,
-    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
-    config::{InitialCluster, Sources},
-    ops::api::{AnyMember, NewMember, Nothing, OneMember, Status, StatusReport},
-    platform::console::{complain, try_say},
-    storage::ClusterId,
 };
 
 pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Failure> {

@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-pub use crate::platform::console::{Exit, complain};
+pub use emnetchain_common::platform::console::{Exit, complain};
 
 /// Prints the banner that says where a server listens.
 pub fn announce(server: &str, address: SocketAddr) {
-    crate::platform::console::say(&format!("{server} Server listening on {address}\n"));
+    emnetchain_common::platform::console::say(&format!("{server} Server listening on {address}\n"));
 }

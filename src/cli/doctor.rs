@@ -1,18 +1,18 @@
-//! `EMNetChain doctor`: runs the checks of [`crate::client::doctor`] and prints the findings.
+//! `EMNetChain doctor`: runs the checks of `client::doctor` and prints the findings.
 
 use std::fmt::Write as _;
 
-use serde_json::json;
-
-use super::{args::DoctorArgs, failure::Failure, joining};
-use crate::{
+use emnetchain_client::{CheckStatus, Diagnosis, diagnose, diagnose_web};
+use emnetchain_common::{
     base::{
         sanitise::{escaped, plain},
         web_url::WebSocketUrl,
     },
-    client::doctor::{CheckStatus, Diagnosis, diagnose, diagnose_web},
     platform::console::{Exit, try_say},
 };
+use serde_json::json;
+
+use super::{args::DoctorArgs, failure::Failure, joining};
 
 /// Prints the findings. The exit code is 69 if one of them is a failure.
 pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {

@@ -12,6 +12,16 @@ use axum::{
     body::{Body, Bytes, to_bytes},
     http::{Method, Request, Response, StatusCode, header},
 };
+use emnetchain_client::TlsClient;
+use emnetchain_common::{
+    base::{host_port, sanitise::plain},
+    platform::text::read_text,
+};
+use emnetchain_service::{
+    cluster::rpc::transport::Stream,
+    config::{Setting, Sources, ValueError},
+    ops::http::{DEFAULT_ADDR, access::CLI_USER_AGENT},
+};
 use futures_util::StreamExt as _;
 use hyper::{body::Body as _, client::conn::http1};
 use hyper_util::rt::TokioIo;
@@ -20,14 +30,6 @@ use serde_json::Value as Json;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::failure::Failure;
-use crate::{
-    base::{host_port, sanitise::plain},
-    client::TlsClient,
-    cluster::rpc::transport::Stream,
-    config::{Setting, Sources, ValueError},
-    ops::http::{DEFAULT_ADDR, access::CLI_USER_AGENT},
-    platform::text::read_text,
-};
 
 /// Longer than the server's own timeout for a membership change.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -2,14 +2,16 @@
 
 use std::fmt::Display;
 
-use crate::{
+use emnetchain_client::client::JoinFailed;
+use emnetchain_common::{
     base::sanitise::shorten,
-    client::JoinFailed,
-    config::{ConfigErrors, ValueError},
     platform::{
         console::{Exit, OutputError, complain, try_say},
         remedy,
     },
+};
+use emnetchain_service::{
+    config::{ConfigErrors, ValueError},
     storage::StorageError,
 };
 

@@ -7,9 +7,9 @@
 use std::ffi::{OsStr, OsString};
 
 use clap::{Arg, ArgAction, ArgMatches, ValueHint, value_parser};
+use emnetchain_service::config::{Config, Key, Preset, Sources, key};
 
 use super::{failure::Failure, help};
-use crate::config::{Config, Key, Preset, Sources, key};
 
 /// The id of `--config`, which is not a key.
 const CONFIG: &str = "config";

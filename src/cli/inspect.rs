@@ -4,6 +4,17 @@
 
 use std::fmt::Write as _;
 
+use emnetchain_common::{
+    base::{
+        ids::{Age, ChainName},
+        sanitise::{escaped, plain},
+    },
+    platform::console::try_say,
+};
+use emnetchain_service::ops::api::{
+    ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent, RoomReport,
+    Side, TransportReport, UserReport,
+};
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -11,17 +22,6 @@ use super::{
     args::{ChainListArgs, ChainShowArgs, FormatArgs},
     failure::Failure,
     table::{OrDash as _, table},
-};
-use crate::{
-    base::{
-        ids::{Age, ChainName},
-        sanitise::{escaped, plain},
-    },
-    ops::api::{
-        ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent,
-        RoomReport, Side, TransportReport, UserReport,
-    },
-    platform::console::try_say,
 };
 
 pub(super) fn list_chains(client: &AdminClient, args: &ChainListArgs) -> Result<(), Failure> {
@@ -82,8 +82,8 @@ fn format_list(list: &ChainList) -> String {
     if list.more {
         let _ = writeln!(text, "\n{} chains in all; --limit N shows more", list.total);
     }
-    let rows =
-        list.terms.iter().map(|JoinPolicyReport { policy: terms, require_encryption, strict }| {
+    let rows = list.terms.iter().map(
+        |JoinPolicyReport { policy: terms, require_encryption, strict, .. }| {
             let yes_or_no = |is_so: bool| if is_so { "yes" } else { "no" }.to_owned();
             [
                 display_name(&terms.name),
@@ -98,7 +98,8 @@ fn format_list(list: &ChainList) -> String {
                 }
                 .to_owned(),
             ]
-        });
+        },
+    );
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
         text.push('\n');
@@ -212,7 +213,7 @@ fn describe_room(users: &[UserReport], room: Option<&RoomReport>) -> String {
 
 /// Returns the table of clients with keys; empty if there are none.
 fn key_table(keys: &[KeyReport]) -> String {
-    let rows = keys.iter().map(|KeyReport { serial, key, direct_links }| {
+    let rows = keys.iter().map(|KeyReport { serial, key, direct_links, .. }| {
         [serial.to_string(), if *direct_links { "yes" } else { "no" }.to_owned(), plain(key)]
     });
     let head = ["WITH KEY", "DIRECT LINKS", "KEY"];

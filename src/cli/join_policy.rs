@@ -3,14 +3,13 @@
 
 use std::path::Path;
 
+use emnetchain_common::platform::secrets::read_token;
+use emnetchain_service::ops::api::{JoinPolicyRequest, OneChain, Window};
+
 use super::{
     admin_client::AdminClient,
     args::{ChainNameArgs, JoinPolicyArgs, RemovalArgs},
     failure::{Failure, confirm},
-};
-use crate::{
-    ops::api::{JoinPolicyRequest, OneChain, RemovalRequest, Window},
-    platform::secrets::read_token,
 };
 
 /// Posts a join policy to the route of `chain create` or `chain change`.
@@ -28,7 +27,13 @@ pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Re
         Some(file) if file.as_os_str() == "none" => Some(String::new()),
         Some(file) => Some(read_token_file(&file)?),
     };
-    let request = JoinPolicyRequest { name, token, max, legacy, require_encryption, strict };
+    let mut request = JoinPolicyRequest::default();
+    request.name = name;
+    request.token = token;
+    request.max = max;
+    request.legacy = legacy;
+    request.require_encryption = require_encryption;
+    request.strict = strict;
     let outcome = client.post(route, &request)?;
     confirm(&format!("{outcome}\n"))?;
     // The change is made, so a failure to count the clients must not fail the command.
@@ -81,12 +86,12 @@ pub(super) fn remove(
 }
 
 pub(super) fn remove_member(client: &AdminClient, args: RemovalArgs) -> Result<(), Failure> {
-    let request = RemovalRequest {
-        name: args.chain.name,
-        member: args.member.to_string(),
-        reason: args.reason.unwrap_or_default(),
-        ban_seconds: args.ban.as_secs(),
-    };
+    let request = serde_json::json!({
+        "name": args.chain.name,
+        "member": args.member.to_string(),
+        "reason": args.reason.unwrap_or_default(),
+        "ban_seconds": args.ban.as_secs(),
+    });
     let outcome = client.post("/api/v1/chain/remove", &request)?;
     confirm(&format!("{outcome}\n"))
 }

@@ -2,19 +2,18 @@
 
 use std::{net::IpAddr, time::Duration};
 
+use emnetchain_client::client::{ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl};
+use emnetchain_common::platform::{
+    console::{Exit, complain},
+    secrets::read_token,
+    signals,
+};
+use emnetchain_service::telemetry::logging::{self, LogFormat};
+
 use super::{
     args::{AccessArgs, JoinArgs},
     failure::Failure,
     join_policy::read_token_file,
-};
-use crate::{
-    client::{ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl},
-    platform::{
-        console::{Exit, complain},
-        secrets::read_token,
-        signals,
-    },
-    telemetry::logging::{self, LogFormat},
 };
 
 /// The time to flush after a signal.

@@ -107,7 +107,7 @@ mod tests {
     use clap::ValueEnum as _;
 
     use super::*;
-    use crate::config::Config;
+    use emnetchain_service::config::Config;
 
     #[test]
     fn completions_cover_nested_commands_and_settings() {

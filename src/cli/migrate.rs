@@ -3,8 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
+use emnetchain_common::platform::console::try_say;
+use emnetchain_service::{config::Sources, storage};
+
 use super::failure::{Failure, confirm};
-use crate::{config::Sources, platform::console::try_say, storage};
 
 /// Writes the state that the migrated cluster starts from to a new file.
 pub(super) fn export(file: &Path, directories: &[PathBuf]) -> Result<(), Failure> {

@@ -38,6 +38,11 @@ use std::{
 };
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
+use emnetchain_common::{
+    base::ids::InstanceId,
+    platform::console::{say, try_say},
+};
+use emnetchain_service::config::{Config, Sources, key};
 
 pub use self::compat::{Exit, announce, complain};
 use self::{
@@ -45,11 +50,6 @@ use self::{
     args::{ChainCommand, Cli, CliCommand, ConfigCommand, MigrateCommand},
     endpoint::AdminEndpoint,
     failure::Failure,
-};
-use crate::{
-    base::ids::InstanceId,
-    config::{Config, Sources, key},
-    platform::console::{say, try_say},
 };
 
 /// The work that remains for `main` once the command line has been handled.

@@ -4,13 +4,12 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-
-use crate::{
-    base::{
-        ids::{ChainName, InstanceId, Socket},
-        limits::{TRANSFER_RECEIVERS_MAX, VIEW_ITEMS_MAX},
-    },
-    client::MemberKey,
+use emnetchain_client::client::MemberKey;
+use emnetchain_common::base::{
+    ids::{ChainName, InstanceId, Socket},
+    limits::{TRANSFER_RECEIVERS_MAX, VIEW_ITEMS_MAX},
+};
+use emnetchain_service::{
     config::{Setting as _, ValueError, parse_member, switch},
     storage::raft_types::Member,
 };
@@ -58,7 +57,7 @@ pub(super) fn member_key(text: &str) -> Result<MemberKey, ValueError> {
     text.trim().parse().map_err(|error| ValueError(format!("{text:?} is not a key; {error}")))
 }
 
-pub(super) fn member_id(text: &str) -> Result<crate::base::ids::MemberId, ValueError> {
+pub(super) fn member_id(text: &str) -> Result<emnetchain_common::base::ids::MemberId, ValueError> {
     let id = format!("n{}", text.strip_prefix('n').unwrap_or(text)).parse();
     id.map_err(|_| ValueError(format!("{text:?} is not the id of a member; write it like n17")))
 }

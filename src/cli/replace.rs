@@ -6,17 +6,20 @@
 
 use std::{thread::sleep, time::Duration};
 
+use emnetchain_common::{
+    base::{clock, ids::InstanceId},
+    platform::console::try_say,
+};
+use emnetchain_service::{
+    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
+    config::{InitialCluster, Sources},
+    ops::api::{Member, NewMember, OneMember, Status},
+};
+
 use super::{
     admin_client::AdminClient,
     args::ReplaceArgs,
     failure::{Failure, confirm},
-};
-use crate::{
-    base::{clock, ids::InstanceId},
-    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
-    config::{InitialCluster, Sources},
-    ops::api::{Member, NewMember, OneMember, Status},
-    platform::console::try_say,
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

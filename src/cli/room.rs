@@ -7,6 +7,17 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use emnetchain_common::{
+    base::{
+        ids::Age,
+        limits::ROOM_STATE_BYTES_MAX,
+        sanitise::{escaped, plain},
+    },
+    platform::console::try_say,
+};
+use emnetchain_service::ops::api::{
+    BanRequest, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest,
+};
 use serde::Serialize;
 use serde_json::json;
 
@@ -15,15 +26,6 @@ use super::{
     args::{BanTargetArgs, RoomReadArgs, RoomSubcommand},
     failure::{Failure, confirm},
     table::{OrDash as _, table},
-};
-use crate::{
-    base::{
-        ids::Age,
-        limits::ROOM_STATE_BYTES_MAX,
-        sanitise::{escaped, plain},
-    },
-    ops::api::{BanRequest, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest},
-    platform::console::try_say,
 };
 
 pub(super) fn run(command: RoomSubcommand, client: &AdminClient) -> Result<(), Failure> {

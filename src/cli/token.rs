@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use super::{args::TokenArgs, failure::Failure};
-use crate::{
-    base::room::Grants,
+use emnetchain_common::{base::room::Grants, platform::console::try_say};
+use emnetchain_service::{
     config::{Sources, TokenAudience},
     ops::token::{TokenHolder, issue},
-    platform::console::try_say,
 };
+
+use super::{args::TokenArgs, failure::Failure};
 
 pub(super) fn run(args: TokenArgs, sources: &Sources) -> Result<(), Failure> {
     let file = sources.read_key::<Option<PathBuf>>("access_keys_file")?;

@@ -3,8 +3,7 @@
 use std::error::Error as _;
 
 use clap::error::{ContextKind, ErrorKind};
-
-use crate::base::sanitise::shorten;
+use emnetchain_common::base::sanitise::shorten;
 
 pub(super) fn describe(error: &clap::Error) -> String {
     let context = |kind| {

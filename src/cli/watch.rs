@@ -2,13 +2,16 @@
 
 use std::{thread::sleep, time::Duration};
 
-use super::{admin_client::AdminClient, args::WatchArgs, endpoint::StreamEnd, failure::Failure};
-use crate::{
+use emnetchain_common::{
     base::sanitise::{escape_controls, plain},
-    config::Sources,
-    ops::api::{RoomMember, WatchEvent},
     platform::console::{complain, say_on},
 };
+use emnetchain_service::{
+    config::Sources,
+    ops::api::{RoomMember, WatchEvent},
+};
+
+use super::{admin_client::AdminClient, args::WatchArgs, endpoint::StreamEnd, failure::Failure};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 

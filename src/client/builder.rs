@@ -71,6 +71,7 @@ impl Node {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::Node;
     ///
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -121,6 +122,7 @@ impl ChainBuilder {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::Node;
     ///
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -249,6 +251,7 @@ impl ChainBuilder {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::{Node, NodeEvent};
     ///
     /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {

@@ -2,6 +2,7 @@
 //! Start with [`Node::builder`]. The node then maintains its links in a background task.
 //!
 //! ```no_run
+//! # use emnetchain_client as emnetchain;
 //! use emnetchain::client::{Node, NodeEvent};
 //!
 //! # async fn chat() -> Result<(), Box<dyn std::error::Error>> {
@@ -102,13 +103,13 @@ pub mod browser;
 mod builder;
 mod chain;
 mod core;
-#[cfg(feature = "server")]
+#[cfg(feature = "tools")]
 pub(crate) mod doctor;
 mod driver;
 mod event;
 // A browser has no sockets, files or threads.
 #[cfg(not(target_arch = "wasm32"))]
-mod io;
+pub(crate) mod io;
 mod link_stats;
 mod members;
 mod node;
@@ -141,11 +142,9 @@ pub use crate::base::{
     room::{Grants, RoomError},
 };
 
-#[cfg(feature = "server")]
+#[cfg(feature = "tools")]
 #[doc(hidden)]
 pub use self::io::linkless;
-#[cfg(feature = "server")]
-pub(crate) use self::io::tls::TlsClient;
 use crate::base::{limits::LINK_MESSAGE_BYTES_MAX, sanitise::shorten};
 
 /// An error from joining a chain. An unreachable service is not an error: the node keeps retrying,

@@ -14,6 +14,8 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use crate::base::codec;
+
 const REWRITE: &str = "EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK";
 
 /// Returns whether fixtures are written instead of read.
@@ -23,7 +25,7 @@ pub(crate) fn is_rewriting() -> bool {
 
 /// Returns where the fixtures of this rules version are.
 pub(crate) fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/rules-2")
 }
 
 /// A file of golden bytes.
@@ -46,13 +48,13 @@ impl Page {
     /// Asserts that the golden bytes of that name are this value, and this value those bytes.
     #[track_caller]
     pub(crate) fn holds<T: Serialize + DeserializeOwned + Debug>(&mut self, name: &str, value: &T) {
-        let bytes = super::encode(value);
+        let bytes = codec::encode(value);
         assert!(self.seen.insert(name.to_owned()), "{name} stands twice");
         if is_rewriting() {
             self.lines.insert(name.to_owned(), hex(&bytes));
         }
         let golden = self.lines.get(name).unwrap_or_else(|| panic!("{name} has no golden bytes"));
-        let read: T = super::decode(&bytes_of(golden)).unwrap();
+        let read: T = codec::decode(&bytes_of(golden)).unwrap();
         assert_eq!(format!("{read:?}"), format!("{value:?}"), "{name} is read as it was");
         assert_eq!(hex(&bytes), *golden, "{name} is written as it was");
     }

@@ -5,25 +5,25 @@ use std::{fs, path::Path};
 
 /// The files that make such sentences.
 const SOURCES: [&str; 12] = [
-    "src/cluster/state/divergence.rs",
-    "src/cluster/node/consistency.rs",
-    "src/cluster/node/bootstrap.rs",
-    "src/cluster/node/error.rs",
-    "src/cluster/handshake/peers.rs",
-    "src/cluster/node/diagnosis.rs",
-    "src/cluster/state/fenced.rs",
-    "src/cluster/node/bootstrap_status.rs",
-    "src/cluster/node/incarnation.rs",
-    "src/cluster/node/rejoin.rs",
-    "src/cluster/node/watchdog.rs",
-    "src/ops/readiness/mod.rs",
+    "src/service/cluster/state/divergence.rs",
+    "src/service/cluster/node/consistency.rs",
+    "src/service/cluster/node/bootstrap.rs",
+    "src/service/cluster/node/error.rs",
+    "src/service/cluster/handshake/peers.rs",
+    "src/service/cluster/node/diagnosis.rs",
+    "src/service/cluster/state/fenced.rs",
+    "src/service/cluster/node/bootstrap_status.rs",
+    "src/service/cluster/node/incarnation.rs",
+    "src/service/cluster/node/rejoin.rs",
+    "src/service/cluster/node/watchdog.rs",
+    "src/service/ops/readiness/mod.rs",
 ];
 
 /// The sources of which every sentence is one of these; the others say more.
 const WHOLE: [&str; 3] = [
-    "src/cluster/node/diagnosis.rs",
-    "src/cluster/state/fenced.rs",
-    "src/cluster/node/bootstrap_status.rs",
+    "src/service/cluster/node/diagnosis.rs",
+    "src/service/cluster/state/fenced.rs",
+    "src/service/cluster/node/bootstrap_status.rs",
 ];
 
 /// Shorter texts are parts of sentences.

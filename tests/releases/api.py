@@ -54,7 +54,7 @@ def merge(crates):
 
 
 def public_paths(crate):
-    """Returns every path that a dependent crate can name, with methods and fields."""
+    """Returns every path that a dependent crate can name, with its item. Methods and fields count."""
     index = {int(number): item for number, item in crate["index"].items()}
 
     def members(item):
@@ -76,17 +76,25 @@ def public_paths(crate):
 
     def walk(item, prefix):
         for name, member in members(item):
-            yield prefix + name
+            yield prefix + name, member
             if member:
                 yield from walk(member, f"{prefix}{name}::")
 
-    return set(walk(index[crate["root"]], ""))
+    return dict(walk(index[crate["root"]], ""))
+
+
+def lacks_docs(item):
+    """The compiler's lint cannot tell the API from the items that are `pub` for a sibling crate."""
+    return item and not item["docs"] and not item["name"].isdigit() and "doc(hidden)" not in str(item["attrs"])
 
 
 def compare(old, new, additions):
     old, new = public_paths(old), public_paths(new)
     listed = {line.removeprefix("path ") for line in additions if line.startswith("path ")}
-    faults = [f"REMOVED path {it}" for it in old - new] + [f"UNLISTED path {it}" for it in new - old - listed]
+    added = new.keys() - old.keys()
+    faults = [f"REMOVED path {it}" for it in old.keys() - new.keys()]
+    faults += [f"UNLISTED path {it}" for it in added - listed]
+    faults += [f"UNDOCUMENTED path {it}" for it in added if lacks_docs(new[it])]
     print(f"{len(new)} public paths")
     sys.exit("\n".join(sorted(faults)) or 0)
 

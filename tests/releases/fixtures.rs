@@ -1,4 +1,4 @@
-//! The binary opens what each release stored. `src/storage/tests/fixtures.rs` and
+//! The binary opens what each release stored. `src/service/storage/tests/fixtures.rs` and
 //! `tests/service/backup.rs` check the contents record by record; `legacy.rs` has the data
 //! directories of 0.2.0.
 

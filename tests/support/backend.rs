@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use ring::hmac;
 use serde_json::{Value, json};
 
@@ -93,7 +93,7 @@ impl Reply {
         let (mut id, mut name, mut data) = (None, String::new(), Value::Null);
         loop {
             let line = read_line(&mut self.body)?;
-            assert_eq!(emnetchain::plain::plain(&line), line);
+            assert_eq!(emnetchain_common::base::sanitise::plain(&line), line);
             match line.split_once(':').map(|(field, text)| (field, text.trim().to_owned())) {
                 Some(("id", text)) => id = Some(text),
                 Some(("event", text)) => name = text,

@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use emnetchain::limits::PROPOSALS_IN_FLIGHT_MAX;
+use emnetchain_common::base::limits::PROPOSALS_IN_FLIGHT_MAX;
 
 use super::{
     Client, Member, Service, TestRng, eventually,

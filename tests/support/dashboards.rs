@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

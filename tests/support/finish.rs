@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 /// The timeout. It is longer than any of the program's own deadlines, even on a busy machine.
 const RUNNING_MAX: Duration = Duration::from_secs(120);

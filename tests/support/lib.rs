@@ -53,7 +53,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 /// The timeout for anything that a test waits for. It is long, because machines can be busy.
 pub const PATIENCE: Duration = Duration::from_secs(30);

@@ -45,7 +45,7 @@ fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
     found
 }
 
-/// The sources of the main crate. Each binding is a crate of its own.
+/// The sources of the four crates, without the bindings.
 fn crate_files() -> Vec<PathBuf> {
     let mut all = files("src", &[".rs"]);
     all.retain(|path| !path.starts_with(root().join("src/bindings")));
@@ -68,16 +68,17 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
 
 /// The modules from the bottom up, each with those that it may know. All of these stand before it,
 /// so there is no circle.
-const LAYERS: [(&str, &str); 16] = [
+const LAYERS: [(&str, &str); 17] = [
     ("platform", ""),
     ("base", ""),
+    ("golden", "base"), // for tests
     ("telemetry", "base platform"),
     ("net", "base platform"),
     ("registry", "base"),
-    ("wire", "base registry"),
+    ("wire", "base"),
     ("client", "base platform wire"),
-    ("storage", "base platform registry telemetry"),
-    ("cluster", "base net platform registry storage telemetry"),
+    ("storage", "base golden platform registry telemetry"),
+    ("cluster", "base golden net platform registry storage telemetry"),
     ("relay", "base net telemetry"),
     ("server", "base net platform registry relay telemetry wire"),
     ("ops", "base cluster net platform registry server storage telemetry"),
@@ -96,9 +97,10 @@ fn every_module_is_a_layer_and_knows_only_those_before_it() {
         assert!(known.iter().all(is_before), "{layer} is above all that it knows");
         before.push(layer);
     }
-    let all = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap().path());
+    let all = ["src", "src/common", "src/service"].map(|it| fs::read_dir(root().join(it)).unwrap());
+    let all = all.into_iter().flatten().map(|entry| entry.unwrap().path());
     let names = all.map(|path| path.file_stem().unwrap().to_string_lossy().into_owned());
-    before.extend(["bindings", "compat", "lib"]);
+    before.extend(["Cargo", "LICENSE", "bindings", "common", "facade", "lib", "service"]);
     let without: Vec<_> = names.filter(|name| !before.contains(&name.as_str())).collect();
     assert!(without.is_empty(), "not among the layers: {without:?}");
 }
@@ -129,7 +131,7 @@ fn old_names_are_used_by_compat_modules_only() {
 #[test]
 fn what_is_the_systems_stays_in_its_room() {
     let mut all = crate_files();
-    all.retain(|path| !path.to_string_lossy().contains("/src/platform/"));
+    all.retain(|path| !path.to_string_lossy().contains("/src/common/platform/"));
     let foreign = [
         "cfg(unix)",
         "cfg(windows)",
@@ -149,15 +151,16 @@ fn what_is_the_systems_stays_in_its_room() {
     no_line(&all, |line| {
         let code = line.split("//").next().unwrap_or_default();
         let found = foreign.iter().find(|word| code.contains(**word))?;
-        Some(format!("{found} belongs in src/platform"))
+        Some(format!("{found} belongs in src/common/platform"))
     });
 }
 
 /// A browser has no `platform`. It differs in its clock, and in the modules that it leaves out.
 #[test]
-fn the_browser_is_known_in_three_files() {
+fn the_browser_is_known_in_four_files() {
     let mut all = crate_files();
-    let known = ["src/base/clock.rs", "src/client/mod.rs", "src/lib.rs"];
+    let known =
+        ["src/common/base/clock.rs", "src/client/mod.rs", "src/client/lib.rs", "src/common/lib.rs"];
     all.retain(|path| !known.iter().any(|it| path.ends_with(it)));
     no_line(&all, |line| line.contains("wasm32").then(|| format!("it belongs in {known:?}")));
 }
@@ -201,7 +204,7 @@ fn listeners_are_opened_in_one_place() {
         let name = path.to_string_lossy();
         // A node listens to one neighbour, and chooses its ports itself.
         let is_client = name.contains("/src/client/");
-        !name.contains("tests") && !name.ends_with("src/net/listen.rs") && !is_client
+        !name.contains("tests") && !name.ends_with("src/service/net/listen.rs") && !is_client
     });
     let openers = ["TcpListener::bind", "UdpSocket::bind", "TcpSocket::new", "Socket::new("];
     for path in all {

@@ -16,16 +16,24 @@ pub(crate) struct Source {
     pub(crate) code: String,
 }
 
-/// Returns the modules of `src`, with the code of unit tests or without.
+/// Returns the modules of `src`, with the code of unit tests or without. The four crates count
+/// as one, since no two have a module of the same name.
 pub(crate) fn sources(with_tests: bool) -> Vec<Source> {
     let mut all = Vec::new();
-    let mut tests = Vec::new();
+    let mut tests = Vec::from_iter((!with_tests).then(|| "golden".to_owned()));
     for file in crate_files() {
         let name = file.strip_prefix(root().join("src")).unwrap().with_extension("");
         let name = name.to_string_lossy().replace(['/', '\\'], "::");
         let path = name.strip_suffix("::mod").unwrap_or(&name);
+        let path = path.trim_start_matches("common::").trim_start_matches("service::");
+        if name.ends_with("::lib") || name.starts_with("facade") {
+            continue; // they only declare and re-export
+        }
         let path = if path == "lib" { "" } else { path }.to_owned();
-        let text = fs::read_to_string(&file).unwrap();
+        let mut text = fs::read_to_string(&file).unwrap();
+        for inner in ["client", "common", "service"] {
+            text = text.replace(&format!("emnetchain_{inner}::"), "crate::");
+        }
         let mut code = String::new();
         let mut is_test = false;
         for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {

@@ -60,7 +60,7 @@ fn a_stage_in_the_background_is_judged_like_the_others() {
 fn mutants_fail_below_85_percent_or_without_a_result() {
     const CARGO: &str = r#"
         cargo() {
-            [ "$2" != --list ] || { echo 'src/relay/mod.rs:1:1: replace it'; return; }
+            [ "$2" != --list ] || { echo 'src/service/relay/mod.rs:1:1: replace it'; return; }
             local out=$CARGO_TARGET_DIR/mutants/mutants.out
             mkdir "$out"
             seq "$CAUGHT" >"$out/caught.txt"
@@ -157,7 +157,7 @@ fn only_listed_additions_to_the_api_are_accepted() {
         run(awk.args(["listed", "report"]).current_dir(&dir)).0 == 0
     };
     let (listed, added) = ("variant Command:Mark", "enum_variant_added");
-    let mark = "  variant Command:Mark in src/registry/command.rs:9\n";
+    let mark = "  variant Command:Mark in src/service/registry/command.rs:9\n";
     assert!(accepts(listed, added, mark));
     assert!(!accepts("", added, mark));
     assert!(!accepts(listed, "enum_variant_marked_non_exhaustive", mark));

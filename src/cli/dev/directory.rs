@@ -2,7 +2,9 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{cli::failure::Failure, platform::text::read_text};
+use emnetchain_common::platform::text::read_text;
+
+use crate::cli::failure::Failure;
 
 /// Relative to the working directory, like the default data directory of a normal instance.
 pub(super) const DIRECTORY: &str = "./emnetchain-dev";

@@ -10,18 +10,17 @@ mod process;
 
 use std::{io, path::Path, process::ExitStatus, time::Duration};
 
+use emnetchain_common::{
+    base::ids::InstanceId,
+    platform::{console::try_say, signals},
+};
+use emnetchain_service::{config::DevConfig, ops::api::Status};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 pub(super) use self::process::exit_when_stdin_closes;
 use self::{directory::DIRECTORY, process::InstanceProcess};
 use super::{endpoint::runtime, failure::Failure};
-use crate::{
-    base::ids::InstanceId,
-    config::DevConfig,
-    ops::api::Status,
-    platform::{console::try_say, signals},
-};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -12,14 +12,14 @@ use std::{
 };
 
 use axum::{body::Bytes, http::Method};
-use tokio::time::timeout;
-
-use crate::{
-    base::clock,
-    cli::{endpoint::AdminEndpoint, failure::Failure},
+use emnetchain_common::base::clock;
+use emnetchain_service::{
     config::{DevConfig, Sources, key},
     ops::api::Status,
 };
+use tokio::time::timeout;
+
+use crate::cli::{endpoint::AdminEndpoint, failure::Failure};
 
 /// Long enough for the other instances to elect a leader, so that the user sees the failover.
 const RESTART_DELAY: Duration = Duration::from_secs(3);

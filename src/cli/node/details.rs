@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use emnetchain_client::client::{MemberId, MemberKey, MemberPath, NodeSender};
 use serde_json::json;
 
 use super::printer::{EarlyExit, Printer};
-use crate::client::{MemberId, MemberKey, MemberPath, NodeSender};
 
 /// What has been printed so far.
 #[derive(Default)]

@@ -5,13 +5,9 @@ use std::{
     io::{self, BufRead, Read as _},
 };
 
+use emnetchain_client::client::{DeliveryError, NodeSender, SendError};
+use emnetchain_common::{base::limits::RELIABLE_BYTES_MAX, platform::console::complain};
 use tokio::sync::mpsc;
-
-use crate::{
-    base::limits::RELIABLE_BYTES_MAX,
-    client::{DeliveryError, NodeSender, SendError},
-    platform::console::complain,
-};
 
 /// Reads standard input line by line, on a thread of its own.
 pub(super) fn stdin_lines() -> mpsc::Receiver<String> {
@@ -57,6 +53,10 @@ pub(super) async fn send_lines(
                 complain(&format!(
                     "line {number} was not delivered: with the node's name it exceeds {limit} bytes"
                 ));
+                unsent.set(unsent.get() + 1);
+            }
+            Err(error) => {
+                complain(&format!("line {number} was not delivered: {error}"));
                 unsent.set(unsent.get() + 1);
             }
         }

@@ -1,5 +1,5 @@
 //! `EMNetChain node`: a command-line client. It joins a chain, shows its links, broadcasts stdin
-//! and measures round trips. It uses only the public API of [`crate::client`].
+//! and measures round trips. It uses only the public API of [`emnetchain_client::client`].
 
 mod details;
 mod input;
@@ -13,6 +13,16 @@ use std::{
     time::Duration,
 };
 
+use emnetchain_client::client::{
+    ChainBuilder, CloseMode, DeliveryError, Node, NodeSender, Part, Status,
+};
+use emnetchain_common::{
+    base::limits::LINK_DELIVERY_TIMEOUT,
+    platform::{
+        console::{Exit, complain},
+        signals,
+    },
+};
 use tokio::sync::mpsc;
 
 use self::{
@@ -25,14 +35,6 @@ use super::{
     args::NodeArgs,
     failure::Failure,
     joining::{self, STOP_LINGER},
-};
-use crate::{
-    base::limits::LINK_DELIVERY_TIMEOUT,
-    client::{ChainBuilder, CloseMode, DeliveryError, Node, NodeSender, Part, Status},
-    platform::{
-        console::{Exit, complain},
-        signals,
-    },
 };
 
 /// Runs a node until a signal stops it, or its standard input ends.
@@ -129,8 +131,8 @@ async fn event_loop(
 
 fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> String {
     let (count, outcome, cause) = match error {
-        DeliveryError::Alone { messages } => (messages, "delivered", "the node was alone"),
-        DeliveryError::Lost { messages } | DeliveryError::NotReceived { messages, .. } => {
+        DeliveryError::Alone { messages, .. } => (messages, "delivered", "the node was alone"),
+        DeliveryError::Lost { messages, .. } | DeliveryError::NotReceived { messages, .. } => {
             (messages, "delivered", "a node did not answer or read, or takes only 1,200 bytes")
         }
         DeliveryError::NotConfirmed { messages, .. } => (
@@ -139,6 +141,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
             "a node is unreachable; `EMNetChain chain show` lists the broken links",
         ),
         DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
+        _ => return error.to_string(), // the type is `non_exhaustive`
     };
     let lines = match count {
         1 => "1 line was".to_owned(),
@@ -170,13 +173,13 @@ async fn handle_probe(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::Trouble;
+    use emnetchain_client::client::Trouble;
 
     #[test]
     fn an_unconfirmed_line_is_never_called_undelivered() {
         let offline = Trouble { code: String::new(), field: String::new(), text: "offline".into() };
         for trouble in [None, Some(offline.into())] {
-            let error = DeliveryError::NotConfirmed { messages: 1, is_expected: false };
+            let error = emnetchain_client::ONE_NOT_CONFIRMED;
             let text = describe_loss(error, STOP_LINGER, &Status { trouble, ..Status::default() });
             assert!(text.starts_with("1 line was not confirmed by every node"), "{text}");
         }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use emnetchain_client::client::{
+    DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender, Status,
+    Trouble,
+};
+use emnetchain_common::{
+    base::sanitise::{escaped, plain},
+    platform::console::{OutputError, complain, say_on},
+};
 use serde_json::{Value, json};
 
 use super::probe::RoundTripProbe;
-use crate::{
-    base::sanitise::{escaped, plain},
-    client::{
-        DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender,
-        Status, Trouble,
-    },
-    platform::console::{OutputError, complain, say_on},
-};
 
 /// Moves the cursor to the start of the status line and clears it.
 const CLEAR: &str = "\r\x1b[K";
@@ -116,7 +116,7 @@ impl Printer {
                 .print(&format!("* {id} is away"), &json!({"event": "away", "id": id.to_string()})),
             NodeEvent::Back(id) => self
                 .print(&format!("* {id} is back"), &json!({"event": "back", "id": id.to_string()})),
-            NodeEvent::Host(Host { id, epoch }) => self.print(
+            NodeEvent::Host(Host { id, epoch, .. }) => self.print(
                 &format!("* {id} is the host, in epoch {epoch}"),
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
             ),
@@ -126,6 +126,7 @@ impl Printer {
                 &format!("* {error}"),
                 &json!({"event": "no_members", "why": error.to_string()}),
             ),
+            _ => Ok(()), // the type is `non_exhaustive`
         }
     }
 

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{
-    base::clock,
-    client::{Neighbour, NodeEvent, NodeSender, Part},
-};
+use emnetchain_client::client::{Neighbour, NodeEvent, NodeSender, Part};
+use emnetchain_common::base::clock;
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 

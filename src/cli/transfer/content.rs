@@ -2,11 +2,11 @@
 
 use std::{fs::File, io};
 
+use emnetchain_common::platform::files::read_exact_at;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{block_count, block_length, bytes_in};
-use crate::platform::files::read_exact_at;
 
 /// Blocks that are read in one step. A backlog must not keep a receiver from its events.
 pub(super) const STEP_BLOCKS: u64 = 16;

@@ -2,13 +2,14 @@
 
 use std::{io, ops::Range};
 
+use emnetchain_common::platform::{disk, files::write_all_at, sync::sync_data};
+
 use super::{
     blocks::{BLOCK_BYTES, BlockSet, block_count, bytes_in},
     content::{ContentCheck, FileContent, STEP_BLOCKS},
     draft::DraftFile,
     inbox::{DownloadError, FilePlace, InboxDir, InboxPath, PlaceSearch},
 };
-use crate::platform::{disk, files::write_all_at, sync::sync_data};
 
 /// Blocks between two syncs. One sync at the end could outlast the sender's timeout. The event
 /// queue and the senders' window hold as many, so a disk that is as fast as the line stalls nobody.

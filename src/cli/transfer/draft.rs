@@ -9,8 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use super::content::FileContent;
-use crate::{
+use emnetchain_common::{
     base::clock,
     platform::{
         disk,
@@ -18,6 +17,8 @@ use crate::{
         sync::sync_all,
     },
 };
+
+use super::content::FileContent;
 
 const PREFIX: &str = ".emnetchain-";
 const SUFFIX: &str = ".part";

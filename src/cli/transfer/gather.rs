@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use emnetchain_common::platform::files::open_regular;
 use indicatif::ProgressBar;
 use ring::digest::{Context, SHA256};
 
@@ -18,7 +19,7 @@ use super::{
     list::{DEPTH_MAX, ENTRIES_MAX, ListEntry, ListError},
     screen::TransferScreen,
 };
-use crate::{cli::failure::Failure, platform::files::open_regular};
+use crate::cli::failure::Failure;
 
 /// Where the bytes of an entry are.
 #[derive(Debug)]

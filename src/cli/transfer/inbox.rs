@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use emnetchain_common::platform::files::{open_regular, sync_dir};
 use indicatif::HumanBytes;
 
 use super::{
@@ -15,7 +16,6 @@ use super::{
     list::ListError,
     name::{NameRules, UnsafeName, WINDOWS_CHARACTERS, safe_folder_name, safe_name, tagged},
 };
-use crate::platform::files::{open_regular, sync_dir};
 
 /// Why a receiver will not have a file. The sender is told, so no text has a local path.
 #[derive(Debug, thiserror::Error)]

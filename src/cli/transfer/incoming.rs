@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use emnetchain_client::client::MemberKey;
+use emnetchain_common::{base::clock, platform::console::Exit};
 use indicatif::ProgressBar;
 
 use super::{
@@ -17,7 +19,6 @@ use super::{
         shown_path,
     },
 };
-use crate::{base::clock, client::MemberKey, platform::console::Exit};
 
 /// How long the disk is worked on between two events.
 const WORK_SLICE: Duration = Duration::from_millis(2);

@@ -1,4 +1,4 @@
-//! `EMNetChain send` and `EMNetChain receive`, on the public API of [`crate::client`].
+//! `EMNetChain send` and `EMNetChain receive`, on the public API of [`emnetchain_client::client`].
 //! `proto-docs/protocol/transfer.md` has the protocol.
 //!
 //! The sender broadcasts an offer, and then the blocks that receivers ask for. Both sides repeat
@@ -30,14 +30,12 @@ mod upload;
 
 use std::time::Duration;
 
+use emnetchain_client::client::{MemberId, MemberKey, NodeEvent, Status};
+use emnetchain_common::base::sanitise::plain;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use self::{message::TransferMessage, screen::TransferScreen};
 use super::failure::Failure;
-use crate::{
-    base::sanitise::plain,
-    client::{MemberId, MemberKey, NodeEvent, Status},
-};
 
 /// The interval of offers and reports.
 const HEARTBEAT: Duration = Duration::from_secs(1);

@@ -1,7 +1,8 @@
 //! File names that are safe to create and to print, and a substitute for every other name.
 
+use emnetchain_common::base::sanitise::plain;
+
 use super::content::FileContent;
-use crate::base::sanitise::plain;
 
 /// The limit of most file systems.
 const NAME_BYTES_MAX: usize = 255;

@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use emnetchain_client::client::{MemberId, MemberKey, Node, NodeSender};
+use emnetchain_common::platform::{console::Exit, files::boot_id, signals};
 use ring::digest::{SHA256, digest};
 
 use super::{
@@ -18,11 +20,7 @@ use super::{
     message_of,
     screen::{TransferScreen, describe_node, describe_proof, shown},
 };
-use crate::{
-    cli::{args::ReceiveArgs, failure::Failure, joining},
-    client::{MemberId, MemberKey, Node, NodeSender},
-    platform::{console::Exit, files::boot_id, signals},
-};
+use crate::cli::{args::ReceiveArgs, failure::Failure, joining};
 
 /// The most transfers that arrive at once. Further senders wait.
 const ARRIVING_MAX: usize = 4;

@@ -3,16 +3,16 @@
 
 use std::cell::Cell;
 
+use emnetchain_client::client::{MemberId, MemberKey};
+use emnetchain_common::{
+    base::sanitise::plain,
+    platform::console::{Exit, complain, try_say},
+};
 use indicatif::{HumanBytes, MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::{
     content::FileContent,
     message::{OfferDetails, TransferOffer},
-};
-use crate::{
-    base::sanitise::plain,
-    client::{MemberId, MemberKey},
-    platform::console::{Exit, complain, try_say},
 };
 
 const BAR: &str = "{msg:24!} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";

@@ -6,6 +6,11 @@ use std::{
     time::Instant,
 };
 
+use emnetchain_client::client::{ChainBuilder, Node, NodeSender};
+use emnetchain_common::{
+    base::{clock, limits::TRANSFER_RECEIVERS_MAX},
+    platform::{console::Exit, signals},
+};
 use indicatif::HumanBytes;
 use tokio::{
     sync::Notify,
@@ -23,15 +28,10 @@ use super::{
     source::TransferSource,
     upload::{Fate, Upload, UploadStep},
 };
-use crate::{
-    base::{clock, limits::TRANSFER_RECEIVERS_MAX},
-    cli::{
-        args::SendArgs,
-        failure::Failure,
-        joining::{self, STOP_LINGER},
-    },
-    client::{ChainBuilder, Node, NodeSender},
-    platform::{console::Exit, signals},
+use crate::cli::{
+    args::SendArgs,
+    failure::Failure,
+    joining::{self, STOP_LINGER},
 };
 
 /// The most blocks between two offers. The node buffers many seconds of a slow line at once, so by

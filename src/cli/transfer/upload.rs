@@ -6,12 +6,14 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
+use emnetchain_client::client::MemberId;
+use emnetchain_common::base::limits::TRANSFER_RECEIVERS_MAX;
+
 use super::{
     blocks::BlockSet,
     message::{PlaceDigest, ReceiverState},
     screen::{describe_node, shown},
 };
-use crate::{base::limits::TRANSFER_RECEIVERS_MAX, client::MemberId};
 
 /// How many times the file's size one receiver may cause to be sent.
 const PASSES_MAX: u64 = 8;

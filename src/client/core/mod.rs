@@ -19,7 +19,7 @@ mod channel;
 mod input;
 pub(super) mod keys;
 pub(super) mod link;
-#[cfg(feature = "server")]
+#[cfg(feature = "tools")]
 pub(super) mod linkless;
 pub(super) mod messaging;
 pub(super) mod network;

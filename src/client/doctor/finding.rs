@@ -13,7 +13,7 @@ pub(super) const SERVER_FILTERS: &str = "the server's firewall and security grou
 /// What was checked, in the order of the report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum DoctorCheck {
+pub enum DoctorCheck {
     Dns,
     Instance,
     Tls,
@@ -27,7 +27,8 @@ pub(crate) enum DoctorCheck {
 /// How a check ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum CheckStatus {
+pub enum CheckStatus {
+    /// The check passed.
     Ok,
     /// The check does not apply, or could not be made.
     Skip,
@@ -39,14 +40,15 @@ pub(crate) enum CheckStatus {
 
 /// One line of the report. Its texts may quote a server, so sanitise them for display.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Diagnosis {
-    pub(crate) check: DoctorCheck,
-    pub(crate) status: CheckStatus,
+pub struct Diagnosis {
+    pub check: DoctorCheck,
+    /// How the check ended.
+    pub status: CheckStatus,
     /// The name or address that was checked.
-    pub(crate) subject: String,
-    pub(crate) detail: String,
+    pub subject: String,
+    pub detail: String,
     /// What to change. Every warning and failure has it.
-    pub(crate) advice: Option<String>,
+    pub advice: Option<String>,
 }
 
 /// Makes the findings of one check about one subject.

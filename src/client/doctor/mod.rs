@@ -22,7 +22,7 @@ use std::{
 use tokio::{task::JoinSet, time::timeout};
 use tungstenite::http::HeaderValue;
 
-pub(crate) use self::finding::{CheckStatus, Diagnosis};
+pub use self::finding::{CheckStatus, Diagnosis};
 use self::{
     connection::{InstanceAddress, STEP_TIMEOUT},
     finding::{DoctorCheck, excuse_if_any_works},
@@ -50,7 +50,7 @@ const ADDRESSES_MAX: usize = 16;
 /// # Errors
 ///
 /// If the URL or the CA file is unusable. Anything else is a finding.
-pub(crate) async fn diagnose(
+pub async fn diagnose(
     url: &str,
     options: &NodeOptions,
     access_token: &str,
@@ -86,7 +86,7 @@ pub(crate) async fn diagnose(
 /// # Errors
 ///
 /// If the CA file is unusable.
-pub(crate) async fn diagnose_web(
+pub async fn diagnose_web(
     mut url: WebSocketUrl,
     options: &NodeOptions,
     origin: Option<HeaderValue>,

@@ -6,7 +6,7 @@ mod handshakes;
 mod identity;
 mod interfaces;
 mod key_file;
-#[cfg(feature = "server")]
+#[cfg(feature = "tools")]
 #[doc(hidden)]
 pub mod linkless;
 pub(super) mod proxy;
@@ -14,5 +14,5 @@ pub(super) mod relay;
 pub(super) mod resolver;
 mod start;
 mod task;
-pub(super) mod tls;
+pub(crate) mod tls;
 pub(super) mod udp;

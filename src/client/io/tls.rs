@@ -29,7 +29,7 @@ const PRIVATE_CA_HINT: &str = "; if the service uses a private CA, give its cert
 
 /// A failure to establish TLS with an instance.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TlsConnectError {
+pub enum TlsConnectError {
     #[error("{:?} is not a valid TLS server name", shorten(host))]
     Name { host: String },
     #[error("{source}{}", hint(source))]
@@ -38,7 +38,7 @@ pub(crate) enum TlsConnectError {
 
 /// A TLS 1.3 client with its trusted certificate authorities.
 #[derive(Clone)]
-pub(crate) struct TlsClient(TlsConnector);
+pub struct TlsClient(TlsConnector);
 
 impl fmt::Debug for TlsClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -48,7 +48,7 @@ impl fmt::Debug for TlsClient {
 
 impl TlsClient {
     /// Trusts the certificates in the file `ca`, or else the system's.
-    pub(crate) fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
+    pub fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
         let mut roots = RootCertStore::empty();
         match ca {
             Some(path) => {
@@ -77,7 +77,7 @@ impl TlsClient {
     }
 
     /// Performs the handshake, verifying the certificate against `host`.
-    pub(crate) async fn connect(
+    pub async fn connect(
         &self,
         stream: TcpStream,
         host: &str,

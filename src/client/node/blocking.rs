@@ -32,6 +32,7 @@ use crate::{
 /// A script iterates over the node, which blocks until each event arrives:
 ///
 /// ```no_run
+/// # use emnetchain_client as emnetchain;
 /// use emnetchain::client::{Node, NodeEvent};
 ///
 /// # fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -51,6 +52,7 @@ use crate::{
 /// unreliable methods of [`Self::sender`]:
 ///
 /// ```no_run
+/// # use emnetchain_client as emnetchain;
 /// use emnetchain::client::{Node, NodeEvent};
 ///
 /// # fn draw_frame() -> bool { false }
@@ -153,6 +155,7 @@ impl BlockingNode {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # fn run(node: emnetchain::client::BlockingNode) -> Result<(), Box<dyn std::error::Error>> {
     /// node.block_on(node.sender().set_data("ready"))?;
     /// # Ok(())

@@ -41,6 +41,7 @@ impl Node {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::{NodeEvent, Status};
     ///
     /// # async fn run(mut node: emnetchain::client::Node)
@@ -73,6 +74,7 @@ impl Node {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(mut node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let sender = node.sender();
@@ -99,6 +101,7 @@ impl Node {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// node.broadcast("goodbye").await?;

@@ -50,6 +50,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// node.set_data(r#"{"team": "red", "ready": true}"#).await?;
@@ -71,6 +72,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let state = node.state().await?;
@@ -96,6 +98,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::RoomError;
     ///
     /// # async fn run(node: emnetchain::client::Node)
@@ -137,6 +140,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use std::time::Duration;
     ///
     /// # async fn run(node: emnetchain::client::Node, id: emnetchain::client::MemberId)
@@ -167,6 +171,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// if node.members().await?.len() >= 4 {

@@ -63,6 +63,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// node.broadcast("hello, all").await?;
@@ -89,6 +90,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::NodeEvent;
     ///
     /// # async fn run(mut node: emnetchain::client::Node)
@@ -128,6 +130,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::SendError;
     ///
     /// # async fn run(node: emnetchain::client::Node)
@@ -161,6 +164,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let position = [12.5_f32, 80.0];
@@ -179,6 +183,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let host = node.host().await?;
@@ -222,6 +227,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// use emnetchain::client::DeliveryError;
     ///
     /// # async fn run(node: emnetchain::client::Node)
@@ -248,6 +254,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node, id: emnetchain::client::MemberId)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// // Send a file in pieces, and show how much of it has really arrived.
@@ -339,6 +346,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// for member in node.members().await? {
@@ -361,6 +369,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// let host = node.host().await?;
@@ -420,6 +429,7 @@ impl NodeSender {
     ///
     /// # Examples
     /// ```no_run
+    /// # use emnetchain_client as emnetchain;
     /// # async fn run(node: emnetchain::client::Node)
     /// # -> Result<(), Box<dyn std::error::Error>> {
     /// for (id, link) in node.link_stats() {

@@ -11,7 +11,7 @@ use std::time::Instant as StdInstant;
 pub(crate) use web_time::{Instant, SystemTime};
 
 #[cfg(not(target_arch = "wasm32"))]
-pub(crate) use std::time::{Instant, SystemTime};
+pub use std::time::{Instant, SystemTime};
 
 /// Returns the monotonic time now; in tests that move tokio's time, that.
 pub fn now() -> Instant {
@@ -24,7 +24,7 @@ pub fn now() -> Instant {
 /// Converts times for a library that insists on the standard `Instant`. It reads no clock.
 #[cfg(feature = "client")]
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct StdTimeline {
+pub struct StdTimeline {
     start: Instant,
     std_start: StdInstant,
 }
@@ -32,7 +32,7 @@ pub(crate) struct StdTimeline {
 #[cfg(feature = "client")]
 impl StdTimeline {
     #[cfg(not(target_arch = "wasm32"))]
-    pub(crate) fn starting_at(start: Instant) -> Self {
+    pub fn starting_at(start: Instant) -> Self {
         Self { start, std_start: start }
     }
 
@@ -45,11 +45,11 @@ impl StdTimeline {
         Self { start, std_start: zero + std::time::Duration::from_secs(86_400) }
     }
 
-    pub(crate) fn std_time(self, at: Instant) -> StdInstant {
+    pub fn std_time(self, at: Instant) -> StdInstant {
         self.std_start + at.saturating_duration_since(self.start)
     }
 
-    pub(crate) fn own_time(self, at: StdInstant) -> Instant {
+    pub fn own_time(self, at: StdInstant) -> Instant {
         self.start + at.saturating_duration_since(self.std_start)
     }
 }

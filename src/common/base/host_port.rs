@@ -2,7 +2,7 @@
 
 /// Why a text is not a valid `host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum HostPortError {
+pub enum HostPortError {
     /// An IPv6 address lacks its brackets.
     Brackets,
     /// The host is missing or contains an invalid character.
@@ -13,7 +13,7 @@ pub(crate) enum HostPortError {
 
 /// Parses `[host][:port]`, using the defaults for omitted parts. An IPv6 address must be written in
 /// brackets, and is returned without them.
-pub(crate) fn parse<'a>(
+pub fn parse<'a>(
     text: &'a str,
     default_host: &'a str,
     default_port: u16,
@@ -33,8 +33,7 @@ pub(crate) fn parse<'a>(
 
 /// Splits `host:port`, requiring a host and a non-zero port. The host is returned as written,
 /// brackets included, for the caller to validate.
-#[cfg(any(feature = "server", test))]
-pub(crate) fn split(text: &str) -> Option<(&str, u16)> {
+pub fn split(text: &str) -> Option<(&str, u16)> {
     let (host, port) = split_optional(text).ok()?;
     Some((host, port?)).filter(|(host, port)| !host.is_empty() && *port != 0)
 }

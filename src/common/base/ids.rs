@@ -20,7 +20,6 @@ pub struct InstanceId(pub u64);
 /// Raft ids of replacements. An instance that lost its data must not vote under its old id, so
 /// instance 2 returns as 1000002, then as 2000002. The relation is arithmetic so that a
 /// configuration and a certificate for 2 stay valid without any stored mapping.
-#[cfg(feature = "server")]
 impl InstanceId {
     const REPLACEMENT_STEP: u64 = 1_000_000;
 
@@ -28,19 +27,22 @@ impl InstanceId {
     const REPLACEMENTS_MAX: u64 = 999;
 
     /// Returns this id, then the ids of its replacements in order.
-    pub(crate) fn and_successors(self) -> impl Iterator<Item = Self> {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn and_successors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_add(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
     /// Returns this id, then the ids that it may replace, latest first.
-    pub(crate) fn and_predecessors(self) -> impl Iterator<Item = Self> {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn and_predecessors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_sub(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
     /// Returns whether this is the id of a replacement of `older`, direct or not.
-    pub(crate) fn replaces(self, older: Self) -> bool {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn replaces(self, older: Self) -> bool {
         self.and_predecessors().skip(1).any(|id| id == older)
     }
 }
@@ -300,7 +302,8 @@ pub enum Part {
 
 impl Part {
     #[cfg(feature = "client")]
-    pub(crate) const BOTH: [Self; 2] = [Self::Tail, Self::Head];
+    #[doc(hidden)] // for the other crates, not for users
+    pub const BOTH: [Self; 2] = [Self::Tail, Self::Head];
 
     /// Returns the other socket of the same client; also the part that a link's far end has.
     pub fn opposite(self) -> Self {
@@ -327,18 +330,18 @@ impl fmt::Display for Part {
 
 /// A value for each of a client's two sockets: the tail's, then the head's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Sides<T>(pub(crate) [T; 2]);
+pub struct Sides<T>(pub [T; 2]);
 
 impl<T> Sides<T> {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &T> {
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.0.iter()
     }
 
-    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.0.iter_mut()
     }
 
-    pub(crate) fn map<U>(&self, convert: impl FnMut(&T) -> U) -> Sides<U> {
+    pub fn map<U>(&self, convert: impl FnMut(&T) -> U) -> Sides<U> {
         Sides(self.0.each_ref().map(convert))
     }
 }
@@ -360,7 +363,7 @@ impl<T> IndexMut<Part> for Sides<T> {
 /// The id that the service assigns to a member of a chain, written like `n17`. It lasts as long as
 /// the node keeps its secret, and no other node ever gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(pub(crate) u64);
+pub struct MemberId(#[doc(hidden)] pub u64);
 
 impl MemberId {
     /// Returns the id `n17` for 17, and `None` for `u64::MAX`, which stands for all members on the
@@ -563,7 +566,7 @@ impl fmt::Debug for Source {
 const DISCARD_PREFIX: u64 = 0x0100 << 48;
 
 /// Returns whether an address is in the discard-only prefix 100::/64 (RFC 6666).
-pub(crate) fn is_discard_only(ip: IpAddr) -> bool {
+pub fn is_discard_only(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.to_bits() >> 64 == u128::from(DISCARD_PREFIX))
 }
 

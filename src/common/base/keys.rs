@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The Ed25519 public key that identifies a node, written as 43 characters of base64url. With a
 /// [secret file](crate::client::ChainBuilder::secret_file) it outlasts restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MemberKey(pub(crate) [u8; 32]);
+pub struct MemberKey(#[doc(hidden)] pub [u8; 32]);
 
 /// The text is not a [`MemberKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +46,8 @@ impl fmt::Debug for MemberKey {
 
 /// What the service binds to a member's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct PublicKeys {
-    pub(crate) signing: MemberKey,
+pub struct PublicKeys {
+    pub signing: MemberKey,
     /// Random, and new for each process.
-    pub(crate) nonce: u64,
+    pub nonce: u64,
 }

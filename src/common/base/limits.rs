@@ -61,154 +61,120 @@ pub const SIGNAL_BURST: u32 = 32;
 /// The interval and the burst of a session's requests about other members: KEYS, PEERS, and SIGNAL
 /// and RELAY with a `node`. Linking with 100 members at once takes about 600. Only those beyond
 /// this count as ordinary messages.
-#[cfg(feature = "client")]
-pub(crate) const MEMBER_REQUEST_RATE: (Duration, u32) = (Duration::from_millis(20), 1024);
+pub const MEMBER_REQUEST_RATE: (Duration, u32) = (Duration::from_millis(20), 1024);
 
 /// The same for a session's signals to one member; setting up a link takes about four.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_SIGNAL_RATE: (Duration, u32) = (SIGNAL_INTERVAL, 16);
+pub const MEMBER_SIGNAL_RATE: (Duration, u32) = (SIGNAL_INTERVAL, 16);
 
 /// The bytes of members' signals that wait for one recipient whose socket is full. One sender's
 /// burst does not fill it.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
+pub const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
 
 /// The same for all recipients of an instance. Beyond it, each may have one signal waiting.
-#[cfg(feature = "server")]
-pub(crate) const INSTANCE_SIGNAL_BACKLOG_BYTES_MAX: i64 = 16 * 1024 * 1024;
+pub const INSTANCE_SIGNAL_BACKLOG_BYTES_MAX: i64 = 16 * 1024 * 1024;
 
 /// The members that a session may have signalled so recently that their limits have not recovered.
-#[cfg(feature = "server")]
-pub(crate) const MEMBERS_SIGNALLED_MAX: usize = 256;
+pub const MEMBERS_SIGNALLED_MAX: usize = 256;
 
 /// The interval and the burst of a session's relay grants for links with other members.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);
+pub const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);
 
 /// The ids in one KEYS.
-#[cfg(feature = "client")]
-pub(crate) const KEYS_ASKED_MAX: usize = 32;
+pub const KEYS_ASKED_MAX: usize = 32;
 
 /// The interval and the burst of the certificates that one session may have signed by KEYS.
-#[cfg(feature = "server")]
-pub(crate) const SESSION_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_millis(50), 512);
+pub const SESSION_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_millis(50), 512);
 
 /// The same for all sessions of an instance: about an eighth of a processor.
-#[cfg(feature = "server")]
-pub(crate) const INSTANCE_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_micros(200), 10_000);
+pub const INSTANCE_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_micros(200), 10_000);
 
 /// The part of a session's certificates that does not count against that, so that strangers cannot
 /// keep a node from the keys that it seals with. A CONNECT costs more, and may come more often.
-#[cfg(feature = "server")]
-pub(crate) const RESERVED_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_secs(1), 32);
+pub const RESERVED_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_secs(1), 32);
 
 /// The interval and the burst of a session's PEERS.
-#[cfg(feature = "server")]
-pub(crate) const PEERS_RATE: (Duration, u32) = (Duration::from_millis(500), 16);
+pub const PEERS_RATE: (Duration, u32) = (Duration::from_millis(500), 16);
 
 /// The members in an answer to PEERS: enough to link every pair of a small chain.
-#[cfg(feature = "client")]
-pub(crate) const PEERS_LISTED_MAX: usize = 9;
+pub const PEERS_LISTED_MAX: usize = 9;
 
 /// The members that one answer to PEERS looks at. Entries wait meanwhile.
-#[cfg(feature = "server")]
-pub(crate) const PEER_DRAWS_MAX: u64 = 64;
+pub const PEER_DRAWS_MAX: u64 = 64;
 
 /// Longest time from a CONNECT to the IDENTIFY and ACCESS that it promises. It may take a round
 /// trip.
-#[cfg(feature = "server")]
-pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
+pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest grace that a node may ask for. Messages are kept as long for an absent member.
 pub const GRACE_MAX: Duration = Duration::from_secs(30);
 
 /// The clients that one search for an answer to PRESENCE looks at. Entries wait meanwhile.
-#[cfg(feature = "server")]
-pub(crate) const PRESENCE_WALK_MAX: usize = 64;
+pub const PRESENCE_WALK_MAX: usize = 64;
 
 /// The members in one page of a member list.
-pub(crate) const MEMBER_PAGE_MAX: usize = 1000;
+pub const MEMBER_PAGE_MAX: usize = 1000;
 
 /// The size at which a page takes no further member, so that it delays a PONG only briefly on a
 /// slow line.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_PAGE_BYTES_MAX: usize = 64 * 1024;
+pub const MEMBER_PAGE_BYTES_MAX: usize = 64 * 1024;
 
 /// The members in one page while the instance is serving too many long ones.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_SHORT_PAGE_MAX: usize = 32;
+pub const MEMBER_SHORT_PAGE_MAX: usize = 32;
 
 /// The least time between two pages that are pushed to one subscriber. Changes in between are
 /// combined.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
+pub const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The departures that are kept for the subscribers of one chain, in 4 KiB. A subscriber that falls
 /// further behind reads the list again.
-#[cfg(feature = "server")]
-pub(crate) const MEMBER_DEPARTURES_MAX: usize = 256;
+pub const MEMBER_DEPARTURES_MAX: usize = 256;
 
 /// The state of a room, in bytes.
-#[cfg(feature = "client")]
-pub(crate) const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
+pub const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
 
 /// The bytes of state in one message. In base64 they stay below [`MESSAGE_BYTES_MAX`].
-#[cfg(feature = "client")]
 pub(crate) const ROOM_STATE_PART_BYTES: usize = 2048;
 
 /// The interval and the burst of a session's messages that change its room.
-#[cfg(feature = "client")]
-pub(crate) const ROOM_MESSAGE_RATE: (Duration, u32) = (Duration::from_millis(100), 32);
+pub const ROOM_MESSAGE_RATE: (Duration, u32) = (Duration::from_millis(100), 32);
 
 /// The same for all sessions of an instance: 4 MB of log a second. A request's last message does
 /// not count, so that strangers cannot keep a host from small changes.
-#[cfg(feature = "server")]
-pub(crate) const INSTANCE_ROOM_PART_RATE: (Duration, u32) = (Duration::from_micros(500), 4000);
+pub const INSTANCE_ROOM_PART_RATE: (Duration, u32) = (Duration::from_micros(500), 4000);
 
 /// What all rooms may hold together, in bytes. Replicas must agree on this limit and the next two.
-#[cfg(feature = "server")]
-pub(crate) const ROOM_BYTES_MAX: u64 = 256 * 1024 * 1024;
+pub const ROOM_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
 /// What the rooms of one public address may hold, while all hold more than half of that.
-#[cfg(feature = "server")]
-pub(crate) const ROOM_BYTES_PER_SOURCE_MAX: u64 = 1024 * 1024;
+pub const ROOM_BYTES_PER_SOURCE_MAX: u64 = 1024 * 1024;
 
 /// The bans that a back end may have in one room. Replicas must agree on it, and on the next three.
-#[cfg(feature = "server")]
-pub(crate) const BANS_MAX: usize = 128;
+pub const BANS_MAX: usize = 128;
 
 /// The replaced nodes that are remembered, in all.
-#[cfg(feature = "server")]
-pub(crate) const REPLACED_MAX: usize = 100_000;
+pub const REPLACED_MAX: usize = 100_000;
 
 /// Those of one user in one chain, who so cannot push out those of others.
-#[cfg(feature = "server")]
-pub(crate) const REPLACED_PER_USER_MAX: usize = 16;
+pub const REPLACED_PER_USER_MAX: usize = 16;
 
 /// How long one is remembered: a laptop may wake on the next day.
-#[cfg(feature = "server")]
-pub(crate) const REPLACED_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
+pub const REPLACED_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The removals that a room remembers. A client that connects is sent their ids, and the ids of as
 /// many replaced nodes: about 5 kB in all.
-#[cfg(feature = "server")]
-pub(crate) const REMOVALS_MAX: usize = 128;
+pub const REMOVALS_MAX: usize = 128;
 
 /// The reason that a removed member is told, in bytes.
-#[cfg(feature = "client")]
-pub(crate) const REASON_BYTES_MAX: usize = 128;
+pub const REASON_BYTES_MAX: usize = 128;
 
 /// The longest that a removed member is kept out. Beyond it, the back end denies it a token.
-#[cfg(feature = "client")]
-pub(crate) const BAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub const BAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The user that an access token names, in bytes.
-#[cfg(feature = "server")]
-pub(crate) const USER_BYTES_MAX: usize = 128;
+pub const USER_BYTES_MAX: usize = 128;
 
 /// The keys for access tokens. A forged token is tried with each.
-#[cfg(feature = "server")]
-pub(crate) const ACCESS_KEYS_MAX: usize = 8;
+pub const ACCESS_KEYS_MAX: usize = 8;
 
 /// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
 /// phones sleep.
@@ -258,12 +224,10 @@ pub const LOG_ENTRIES_KEPT: u64 = 10_000;
 pub const JUNK_BYTES_MAX: usize = 64 * 1024;
 
 /// The longest WebSocket message in either direction.
-#[cfg(feature = "client")]
-pub(crate) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 * 1024;
+pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
 /// The time for the rest of a WebSocket handshake, which a browser sends in one write.
-#[cfg(feature = "server")]
-pub(crate) const WEBSOCKET_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+pub const WEBSOCKET_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The most bytes that are read and discarded behind a client's request; beyond it the client's
 /// kernel keeps them.
@@ -356,15 +320,14 @@ pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
 pub const UNRELIABLE_BYTES_MAX: usize = 1180;
 
 /// The receivers that `EMNetChain send` keeps track of.
-#[cfg(feature = "server")]
-pub(crate) const TRANSFER_RECEIVERS_MAX: usize = 1000;
+pub const TRANSFER_RECEIVERS_MAX: usize = 1000;
 
 /// The messages that a node keeps for a neighbour that it does not have yet.
-pub(crate) const LINK_QUEUED_MAX: usize = 128;
+pub const LINK_QUEUED_MAX: usize = 128;
 
 /// The time for which a node that is alone keeps its last messages for a newcomer.
-pub(crate) const ALONE_LINGER: Duration = Duration::from_secs(2);
+pub const ALONE_LINGER: Duration = Duration::from_secs(2);
 
 /// The time that a message waits for a neighbour while there is none: longer than the service takes
 /// to close any gap.
-pub(crate) const LINK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);
+pub const LINK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -18,11 +18,11 @@ use noq_proto::rustls::{
 use ring::signature::{ED25519, UnparsedPublicKey};
 
 /// Elsewhere, as in a browser, ring computes AES in software, and ChaCha20 is twice as fast.
-pub(crate) const HAS_FAST_AES: bool =
+pub const HAS_FAST_AES: bool =
     cfg!(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64"));
 
 /// Returns the algorithms of links, with the cheapest cipher first.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     let mut cipher_suites = vec![
         cipher_suite::TLS13_AES_128_GCM_SHA256,
         cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -40,7 +40,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     })
 }
 
-pub(crate) const SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
+pub const SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     all: &[&OnlyEd25519],
     mapping: &[(SignatureScheme::ED25519, &[&OnlyEd25519])],
 };

@@ -40,10 +40,11 @@ macro_rules! log_target {
     () => {{
         const BYTES: [u8; $crate::base::log::target_length(module_path!())] =
             $crate::base::log::target_bytes(module_path!());
-        match str::from_utf8(&BYTES) {
+        const TARGET: &str = match str::from_utf8(&BYTES) {
             Ok(target) => target,
             Err(_) => panic!("a module's path is UTF-8"),
-        }
+        };
+        TARGET
     }};
 }
 

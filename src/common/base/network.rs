@@ -35,7 +35,8 @@ impl FromStr for IpNetwork {
 }
 
 impl IpNetwork {
-    pub(crate) fn contains(self, ip: IpAddr) -> bool {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn contains(self, ip: IpAddr) -> bool {
         let common = match (self.address, ip.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(ip)) => (own.to_bits() ^ ip.to_bits()).leading_zeros(),
             (IpAddr::V6(own), IpAddr::V6(ip)) => (own.to_bits() ^ ip.to_bits()).leading_zeros(),

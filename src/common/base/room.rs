@@ -1,8 +1,6 @@
 //! What a member may ask of its room, and why that fails: clients send it, and the registry
 //! decides.
 
-#![cfg_attr(not(feature = "server"), expect(unreachable_pub, reason = "the registry exports them"))]
-
 use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
@@ -81,13 +79,15 @@ impl Expulsion {
         Self { member, reason, ban_ms }
     }
 
-    pub(crate) fn is_within_limits(&self) -> bool {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn is_within_limits(&self) -> bool {
         self.reason.len() <= REASON_BYTES_MAX && u128::from(self.ban_ms) <= BAN_MAX.as_millis()
     }
 }
 
 impl RoomAction {
-    pub(crate) fn check_limits(&self) -> Result<(), RoomError> {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn check_limits(&self) -> Result<(), RoomError> {
         let is_within = match self {
             Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,
             Self::SetState { data, .. } => data.0.len() <= ROOM_STATE_BYTES_MAX,

@@ -22,7 +22,7 @@ const MESSAGE_BYTES_MAX: usize = 2000;
 const KEPT_BYTES: usize = 400;
 
 /// Leaves out the middle of an error message, or of an input for one, if it is too long.
-pub(crate) fn shorten(text: &str) -> Cow<'_, str> {
+pub fn shorten(text: &str) -> Cow<'_, str> {
     if text.len() <= MESSAGE_BYTES_MAX {
         return text.into();
     }
@@ -46,7 +46,7 @@ pub fn escaped(json: &Value) -> String {
 }
 
 /// Escapes the control characters that a JSON text without white space still has.
-pub(crate) fn escape_controls(json: String) -> String {
+pub fn escape_controls(json: String) -> String {
     if json.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return json;
     }

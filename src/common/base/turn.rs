@@ -6,24 +6,24 @@ use std::ops::RangeInclusive;
 use turn_client_proto::types::stun::message::{MAGIC_COOKIE, MessageHeader};
 
 /// The lowest channel number (RFC 8656, 12).
-pub(crate) const FIRST_CHANNEL: u16 = 0x4000;
+pub const FIRST_CHANNEL: u16 = 0x4000;
 
-pub(crate) const CHANNEL_HEADER_BYTES: usize = 4;
+pub const CHANNEL_HEADER_BYTES: usize = 4;
 
 /// The stream does not carry TURN, or a message is too long. It cannot be resynchronised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BadFraming;
+pub struct BadFraming;
 
 /// What one end of a stream accepts.
 #[derive(Debug)]
-pub(crate) struct TurnFraming {
-    pub(crate) channels: RangeInclusive<u16>,
-    pub(crate) message_bytes_max: usize,
+pub struct TurnFraming {
+    pub channels: RangeInclusive<u16>,
+    pub message_bytes_max: usize,
 }
 
 impl TurnFraming {
     /// Splits the first message off a stream, with its padding. Returns `None` if it is incomplete.
-    pub(crate) fn split<'a>(&self, stream: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BadFraming> {
+    pub fn split<'a>(&self, stream: &mut &'a [u8]) -> Result<Option<&'a [u8]>, BadFraming> {
         let Some((&[a, b, c, d], rest)) = stream.split_first_chunk() else { return Ok(None) };
         let (kind, length) = (u16::from_be_bytes([a, b]), usize::from(u16::from_be_bytes([c, d])));
         let has_cookie = rest.iter().zip(MAGIC_COOKIE.to_be_bytes()).all(|(is, must)| *is == must);
@@ -43,6 +43,6 @@ impl TurnFraming {
 
 /// Tells a client's request from its data, which congestion may drop. The type of a TURN request is
 /// below 16 (RFC 8489, 5).
-pub(crate) fn is_request(message: &[u8]) -> bool {
+pub fn is_request(message: &[u8]) -> bool {
     matches!(message, [0, 0..16, ..])
 }

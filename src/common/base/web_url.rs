@@ -6,19 +6,19 @@ use super::host_port;
 
 /// A `ws://` or `wss://` URL without a query, in its normal form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WebSocketUrl {
-    pub(crate) is_secure: bool,
+pub struct WebSocketUrl {
+    pub is_secure: bool,
     /// An IPv6 address has no brackets.
-    pub(crate) host: String,
-    pub(crate) port: u16,
+    pub host: String,
+    pub port: u16,
     /// It begins with a slash.
-    pub(crate) path: String,
+    pub path: String,
 }
 
 /// A text that is not a [`WebSocketUrl`]. It is not quoted, because a query may hold a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write a WebSocket URL like wss://chain.example/path, without user, query or fragment")]
-pub(crate) struct WebSocketUrlError;
+pub struct WebSocketUrlError;
 
 impl FromStr for WebSocketUrl {
     type Err = WebSocketUrlError;
@@ -43,19 +43,19 @@ impl FromStr for WebSocketUrl {
 impl WebSocketUrl {
     /// Reads a URL or a `host:port` that a service advertises. A secure session never moves to a
     /// plain one.
-    pub(crate) fn advertised(text: &str, is_secure: bool) -> Option<Self> {
+    pub fn advertised(text: &str, is_secure: bool) -> Option<Self> {
         let scheme = if is_secure { "wss" } else { "ws" };
         let url = text.parse().or_else(|_| format!("{scheme}://{text}").parse());
         url.ok().filter(|url: &Self| url.is_secure || !is_secure)
     }
 
     /// Removes the last segment of the path, which in a page's URL names the chain.
-    pub(crate) fn take_chain_name(&mut self) -> String {
+    pub fn take_chain_name(&mut self) -> String {
         self.path.split_off(self.path.rfind('/').map_or(0, |slash| slash + 1))
     }
 
     /// Returns `host:port`.
-    pub(crate) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         let Self { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }

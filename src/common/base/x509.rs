@@ -4,7 +4,7 @@ use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag, tags::TAG_UTCTIME};
 
 /// Returns `notBefore` and `notAfter` (RFC 5280, 4.1) in Unix seconds, or `None` if the
 /// certificate does not parse.
-pub(crate) fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
+pub fn validity(certificate: &[u8]) -> Option<(i64, i64)> {
     let signed = |fields: &mut BERReaderSeq<'_, '_>| {
         let _version =
             fields.read_optional(|it| it.read_tagged(Tag::context(0), |it| it.read_u8()))?;

@@ -4,18 +4,18 @@ use std::{fs::File, io, path::Path};
 
 /// The size of a file system, in bytes.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DiskSize {
+pub struct DiskSize {
     /// Bytes that are free for this process.
-    pub(crate) free: u64,
+    pub free: u64,
     /// Bytes that it holds in all.
-    pub(crate) all: u64,
+    pub all: u64,
 }
 
 /// Returns the size of the file system that holds `path`. Blocks if the disk hangs.
 ///
 /// # Errors
 /// If the query fails.
-pub(crate) fn size(path: &Path) -> io::Result<DiskSize> {
+pub fn size(path: &Path) -> io::Result<DiskSize> {
     let told = fs4::statvfs(path)?;
     Ok(DiskSize { free: told.available_space(), all: told.total_space() })
 }
@@ -24,7 +24,7 @@ pub(crate) fn size(path: &Path) -> io::Result<DiskSize> {
 ///
 /// # Errors
 /// If the query fails.
-pub(crate) fn allocated(file: &File) -> io::Result<u64> {
+pub fn allocated(file: &File) -> io::Result<u64> {
     fs4::FileExt::allocated_size(file)
 }
 

@@ -15,7 +15,7 @@ use std::{
 ///
 /// # Errors
 /// If the system call fails.
-pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
+pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     system::private_dirs(DirBuilder::new().recursive(true)).create(dir)
 }
 
@@ -23,23 +23,23 @@ pub(crate) fn create_private_dir(dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If the system call fails.
-pub(crate) fn make_private(path: &Path) -> io::Result<()> {
+pub fn make_private(path: &Path) -> io::Result<()> {
     system::make_private(path)
 }
 
 /// Returns the permission bits of a file and the number of its owner; `None` on Windows, where no
 /// file is refused for being readable by others.
-pub(crate) fn mode_and_owner(about: &Metadata) -> Option<(u32, u32)> {
+pub fn mode_and_owner(about: &Metadata) -> Option<(u32, u32)> {
     system::mode_and_owner(about)
 }
 
 /// Returns false if a file has further hard links. Windows does not tell.
-pub(crate) fn has_one_name(about: &Metadata) -> bool {
+pub fn has_one_name(about: &Metadata) -> bool {
     system::has_one_name(about)
 }
 
 /// Returns what tells this running system from a copy of its files. Only Linux has that.
-pub(crate) fn boot_id() -> Option<String> {
+pub fn boot_id() -> Option<String> {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()
 }
 
@@ -48,7 +48,7 @@ pub(crate) fn boot_id() -> Option<String> {
 ///
 /// # Errors
 /// If the path is anything else, or the system refuses it.
-pub(crate) fn open_regular(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+pub fn open_regular(path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let check = |about: Metadata| {
         if about.is_file() { Ok(()) } else { Err(io::Error::other("not a regular file")) }
     };
@@ -64,7 +64,7 @@ pub(crate) fn open_regular(path: &Path, options: &mut OpenOptions) -> io::Result
 ///
 /// # Errors
 /// If the disk fails.
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
     system::sync_dir(dir)
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// If the file ends before, or the system refuses it.
-pub(crate) fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
     system::read_exact_at(file, buffer, offset)
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::
 ///
 /// # Errors
 /// If the disk is full or fails. Some of the bytes may have been written.
-pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
     system::write_all_at(file, bytes, offset)
 }
 
@@ -89,7 +89,7 @@ pub(crate) fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result
 ///
 /// # Errors
 /// If there is no file at the path, or the system does not tell.
-pub(crate) fn leads_to(path: &Path, file: &File) -> io::Result<bool> {
+pub fn leads_to(path: &Path, file: &File) -> io::Result<bool> {
     system::leads_to(path, file)
 }
 
@@ -98,13 +98,13 @@ pub(crate) fn leads_to(path: &Path, file: &File) -> io::Result<bool> {
 ///
 /// # Errors
 /// If the name is taken ([`io::ErrorKind::AlreadyExists`]), or the system refuses it.
-pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<bool> {
+pub fn rename_new(from: &Path, to: &Path) -> io::Result<bool> {
     system::rename_new(from, to)
 }
 
 /// Returns whether an error is a disk failure or descriptor exhaustion, rather than a problem with
 /// a file's contents.
-pub(crate) fn is_of_the_system(error: &io::Error) -> bool {
+pub fn is_of_the_system(error: &io::Error) -> bool {
     let code = error.raw_os_error();
     code.is_some_and(|code| system::FAILURES.contains(&code))
 }
@@ -214,7 +214,7 @@ mod system {
         Ok(())
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     pub(super) fn set_mode(_path: &Path, _mode: u32) -> io::Result<()> {
         Ok(())
     }
@@ -300,20 +300,20 @@ mod system {
 }
 
 /// Returns a disk IO error, for tests.
-#[cfg(test)]
-pub(crate) fn a_failure() -> io::Error {
+#[cfg(any(test, feature = "test-util"))]
+pub fn a_failure() -> io::Error {
     io::Error::from_raw_os_error(system::FAILURES[0])
 }
 
 /// Returns the permission bits of a path, for tests.
-#[cfg(test)]
-pub(crate) fn mode(path: &Path) -> u32 {
+#[cfg(any(test, feature = "test-util"))]
+pub fn mode(path: &Path) -> u32 {
     mode_and_owner(&path.metadata().unwrap()).unwrap().0
 }
 
 /// Sets the permission bits of a path, for tests.
-#[cfg(test)]
-pub(crate) fn set_mode(path: &Path, mode: u32) {
+#[cfg(any(test, feature = "test-util"))]
+pub fn set_mode(path: &Path, mode: u32) {
     system::set_mode(path, mode).unwrap();
 }
 

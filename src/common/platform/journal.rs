@@ -7,7 +7,7 @@ use tracing::Level;
 /// Returns whether standard error goes to systemd's journal. `JOURNAL_STREAM` alone does not prove
 /// that, because a child process inherits the variable even if its output is redirected.
 #[cfg(target_os = "linux")]
-pub(crate) fn receives_stderr() -> bool {
+pub fn receives_stderr() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
     rustix::fs::fstat(std::io::stderr())
         .is_ok_and(|stderr| stream == format!("{}:{}", stderr.st_dev, stderr.st_ino))
@@ -20,7 +20,7 @@ pub(crate) fn receives_stderr() -> bool {
 }
 
 /// Prefixes every line of a message, because the journal stores each line as a separate entry.
-pub(crate) fn with_priority(level: Level, message: &[u8]) -> Vec<u8> {
+pub fn with_priority(level: Level, message: &[u8]) -> Vec<u8> {
     let prefix: &[u8] = match level {
         Level::ERROR => b"<3>",
         Level::WARN => b"<4>",

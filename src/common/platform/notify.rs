@@ -3,18 +3,18 @@
 use std::{env, ffi::OsString, io, process, time::Duration};
 
 /// The service manager that started this process.
-pub(crate) struct ServiceManager {
+pub struct ServiceManager {
     socket: OsString,
 }
 
 impl ServiceManager {
     /// Returns the manager, if one asks for notifications.
-    pub(crate) fn from_environment() -> Option<Self> {
+    pub fn from_environment() -> Option<Self> {
         env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()).map(|socket| Self { socket })
     }
 
     /// Returns the manager and the timeout of its watchdog, if it watches this process.
-    pub(crate) fn with_watchdog() -> Option<(Self, Duration)> {
+    pub fn with_watchdog() -> Option<(Self, Duration)> {
         if env::var("WATCHDOG_PID").is_ok_and(|pid| pid.parse() != Ok(process::id())) {
             return None;
         }
@@ -27,7 +27,7 @@ impl ServiceManager {
     /// # Errors
     /// If the socket is missing or its queue is full.
     #[cfg(target_os = "linux")]
-    pub(crate) fn send(&self, message: &str) -> io::Result<()> {
+    pub fn send(&self, message: &str) -> io::Result<()> {
         use std::os::{
             linux::net::SocketAddrExt as _,
             unix::net::{SocketAddr, UnixDatagram},

@@ -6,7 +6,7 @@ use std::net::UdpSocket;
 /// Lets the system coalesce datagrams that `socket` receives, and returns whether it will.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code, reason = "no safe wrapper sets UDP_GRO alone")]
-pub(crate) fn enable_receive_offload(socket: &UdpSocket) -> bool {
+pub fn enable_receive_offload(socket: &UdpSocket) -> bool {
     use std::os::fd::AsRawFd as _;
 
     let on: libc::c_int = 1;

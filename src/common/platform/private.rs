@@ -4,7 +4,7 @@
 use std::fs::OpenOptions;
 
 /// Makes new files private to their owner. On Windows they inherit their directory's permissions.
-pub(crate) fn for_owner_only(options: &mut OpenOptions) -> &mut OpenOptions {
+pub fn for_owner_only(options: &mut OpenOptions) -> &mut OpenOptions {
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
     options

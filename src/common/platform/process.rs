@@ -7,18 +7,18 @@ use std::io;
 ///
 /// # Errors
 /// If the limit stays as it is.
-pub(crate) fn raise_descriptor_limit() -> io::Result<()> {
+pub fn raise_descriptor_limit() -> io::Result<()> {
     system::raise_descriptor_limit()
 }
 
 /// Returns the number of files that the process may have open; [`usize::MAX`] without a limit.
-pub(crate) fn descriptors_max() -> usize {
+pub fn descriptors_max() -> usize {
     system::descriptors_max().unwrap_or(usize::MAX)
 }
 
 /// Returns the metrics of the process itself: its time, memory and descriptors, from `/proc`. Only
 /// Linux has that; elsewhere `/metrics` has no line named `process_*`.
-pub(crate) fn figures() -> Vec<prometheus::proto::MetricFamily> {
+pub fn figures() -> Vec<prometheus::proto::MetricFamily> {
     #[cfg(target_os = "linux")]
     return linux::figures();
     #[cfg(not(target_os = "linux"))]
@@ -79,7 +79,7 @@ mod linux {
 }
 
 /// Fields of `/proc/PID/stat`.
-#[cfg(any(target_os = "linux", test))]
+#[cfg(any(target_os = "linux", test, feature = "test-util"))]
 #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "tests read only the time"))]
 struct Stat {
     cpu_ticks: u64,
@@ -89,7 +89,7 @@ struct Stat {
     resident_pages: u64,
 }
 
-#[cfg(any(target_os = "linux", test))]
+#[cfg(any(target_os = "linux", test, feature = "test-util"))]
 impl Stat {
     fn of(process: &str) -> Option<Self> {
         let bytes = std::fs::read(format!("/proc/{process}/stat")).ok()?;
@@ -150,18 +150,18 @@ mod system {
 }
 
 /// Figures of other processes, for tests; they are read from `/proc`, so only Linux has them.
-#[cfg(test)]
-pub(crate) mod of {
+#[cfg(any(test, feature = "test-util"))]
+pub mod of {
     use std::fs;
 
     /// Returns the processor time of a process, in ticks.
-    pub(crate) fn cpu_ticks(process: u32) -> u64 {
+    pub fn cpu_ticks(process: u32) -> u64 {
         super::Stat::of(&process.to_string()).unwrap().cpu_ticks
     }
 
     /// Returns the resident memory that a process has allocated, in KiB. Its program's pages do not
     /// count, because the kernel drops and reloads them at any time.
-    pub(crate) fn resident_kib(process: u32) -> usize {
+    pub fn resident_kib(process: u32) -> usize {
         let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap();
         let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
         line.split_whitespace().nth(1).unwrap().parse().unwrap()

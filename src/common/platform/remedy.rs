@@ -5,7 +5,7 @@ use std::{error::Error, io, iter, path::Path};
 
 /// Returns a clause to append to an error's message, if the file system has denied access.
 /// Otherwise the clause is empty.
-pub(crate) fn for_denied_access(error: &(dyn Error + 'static)) -> String {
+pub fn for_denied_access(error: &(dyn Error + 'static)) -> String {
     let causes = iter::successors(Some(error), |&error| error.source());
     // Refused TLS peers have the kind `PermissionDenied` too, but no code from the system.
     let mut from_system = causes
@@ -26,7 +26,7 @@ pub(crate) fn for_denied_access(error: &(dyn Error + 'static)) -> String {
 
 /// Returns a clause to append to the message about a missing file, if its folder is a Kubernetes
 /// volume. Such a volume keeps its files in a folder `..data`.
-pub(crate) fn for_missing_key(path: &Path) -> String {
+pub fn for_missing_key(path: &Path) -> String {
     let is_in_volume = path.with_file_name("..data").exists();
     path.file_name().filter(|_| is_in_volume).map_or_else(String::new, |key| {
         format!("; add the key {} to the ConfigMap or Secret that is mounted there", key.display())

@@ -6,11 +6,11 @@
 use std::io;
 
 /// The shell command that kills a process at once, when it is followed by the process id.
-pub(crate) const KILL_COMMAND: &str = if cfg!(windows) { "taskkill /F /PID" } else { "kill -9" };
+pub const KILL_COMMAND: &str = if cfg!(windows) { "taskkill /F /PID" } else { "kill -9" };
 
 /// The request that a signal makes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Signal {
+pub enum Signal {
     /// Read the configuration again.
     Reload,
     /// Stop.
@@ -18,7 +18,7 @@ pub(crate) enum Signal {
 }
 
 /// The signal handlers of an instance.
-pub(crate) struct Signals {
+pub struct Signals {
     stop: system::Stop,
     reload: system::Reload,
 }
@@ -28,12 +28,12 @@ impl Signals {
     ///
     /// # Errors
     /// If a handler cannot be installed.
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         Ok(Self { stop: system::Stop::new()?, reload: system::Reload::new()? })
     }
 
     /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub async fn next(&mut self) -> Signal {
         tokio::select! {
             () = self.stop.recv() => Signal::Stop,
             () = self.reload.recv() => Signal::Reload,
@@ -41,14 +41,14 @@ impl Signals {
     }
 
     /// Waits until the process is told to stop.
-    pub(crate) async fn stop(&mut self) {
+    pub async fn stop(&mut self) {
         while self.next().await != Signal::Stop {}
     }
 }
 
 /// Waits for a stop signal. If no handler can be installed it never returns, and signals have their
 /// default effect.
-pub(crate) async fn stopped() {
+pub async fn stopped() {
     match system::Stop::new() {
         Ok(mut stop) => stop.recv().await,
         Err(_) => std::future::pending().await,

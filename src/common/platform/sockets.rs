@@ -26,13 +26,13 @@ const KEEPALIVE_PROBES: u32 = 3;
 ///
 /// # Errors
 /// If the descriptor is not a connected TCP socket.
-pub(crate) fn unacknowledged(socket: &Socket) -> io::Result<Option<usize>> {
+pub fn unacknowledged(socket: &Socket) -> io::Result<Option<usize>> {
     system::unacknowledged(socket)
 }
 
 /// Returns how long ago the kernel last received data on a connection, whether or not this process
 /// was running. Zero on systems other than Linux, and if the kernel does not say.
-pub(crate) fn time_since_last_data(socket: &Socket) -> Duration {
+pub fn time_since_last_data(socket: &Socket) -> Duration {
     #[cfg(target_os = "linux")]
     return linux::time_since_last_data(socket);
     #[cfg(not(target_os = "linux"))]
@@ -44,7 +44,7 @@ pub(crate) fn time_since_last_data(socket: &Socket) -> Duration {
 
 /// Returns whether the peer's FIN or reset has arrived, even behind unread bytes. False on systems
 /// other than Linux, and if the kernel does not say.
-pub(crate) fn is_closed_by_peer(socket: &Socket) -> bool {
+pub fn is_closed_by_peer(socket: &Socket) -> bool {
     #[cfg(target_os = "linux")]
     return linux::is_closed_by_peer(socket);
     #[cfg(not(target_os = "linux"))]
@@ -56,14 +56,14 @@ pub(crate) fn is_closed_by_peer(socket: &Socket) -> bool {
 
 /// Whether a batch of datagrams that is not full has emptied the socket; elsewhere a batch is one
 /// datagram, however many wait.
-pub(crate) const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
+pub const SHORT_BATCH_EMPTIES: bool = cfg!(target_os = "linux");
 
 /// Sends with `MSG_MORE`, so that a FIN right after the bytes shares their packet. Systems other
 /// than Linux send immediately.
 ///
 /// # Errors
 /// As send(2).
-pub(crate) fn send_held(socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
+pub fn send_held(socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
     #[cfg(target_os = "linux")]
     return socket.send_with_flags(bytes, libc::MSG_MORE | libc::MSG_NOSIGNAL);
     #[cfg(not(target_os = "linux"))]
@@ -75,12 +75,12 @@ pub(crate) fn send_held(socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
 ///
 /// # Errors
 /// If the option cannot be set.
-pub(crate) fn give_up_after(socket: &Socket, timeout: Duration) -> io::Result<()> {
+pub fn give_up_after(socket: &Socket, timeout: Duration) -> io::Result<()> {
     system::give_up_after(socket, timeout)
 }
 
 /// Enlarges the buffers of an established connection, as far as the system allows.
-pub(crate) fn enlarge_buffers(socket: &Socket, bytes: usize) {
+pub fn enlarge_buffers(socket: &Socket, bytes: usize) {
     // A connection works with the buffers that it has.
     let _ = socket.set_send_buffer_size(bytes);
     let _ = socket.set_recv_buffer_size(bytes);
@@ -90,7 +90,7 @@ pub(crate) fn enlarge_buffers(socket: &Socket, bytes: usize) {
 
 /// Has the kernel hold back each new connection until its first bytes arrive, for about `timeout`
 /// at most (`TCP_DEFER_ACCEPT`). Systems other than Linux hand it over at once.
-pub(crate) fn defer_accept(listener: &TcpListener, timeout: Duration) {
+pub fn defer_accept(listener: &TcpListener, timeout: Duration) {
     #[cfg(target_os = "linux")]
     {
         let seconds = libc::c_int::try_from(timeout.as_secs()).unwrap_or(libc::c_int::MAX);
@@ -103,7 +103,7 @@ pub(crate) fn defer_accept(listener: &TcpListener, timeout: Duration) {
 /// Limits the bytes that wait unsent in the kernel (`TCP_NOTSENT_LOWAT`), so that a blocked write
 /// resumes soon after the peer has read. Linux otherwise buffers megabytes, and waits until a third
 /// of them are gone. Bytes in flight do not count, so the throughput is unchanged.
-pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
+pub fn limit_unsent(socket: &Socket, bytes: u32) {
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(bytes);
     #[cfg(not(target_os = "linux"))]
@@ -113,7 +113,7 @@ pub(crate) fn limit_unsent(socket: &Socket, bytes: u32) {
 /// Returns whether a connection holds more unsent bytes than it should. A write alone does not
 /// tell: despite [`limit_unsent`], Linux appends up to 64 KiB to the last unsent segment. After
 /// true, the kernel signals when the socket is writable again. False on systems other than Linux.
-pub(crate) fn is_backlogged(socket: &Socket) -> bool {
+pub fn is_backlogged(socket: &Socket) -> bool {
     #[cfg(target_os = "linux")]
     return linux::is_backlogged(socket);
     #[cfg(not(target_os = "linux"))]
@@ -127,7 +127,7 @@ pub(crate) fn is_backlogged(socket: &Socket) -> bool {
 ///
 /// # Errors
 /// If the option cannot be set.
-pub(crate) fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) -> io::Result<()> {
+pub fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
     match socket.set_tcp_keepalive(&keepalive.clone().with_retries(KEEPALIVE_PROBES)) {
         Err(_) if cfg!(windows) => socket.set_tcp_keepalive(&keepalive),
@@ -140,7 +140,7 @@ pub(crate) fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) ->
 ///
 /// # Errors
 /// If the option cannot be set.
-pub(crate) fn reuse_address(socket: &Socket) -> io::Result<()> {
+pub fn reuse_address(socket: &Socket) -> io::Result<()> {
     if cfg!(windows) { Ok(()) } else { socket.set_reuse_address(true) }
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn reuse_address(socket: &Socket) -> io::Result<()> {
 ///
 /// # Errors
 /// If the option cannot be set.
-pub(crate) fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketState>> {
+pub fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketState>> {
     /// `WSAENOPROTOOPT`, `WSAEOPNOTSUPP`.
     const UNKNOWN: [i32; 2] = [10042, 10045];
     let is_unknown = |error: &io::Error| {
@@ -172,7 +172,7 @@ pub(crate) fn packet_info(socket: &UdpSocket) -> io::Result<Option<UdpSocketStat
 ///
 /// # Errors
 /// As send(2) of the first datagram.
-pub(crate) fn send_together(
+pub fn send_together(
     socket: &UdpSocket,
     source: Option<IpAddr>,
     datagrams: &[(SocketAddr, &[u8])],
@@ -188,7 +188,7 @@ pub(crate) fn send_together(
 
 /// The meaning of a failed accept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AcceptFailure {
+pub enum AcceptFailure {
     /// That connection is gone; the next one may be fine.
     Connection,
     /// The listener itself is broken.
@@ -198,7 +198,7 @@ pub(crate) enum AcceptFailure {
 }
 
 /// Classifies an accept error.
-pub(crate) fn accept_failure(error: &io::Error) -> AcceptFailure {
+pub fn accept_failure(error: &io::Error) -> AcceptFailure {
     match error.raw_os_error() {
         Some(code) if system::CONNECTION_FAILURES.contains(&code) => AcceptFailure::Connection,
         Some(code) if system::LISTENER_FAILURES.contains(&code) => AcceptFailure::Listener,
@@ -441,8 +441,8 @@ mod apple {
 
 /// Returns the times that [`keep_alive`] and [`give_up_after`] gave a socket; `None` where the
 /// system does not tell.
-#[cfg(test)]
-pub(crate) fn times_of(socket: &Socket) -> io::Result<Option<[Duration; 3]>> {
+#[cfg(any(test, feature = "test-util"))]
+pub fn times_of(socket: &Socket) -> io::Result<Option<[Duration; 3]>> {
     #[cfg(target_os = "linux")]
     {
         let given_up = socket.tcp_user_timeout()?.unwrap_or_default();

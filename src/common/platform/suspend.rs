@@ -7,17 +7,17 @@ const SUSPEND_MIN: Duration = Duration::from_secs(1);
 
 /// Reports each suspend once.
 #[derive(Debug)]
-pub(crate) struct SuspendWatch {
+pub struct SuspendWatch {
     reported: Duration,
 }
 
 impl SuspendWatch {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self { reported: suspended() }
     }
 
     /// Returns for how long the system was suspended since the last report.
-    pub(crate) fn poll(&mut self) -> Option<Duration> {
+    pub fn poll(&mut self) -> Option<Duration> {
         let time = suspended().checked_sub(self.reported).filter(|time| *time >= SUSPEND_MIN)?;
         self.reported += time;
         Some(time)

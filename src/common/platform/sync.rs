@@ -7,7 +7,7 @@ use std::{fs::File, io};
 ///
 /// # Errors
 /// If the disk fails.
-pub(crate) fn sync_all(file: &File) -> io::Result<()> {
+pub fn sync_all(file: &File) -> io::Result<()> {
     file.sync_all().or_else(|error| fall_back(file, error))
 }
 
@@ -16,7 +16,7 @@ pub(crate) fn sync_all(file: &File) -> io::Result<()> {
 /// # Errors
 /// If the disk fails.
 #[cfg(feature = "server")]
-pub(crate) fn sync_data(file: &File) -> io::Result<()> {
+pub fn sync_data(file: &File) -> io::Result<()> {
     file.sync_data().or_else(|error| fall_back(file, error))
 }
 

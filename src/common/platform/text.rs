@@ -14,7 +14,7 @@ const FILE_MIB_MAX: u64 = 16;
 
 /// Reads all of `source`, unless it has more than `mib_max` MiB. A path may name a device or a pipe
 /// that never ends, so the size on disk says nothing.
-pub(crate) fn read_at_most(source: impl Read, mib_max: u64) -> io::Result<Vec<u8>> {
+pub fn read_at_most(source: impl Read, mib_max: u64) -> io::Result<Vec<u8>> {
     let (mut bytes, limit) = (Vec::new(), mib_max << 20);
     if source.take(limit + 1).read_to_end(&mut bytes)? as u64 > limit {
         let why = format!("it is larger than {mib_max} MiB");
@@ -24,18 +24,18 @@ pub(crate) fn read_at_most(source: impl Read, mib_max: u64) -> io::Result<Vec<u8
 }
 
 /// Reads an open file with keys, tokens or certificates.
-pub(crate) fn read_file(file: File) -> io::Result<Vec<u8>> {
+pub fn read_file(file: File) -> io::Result<Vec<u8>> {
     read_at_most(file, FILE_MIB_MAX)
 }
 
 /// Reads a token or PEM file; see [`decode_text`].
-pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+pub fn read_text(path: &Path) -> io::Result<String> {
     read_file(File::open(path)?).map(|bytes| decode_text(&bytes))
 }
 
 /// Decodes a token or PEM file. Windows tools write a byte order mark, and PowerShell's `>` writes
 /// UTF-16. Marks are removed everywhere, because certificate chains are concatenated files.
-pub(crate) fn decode_text(bytes: &[u8]) -> String {
+pub fn decode_text(bytes: &[u8]) -> String {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16_lossy(&units)
@@ -49,7 +49,7 @@ pub(crate) fn decode_text(bytes: &[u8]) -> String {
 }
 
 /// Reads the certificates of a PEM file, whose lines may be indented. There is at least one.
-pub(crate) fn read_pem_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+pub fn read_pem_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let text = read_text(path)?.lines().map(str::trim).collect::<Vec<_>>().join("\n");
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let certificates = read.map_err(|error| io::Error::other(format!("not PEM: {error}")))?;

@@ -16,27 +16,27 @@ use crate::base::{
 pub(crate) const CERTIFICATE_BYTES: usize = 120;
 
 /// An Ed25519 signature.
-pub(crate) type Signature = [u8; 64];
+pub type Signature = [u8; 64];
 
 /// The public key with which a cluster signs certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IssuerKey(pub(crate) [u8; 32]);
+pub struct IssuerKey(pub [u8; 32]);
 
 /// States that a member of a chain had these keys at some time. The chain is signed, but not sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MemberCertificate {
-    pub(crate) member: MemberId,
-    pub(crate) keys: PublicKeys,
+pub struct MemberCertificate {
+    pub member: MemberId,
+    pub keys: PublicKeys,
     /// The service's log time, in milliseconds.
-    pub(crate) issued_at: u64,
+    pub issued_at: u64,
     signature: Signature,
     /// That of `keys`. It is a hash, and is needed for every message.
-    pub(crate) log: MessageLogId,
+    pub log: MessageLogId,
 }
 
 impl PublicKeys {
     /// Returns the process's log. It follows from the key, so no member can claim another's.
-    pub(crate) fn log(&self) -> MessageLogId {
+    pub fn log(&self) -> MessageLogId {
         let hash = digest(&SHA256, &[&self.signing.0[..], &self.nonce.to_be_bytes()].concat());
         MessageLogId(hash.as_ref().get_u64())
     }
@@ -44,8 +44,7 @@ impl PublicKeys {
 
 impl MemberCertificate {
     /// `chain` is the name as in WELCOME.
-    #[cfg(any(test, feature = "server"))]
-    pub(crate) fn issue(
+    pub fn issue(
         issuer: &Ed25519KeyPair,
         chain: &str,
         member: MemberId,
@@ -56,7 +55,7 @@ impl MemberCertificate {
         Self { signature: sign(issuer, &unsigned.signed_bytes(chain)), ..unsigned }
     }
 
-    pub(crate) fn is_issued_by(&self, issuer: IssuerKey, chain: &str) -> bool {
+    pub fn is_issued_by(&self, issuer: IssuerKey, chain: &str) -> bool {
         is_signed(&issuer.0, &self.signed_bytes(chain), &self.signature)
     }
 
@@ -73,7 +72,7 @@ impl MemberCertificate {
         out.put_u64(self.issued_at);
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_fields(out);
         out.put_slice(&self.signature);
     }
@@ -89,15 +88,15 @@ impl MemberCertificate {
 }
 
 /// Returns the prefix that keeps a signature or a seal from serving another purpose or chain.
-pub(crate) fn signing_context(purpose: &str, chain: &str) -> Vec<u8> {
+pub fn signing_context(purpose: &str, chain: &str) -> Vec<u8> {
     format!("emnetchain {purpose} 1\0{chain}\0").into_bytes()
 }
 
-pub(crate) fn sign(pair: &Ed25519KeyPair, message: &[u8]) -> Signature {
+pub fn sign(pair: &Ed25519KeyPair, message: &[u8]) -> Signature {
     pair.sign(message).as_ref().try_into().expect("a signature has 64 bytes")
 }
 
-pub(crate) fn is_signed(key: &[u8; 32], message: &[u8], signature: &Signature) -> bool {
+pub fn is_signed(key: &[u8; 32], message: &[u8], signature: &Signature) -> bool {
     UnparsedPublicKey::new(&ED25519, key).verify(message, signature).is_ok()
 }
 

@@ -54,7 +54,7 @@ pub fn reply(part: Part, ip: &Socket) -> Vec<u8> {
 /// Encodes a client's request. It must be sent in one write with nothing after it, because the
 /// original implementation reads only once.
 #[cfg(feature = "client")]
-pub(crate) fn request([tail, head]: [SocketAddr; 2]) -> String {
+pub fn request([tail, head]: [SocketAddr; 2]) -> String {
     #[derive(Serialize)]
     struct Request {
         msg: &'static str,
@@ -66,7 +66,7 @@ pub(crate) fn request([tail, head]: [SocketAddr; 2]) -> String {
 
 /// Decodes a [`reply`] into the client's side and the neighbour's socket.
 #[cfg(feature = "client")]
-pub(crate) fn parse_reply(object: &Object) -> Option<(Part, SocketAddr)> {
+pub fn parse_reply(object: &Object) -> Option<(Part, SocketAddr)> {
     object.part().zip(object.neighbour())
 }
 

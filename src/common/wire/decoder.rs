@@ -14,6 +14,7 @@ use crate::base::limits::MESSAGE_BYTES_MAX;
 /// Decodes the messages of one connection.
 ///
 /// ```
+/// # use emnetchain_common as emnetchain;
 /// use emnetchain::wire::{Decoder, Dialect};
 ///
 /// let mut decoder = Decoder::new(Dialect::Seed);
@@ -36,10 +37,9 @@ pub struct Decoder {
 
 /// What a decoder finds.
 #[derive(Debug)]
-pub(crate) enum WireEvent {
+pub enum WireEvent {
     Message(Result<Object, WireError>),
     /// A message that was reported with this error, as too large or too deep, asks for protocol 2.
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a server responds"))]
     RejectedV2(WireError),
 }
 
@@ -93,7 +93,8 @@ impl Decoder {
     }
 
     /// Like [`Self::next`], for a connection whose protocol is not known yet.
-    pub(crate) fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         loop {
             let ended = self.deep.take_if(|deep| deep.has_found() || deep.has_ended());
             if let Some(deep) = ended.filter(|deep| deep.has_found()) {

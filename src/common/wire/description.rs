@@ -11,74 +11,74 @@ use super::pipe::PipeEnd;
 
 /// Entries of each list that count. They bound the checks that a neighbour can cause, and keep a
 /// description within the size of a SIGNAL.
-pub(crate) const HOSTS_MAX: usize = 6;
-pub(crate) const RELAY_ADDRESSES_MAX: usize = 4;
-pub(crate) const ALLOCATIONS_MAX: usize = 4;
+pub const HOSTS_MAX: usize = 6;
+pub const RELAY_ADDRESSES_MAX: usize = 4;
+pub const ALLOCATIONS_MAX: usize = 4;
 
 /// The longest ICE or TURN credential.
 const CREDENTIAL_BYTES_MAX: usize = 64;
 
 /// One end of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LinkDescription {
+pub struct LinkDescription {
     /// The Ed25519 public key that the neighbour pins.
     #[serde(serialize_with = "serialize_key", deserialize_with = "deserialize_key")]
-    pub(crate) identity: [u8; 32],
+    pub identity: [u8; 32],
     /// The ICE credentials. A new `ufrag` means that this end has restarted the link.
-    pub(crate) ufrag: String,
-    pub(crate) pwd: String,
+    pub ufrag: String,
+    pub pwd: String,
     /// The socket's address as STUN reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) public: Option<SocketAddr>,
+    pub public: Option<SocketAddr>,
     /// The socket's addresses on the host's interfaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) hosts: Vec<SocketAddr>,
+    pub hosts: Vec<SocketAddr>,
     /// The neighbour's address towards which this end has opened its NAT.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) opened: Option<SocketAddr>,
+    pub opened: Option<SocketAddr>,
     /// A relay that this end has obtained, with the neighbour's credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) relay: Option<RelayTicket>,
+    pub relay: Option<RelayTicket>,
     /// This end's relayed addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) allocations: Vec<RelayedCandidate>,
+    pub allocations: Vec<RelayedCandidate>,
     /// This end's round trip to the service, in milliseconds.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub(crate) rtt: u32,
+    pub rtt: u32,
     /// The round of direct checks that `opened` belongs to.
     #[serde(default, skip_serializing_if = "is_zero")]
-    pub(crate) round: u32,
+    pub round: u32,
     /// Present if this end is a web page: its end of that round's pipe, or else an empty one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) rtc: Option<PipeEnd>,
+    pub rtc: Option<PipeEnd>,
     /// Whether this end has a grace. If both ends do, the link is dormant while it is unused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) grace: bool,
+    pub grace: bool,
 }
 
 /// All that one end needs to allocate at a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RelayTicket {
+pub struct RelayTicket {
     /// Chosen by the end that obtained it, and the same for both ends.
-    pub(crate) id: u32,
-    pub(crate) udp: Vec<SocketAddr>,
-    pub(crate) tcp: Vec<SocketAddr>,
+    pub id: u32,
+    pub udp: Vec<SocketAddr>,
+    pub tcp: Vec<SocketAddr>,
     /// Whether the relay is an instance of the service, and so has its TLS certificate.
-    pub(crate) builtin: bool,
-    pub(crate) user: String,
-    pub(crate) pass: String,
+    pub builtin: bool,
+    pub user: String,
+    pub pass: String,
 }
 
 /// The address that the relay of a ticket has allocated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RelayedCandidate {
-    pub(crate) id: u32,
-    pub(crate) address: SocketAddr,
+pub struct RelayedCandidate {
+    pub id: u32,
+    pub address: SocketAddr,
 }
 
 impl LinkDescription {
     /// Decodes a description, and truncates its lists. Returns `None` if it is malformed.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let mut this: Self = serde_json::from_str(text).ok()?;
         this.hosts.truncate(HOSTS_MAX);
         this.allocations.truncate(ALLOCATIONS_MAX);
@@ -87,14 +87,14 @@ impl LinkDescription {
         (is_ice_text(&this.ufrag) && is_ice_text(&this.pwd)).then_some(this)
     }
 
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         serde_json::to_string(self).expect("strings and numbers encode")
     }
 }
 
 impl RelayTicket {
     /// Truncates the lists. Returns `None` if the credentials are malformed.
-    pub(crate) fn validated(mut self) -> Option<Self> {
+    pub fn validated(mut self) -> Option<Self> {
         self.udp.truncate(RELAY_ADDRESSES_MAX);
         self.tcp.truncate(RELAY_ADDRESSES_MAX);
         (is_credential(&self.user) && is_credential(&self.pass)).then_some(self)

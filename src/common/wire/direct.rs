@@ -17,36 +17,36 @@ const ORDER_BYTES: usize = 36;
 
 /// Rises with each message of a process, whichever path that takes, by any amount.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MessageNumber(pub(crate) u64);
+pub struct MessageNumber(pub u64);
 
 impl MessageNumber {
-    pub(crate) fn next(self) -> Self {
+    pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
 /// How many messages a log has, barriers included. The length after a message names that.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LogLength(pub(crate) u64);
+pub struct LogLength(pub u64);
 
 impl LogLength {
-    pub(crate) const ZERO: Self = Self(0);
-    pub(crate) const MAX: Self = Self(u64::MAX);
+    pub const ZERO: Self = Self(0);
+    pub const MAX: Self = Self(u64::MAX);
 }
 
 /// Where an addressed message stands among its sender's other messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MessageOrder {
-    pub(crate) number: MessageNumber,
+pub struct MessageOrder {
+    pub number: MessageNumber,
     /// The length of the sender's log after the last broadcast before it.
-    pub(crate) follows: LogLength,
+    pub follows: LogLength,
     /// Beyond this length, the log may have broadcasts that were sent after it.
-    pub(crate) precedes: LogLength,
+    pub precedes: LogLength,
     /// It waits for this many messages of the log, which may include earlier ones for its
     /// addressee.
-    pub(crate) after: LogLength,
+    pub after: LogLength,
     /// Milliseconds since the last of those was sent.
-    pub(crate) after_age: u32,
+    pub after_age: u32,
 }
 
 impl MessageOrder {
@@ -68,14 +68,14 @@ impl MessageOrder {
 
 /// A piece of a message on the direct stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DirectFrame<B = Vec<u8>> {
+pub struct DirectFrame<B = Vec<u8>> {
     /// The order and the length of the message, in its first piece.
-    pub(crate) start: Option<(MessageOrder, usize)>,
-    pub(crate) bytes: B,
+    pub start: Option<(MessageOrder, usize)>,
+    pub bytes: B,
 }
 
 impl<B: AsRef<[u8]>> DirectFrame<B> {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_frame(out, if self.start.is_some() { b'M' } else { b'+' }, |out| {
             if let Some((order, length)) = self.start {
                 order.put(out);
@@ -87,7 +87,7 @@ impl<B: AsRef<[u8]>> DirectFrame<B> {
 }
 
 impl DirectFrame {
-    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+    pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'M' => Some(ORDER_BYTES + 4 + CHUNK_BYTES),
             b'+' => Some(CHUNK_BYTES),
@@ -95,7 +95,7 @@ impl DirectFrame {
         }
     }
 
-    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+    pub fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         let mut start = None;
         if kind == b'M' {
             let (order, length) =
@@ -109,14 +109,14 @@ impl DirectFrame {
 
 /// Settles the messages below `next`, of which `lost` more than before were not delivered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DirectAck {
-    pub(crate) next: MessageNumber,
-    pub(crate) lost: u64,
+pub struct DirectAck {
+    pub next: MessageNumber,
+    pub lost: u64,
 }
 
 /// A frame of the control stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ControlStreamFrame {
+pub enum ControlStreamFrame {
     Chain(ControlFrame),
     /// The certificate of the link's end that sends it.
     Hello(MemberCertificate),
@@ -127,7 +127,7 @@ pub(crate) enum ControlStreamFrame {
 }
 
 impl ControlStreamFrame {
-    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+    pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'i' => Some(CERTIFICATE_BYTES),
             b't' => Some(8),
@@ -138,7 +138,7 @@ impl ControlStreamFrame {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Chain(frame) => frame.encode(out),
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
@@ -151,7 +151,7 @@ impl ControlStreamFrame {
         }
     }
 
-    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+    pub fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         let body = &mut body;
         match kind {
             b'i' => MemberCertificate::take(body).map(Self::Hello),
@@ -168,11 +168,11 @@ impl ControlStreamFrame {
 }
 
 /// The most addressees in a barrier, which then fills one chunk.
-pub(crate) const BARRIER_ADDRESSEES_MAX: usize = CHUNK_BYTES / 16;
+pub const BARRIER_ADDRESSEES_MAX: usize = CHUNK_BYTES / 16;
 
 /// Returns a barrier: for each member, the number of an addressed message that precedes the rest of
 /// the log.
-pub(crate) fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
+pub fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
     named
         .iter()
         .flat_map(|(member, number)| [member.0, number.0])
@@ -181,49 +181,49 @@ pub(crate) fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
 }
 
 /// Returns the notice that an addressed message will not come. It is sent as a barrier is.
-pub(crate) fn encode_withdrawal(member: MemberId, number: MessageNumber) -> Vec<u8> {
+pub fn encode_withdrawal(member: MemberId, number: MessageNumber) -> Vec<u8> {
     [encode_barrier(&[(member, number)]), vec![0]].concat()
 }
 
 /// Returns whether a message of the barriers' kind withdraws the message that it names.
-pub(crate) fn is_withdrawal(barrier: &[u8]) -> bool {
+pub fn is_withdrawal(barrier: &[u8]) -> bool {
     barrier.len() == 17
 }
 
 /// Returns the number that a barrier has for a member.
-pub(crate) fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<MessageNumber> {
+pub fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<MessageNumber> {
     let mut pairs = barrier.as_chunks::<16>().0.iter();
     let mut number = pairs.find_map(|pair| pair.strip_prefix(&member.0.to_be_bytes()))?;
     take_counter(&mut number).map(MessageNumber)
 }
 
 /// What an envelope adds to its message.
-pub(crate) const ENVELOPE_BYTES: usize = ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES + 16;
-pub(crate) const ENVELOPE_HEAD_BYTES: usize = 1 + CERTIFICATE_BYTES + 32 + 8;
-pub(crate) const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
+pub const ENVELOPE_BYTES: usize = ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES + 16;
+pub const ENVELOPE_HEAD_BYTES: usize = 1 + CERTIFICATE_BYTES + 32 + 8;
+pub const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
 
 /// The first byte of an envelope whose rest is the next message of the log.
 const SPLIT: u8 = 1;
 
 /// The readable start of an envelope. The ciphertext of a [`SealedHeader`] and the message follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EnvelopeHead {
-    pub(crate) sender: MemberCertificate,
+pub struct EnvelopeHead {
+    pub sender: MemberCertificate,
     /// HPKE's encapsulated key.
-    pub(crate) encapsulated: [u8; 32],
+    pub encapsulated: [u8; 32],
     /// The nonce, which counts the envelopes with that key.
-    pub(crate) counter: u64,
+    pub counter: u64,
 }
 
 impl EnvelopeHead {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u8(0);
         self.sender.encode(out);
         out.put_slice(&self.encapsulated);
         out.put_u64(self.counter);
     }
 
-    pub(crate) fn parse(envelope: &[u8]) -> Option<Self> {
+    pub fn parse(envelope: &[u8]) -> Option<Self> {
         let body = &mut envelope.get(1..)?;
         let (sender, encapsulated) = (MemberCertificate::take(body)?, take_array(body)?);
         Some(Self { sender, encapsulated, counter: body.try_get_u64().ok()? })
@@ -232,39 +232,39 @@ impl EnvelopeHead {
 
 /// Returns a probe: the start of an envelope that has no rest. Its recipient sends a receipt, and
 /// delivers nothing. The log's next message must not be an envelope.
-pub(crate) fn encode_probe() -> Vec<u8> {
+pub fn encode_probe() -> Vec<u8> {
     let mut probe = vec![0; ENVELOPE_BYTES];
     probe[0] = SPLIT;
     probe
 }
 
 /// Takes the start off an envelope that is too long for one message of a log.
-pub(crate) fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
+pub fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
     (envelope.len() > RELIABLE_BYTES_MAX).then(|| {
         envelope[0] = SPLIT;
         envelope.drain(..ENVELOPE_BYTES).collect()
     })
 }
 
-pub(crate) fn is_envelope_start(message: &[u8]) -> bool {
+pub fn is_envelope_start(message: &[u8]) -> bool {
     message.len() == ENVELOPE_BYTES && message[0] == SPLIT
 }
 
 /// What an envelope says about its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SealedHeader {
-    pub(crate) order: MessageOrder,
+pub struct SealedHeader {
+    pub order: MessageOrder,
     /// The service's log time when it was sealed, or later.
-    pub(crate) time: u64,
+    pub time: u64,
 }
 
 impl SealedHeader {
-    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+    pub fn encode(self, out: &mut Vec<u8>) {
         self.order.put(out);
         out.put_u64(self.time);
     }
 
-    pub(crate) fn parse(mut plaintext: &[u8]) -> Option<Self> {
+    pub fn parse(mut plaintext: &[u8]) -> Option<Self> {
         let order = MessageOrder::take(&mut plaintext)?;
         Some(Self { order, time: plaintext.try_get_u64().ok()? })
     }

@@ -14,7 +14,7 @@ use crate::base::ids::MemberId;
 
 /// A frame of the entry stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum EntryStreamFrame {
+pub enum EntryStreamFrame {
     Entry(EntryFrame),
     /// A chunk that has taken a shortcut, and the members that have been sent it too.
     Early(EntryFrame, Vec<MemberId>),
@@ -27,7 +27,7 @@ pub(crate) enum EntryStreamFrame {
 }
 
 impl EntryStreamFrame {
-    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+    pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'b' => Some(FAN_OUT_BYTES_MAX),
             b'e' => Some(1 + 8 * SERVED_MAX + EntryFrame::length_max(b'c')?),
@@ -38,7 +38,7 @@ impl EntryStreamFrame {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Entry(frame) => frame.encode(out),
             Self::Early(frame, served) => put_frame(out, b'e', |out| {
@@ -52,7 +52,7 @@ impl EntryStreamFrame {
         }
     }
 
-    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+    pub fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         match kind {
             b'b' => FanOutFrame::parse(&mut body).map(Self::FanOut),
             b'e' => {

@@ -20,23 +20,23 @@ use super::{
 use crate::base::ids::Part;
 
 /// Asks a client to show that it is running.
-pub(crate) const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
+pub const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
 
 /// Tells a client that its WELCOME is delayed, and that the instance is making progress.
-pub(crate) const WAIT: &[u8] = b"{\"msg\":\"WAIT\"}\n";
+pub const WAIT: &[u8] = b"{\"msg\":\"WAIT\"}\n";
 
 /// The error code for the clients of a chain that an operator has dropped.
-pub(crate) const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
+pub const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
 
 /// The error code for a client without `ice` in a chain that requires encryption.
-pub(crate) const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
+pub const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
 
 /// The error code for a client without keys in a strict chain.
-pub(crate) const IDENTITY_REQUIRED: &str = "IDENTITY_REQUIRED";
+pub const IDENTITY_REQUIRED: &str = "IDENTITY_REQUIRED";
 
 /// Any request of protocol 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum V2Request {
+pub enum V2Request {
     /// A request that needs no capability. Never a CONNECT.
     Basic(ClientMessage),
     /// A CONNECT, with the capabilities that are in effect for it, and the sides whose links need a
@@ -65,7 +65,7 @@ pub(crate) enum V2Request {
 impl V2Request {
     /// Parses a request from a client at `source`. Unless HELLO has `confirmed` them, `ice` and
     /// `id` and their messages are unknown, as they are to an older service.
-    pub(crate) fn parse(
+    pub fn parse(
         object: &Object,
         policy: AddressPolicy,
         source: IpAddr,
@@ -120,22 +120,22 @@ impl V2Request {
 
 /// The capabilities that a client announces in `caps` and that this version knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Capabilities {
-    pub(crate) probe: bool,
-    pub(crate) ice: bool,
-    pub(crate) members: bool,
-    pub(crate) presence: bool,
-    pub(crate) identity: bool,
-    pub(crate) room: bool,
-    pub(crate) access: bool,
+pub struct Capabilities {
+    pub probe: bool,
+    pub ice: bool,
+    pub members: bool,
+    pub presence: bool,
+    pub identity: bool,
+    pub room: bool,
+    pub access: bool,
     /// Whether the service recognises every retry of a room request. Clients do not announce this.
-    pub(crate) receipts: bool,
+    pub receipts: bool,
 }
 
 impl Capabilities {
     /// Reads them from a message. `None` if it has no such list: the field is optional, and earlier
     /// versions ignored it whatever its type.
-    pub(crate) fn announced_in(message: &Object) -> Option<Self> {
+    pub fn announced_in(message: &Object) -> Option<Self> {
         let Some(Value::Texts(names)) = message.get("caps") else { return None };
         let has = |capability: &str| names.iter().any(|name| name == capability);
         Some(Self {
@@ -151,7 +151,7 @@ impl Capabilities {
     }
 
     /// Encodes a HELLO that confirms them.
-    pub(crate) fn confirm_in(self, hello: &ServerMessage<'_>) -> Vec<u8> {
+    pub fn confirm_in(self, hello: &ServerMessage<'_>) -> Vec<u8> {
         #[derive(Serialize)]
         struct Hello<'a> {
             #[serde(flatten)]
@@ -174,7 +174,7 @@ impl Capabilities {
 }
 
 /// Encodes an introduction of two clients that both have the `ice` capability.
-pub(crate) fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
+pub fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
     #[derive(Serialize)]
     struct Introduction<'a> {
         #[serde(flatten)]
@@ -185,7 +185,7 @@ pub(crate) fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
 }
 
 /// Encodes a SIGNAL for its recipient.
-pub(crate) fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
+pub fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Forwarded<'a> {
         msg: &'a str,
@@ -197,20 +197,20 @@ pub(crate) fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
 }
 
 /// Encodes the final ERROR for a client without `ice` whose chain requires encryption.
-pub(crate) fn encryption_required() -> Vec<u8> {
+pub fn encryption_required() -> Vec<u8> {
     let text = "this chain requires encrypted links; use a client with the ice capability";
     final_error(ENCRYPTION_REQUIRED, text)
 }
 
 /// Encodes the final ERROR for a client without keys whose chain is strict.
-pub(crate) fn identity_required() -> Vec<u8> {
+pub fn identity_required() -> Vec<u8> {
     let text = "this chain is strict, and admits only clients that sign and seal their messages; \
                 use the Rust library or the native Python package, version 0.4 or later";
     final_error(IDENTITY_REQUIRED, text)
 }
 
 /// Encodes an ERROR after which the same request will fail again.
-pub(crate) fn final_error(code: &str, text: &str) -> Vec<u8> {
+pub fn final_error(code: &str, text: &str) -> Vec<u8> {
     #[derive(Serialize)]
     struct Error<'a> {
         msg: &'a str,

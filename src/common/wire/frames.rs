@@ -21,18 +21,18 @@ const BROADCAST_ID_BYTES: usize = 16;
 
 /// A frame on a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StreamFrame<'a> {
+pub enum StreamFrame<'a> {
     Message { broadcast: Option<BroadcastId>, bytes: &'a [u8] },
     Ack(u32),
 }
 
 /// A frame of a known kind has an impossible length. The stream cannot be decoded further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MalformedFrame;
+pub struct MalformedFrame;
 
 impl<'a> StreamFrame<'a> {
     /// Appends the frame to `out`.
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let mut put = |kind: u8, parts: &[&[u8]]| {
             put_frame(out, kind, |out| parts.iter().for_each(|part| out.extend_from_slice(part)));
         };
@@ -45,7 +45,7 @@ impl<'a> StreamFrame<'a> {
         }
     }
 
-    pub(crate) fn parse(kind: u8, body: &'a [u8]) -> Option<Self> {
+    pub fn parse(kind: u8, body: &'a [u8]) -> Option<Self> {
         Some(match kind {
             b'a' => Self::Ack(u32::from_be_bytes(body.try_into().ok()?)),
             b'b' => {
@@ -60,7 +60,7 @@ impl<'a> StreamFrame<'a> {
     }
 
     /// Returns the longest body of a kind, or `None` if the kind is unknown.
-    pub(crate) fn length_max(kind: u8) -> Option<usize> {
+    pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'a' => Some(4),
             b'b' => Some(BROADCAST_ID_BYTES + LINK_MESSAGE_BYTES_MAX),
@@ -82,7 +82,7 @@ pub(super) fn put_frame(out: &mut Vec<u8>, kind: u8, write: impl FnOnce(&mut Vec
 /// Finds the frames in a stream, however it is segmented. If it is given input only after
 /// [`Self::next_raw`] has returned `None`, it holds at most that input and one frame.
 #[derive(Debug, Default)]
-pub(crate) struct FrameDecoder {
+pub struct FrameDecoder {
     buffer: Vec<u8>,
     /// The number of bytes in `buffer` that have been decoded.
     consumed: usize,
@@ -92,14 +92,14 @@ pub(crate) struct FrameDecoder {
 
 impl FrameDecoder {
     /// Appends the next bytes of the stream.
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.drain(..std::mem::take(&mut self.consumed));
         self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the kind and body of the next frame, or `None` if it is incomplete. `length_max`
     /// returns the longest body of a kind, or `None` if the kind is unknown.
-    pub(crate) fn next_raw(
+    pub fn next_raw(
         &mut self,
         length_max: fn(u8) -> Option<usize>,
     ) -> Result<Option<(u8, &[u8])>, MalformedFrame> {
@@ -129,12 +129,12 @@ impl FrameDecoder {
 }
 
 /// Returns the QUIC datagram that carries an unreliable message.
-pub(crate) fn encode_unreliable(bytes: &[u8]) -> Vec<u8> {
+pub fn encode_unreliable(bytes: &[u8]) -> Vec<u8> {
     [b"d", bytes].concat()
 }
 
 /// Returns the unreliable message in a QUIC datagram, if it holds one.
-pub(crate) fn parse_unreliable(datagram: &[u8]) -> Option<&[u8]> {
+pub fn parse_unreliable(datagram: &[u8]) -> Option<&[u8]> {
     datagram.strip_prefix(b"d").filter(|bytes| bytes.len() <= LINK_MESSAGE_BYTES_MAX)
 }
 

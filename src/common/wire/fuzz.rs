@@ -287,9 +287,11 @@ fn identity() {
 fn certificate() {
     use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
+    use crate::base::keys::{MemberKey, PublicKeys};
+
     let pair = Ed25519KeyPair::from_seed_unchecked(&[3; 32]).unwrap();
     let issuer = IssuerKey(pair.public_key().as_ref().try_into().unwrap());
-    let keys = crate::registry::BoundKeys::new([1; 32], 300, true).keys;
+    let keys = PublicKeys { signing: MemberKey([1; 32]), nonce: 300 };
     let issued = MemberCertificate::issue(&pair, "blue", MemberId(17), keys, 9000);
     assert!(issued.is_issued_by(issuer, "blue") && !issued.is_issued_by(issuer, "red"));
     let encode = |certificate: &MemberCertificate| {

@@ -29,13 +29,13 @@ macro_rules! scripts {
         fn $name() -> std::io::Result<()> {
             goldenscript::run(
                 &mut Connections::default(),
-                concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire/testscripts/", stringify!($name)),
+                concat!(env!("CARGO_MANIFEST_DIR"), "/wire/testscripts/", stringify!($name)),
             )
         })+
 
         #[test]
         fn every_script_is_run() {
-            let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/src/wire/testscripts");
+            let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/wire/testscripts");
             let mut found: Vec<_> = std::fs::read_dir(folder)
                 .expect("the folder is there")
                 .map(|entry| entry.expect("readable").file_name().into_string().expect("ASCII"))

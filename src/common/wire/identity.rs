@@ -14,7 +14,6 @@ use super::{
     members::to_line,
     v2::client::{Credentials, OfferedRelay, RelayRefusal, strings},
 };
-#[cfg(feature = "server")]
 use super::{
     Value,
     certificate::is_signed,
@@ -25,34 +24,33 @@ use crate::base::{
     keys::PublicKeys,
     limits::PEERS_LISTED_MAX,
 };
-#[cfg(feature = "server")]
 use crate::base::{keys::MemberKey, limits::GRACE_MAX};
 
 /// The CONNECT that a proof is made for, so that it serves no other client and no later session.
 #[derive(Clone, Copy)]
-pub(crate) struct ProofSubject<'a> {
+pub struct ProofSubject<'a> {
     /// The chain that it names; empty for none and for `default`.
-    pub(crate) chain: &'a str,
-    pub(crate) secret: &'a str,
-    pub(crate) seq: u64,
+    pub chain: &'a str,
+    pub secret: &'a str,
+    pub seq: u64,
 }
 
 /// The message that follows a CONNECT with the `id` capability.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identify {
-    pub(crate) keys: PublicKeys,
-    pub(crate) has_direct_links: bool,
+pub struct Identify {
+    pub keys: PublicKeys,
+    pub has_direct_links: bool,
     /// Whether the client wants WAIT while its WELCOME is delayed.
-    pub(crate) wants_progress: bool,
+    pub wants_progress: bool,
     /// How long the client wants to stay a member while it is silent; 0 for the default. The proof
     /// leaves it out, because an older service must be able to verify that.
-    pub(crate) grace_ms: u16,
+    pub grace_ms: u16,
     proof: Signature,
 }
 
 impl Identify {
     /// `sign` signs with the private half of `keys.signing`.
-    pub(crate) fn new(
+    pub fn new(
         keys: PublicKeys,
         has_direct_links: bool,
         subject: ProofSubject<'_>,
@@ -74,7 +72,7 @@ impl Identify {
     }
 
     /// Returns the message as one line, newline included.
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         #[derive(Serialize)]
         #[serde(tag = "msg", rename = "IDENTIFY")]
         struct IdentifyFields {
@@ -96,7 +94,6 @@ impl Identify {
         })
     }
 
-    #[cfg(feature = "server")]
     pub(super) fn parse(object: &Object) -> Result<Self, ErrorReply> {
         fn field<const N: usize>(it: &Object, name: &'static str) -> Result<[u8; N], ErrorReply> {
             bytes_in(it, name).ok_or_else(|| bad(name, &format!("must be {N} bytes in base64url")))
@@ -122,8 +119,7 @@ impl Identify {
     }
 
     /// Returns whether its sender holds the signing key.
-    #[cfg(feature = "server")]
-    pub(crate) fn is_proven(&self, subject: ProofSubject<'_>) -> bool {
+    pub fn is_proven(&self, subject: ProofSubject<'_>) -> bool {
         is_signed(&self.keys.signing.0, &self.signed_bytes(subject), &self.proof)
     }
 }
@@ -131,7 +127,7 @@ impl Identify {
 impl Credentials {
     /// Returns the IDENTIFY for the CONNECT with this `seq`. `sign` signs with the private half of
     /// `keys.signing`.
-    pub(crate) fn identify(
+    pub fn identify(
         &self,
         seq: u64,
         keys: PublicKeys,
@@ -146,17 +142,17 @@ impl Credentials {
 
 /// What WELCOME says to a client with keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct WelcomeIdentity {
-    pub(crate) issuer: IssuerKey,
-    pub(crate) certificate: MemberCertificate,
-    pub(crate) is_strict: bool,
+pub struct WelcomeIdentity {
+    pub issuer: IssuerKey,
+    pub certificate: MemberCertificate,
+    pub is_strict: bool,
     /// Whether the service has granted the grace that IDENTIFY asked for.
-    pub(crate) has_grace: bool,
+    pub has_grace: bool,
 }
 
 impl WelcomeIdentity {
     /// Reads it from a WELCOME. The certificate is not verified.
-    pub(crate) fn parse(welcome: &Object) -> Option<Self> {
+    pub fn parse(welcome: &Object) -> Option<Self> {
         Some(Self {
             issuer: IssuerKey(bytes_in(welcome, "issuer")?),
             certificate: certificate_in(welcome)?,
@@ -166,8 +162,7 @@ impl WelcomeIdentity {
     }
 
     /// Encodes a WELCOME with it.
-    #[cfg(feature = "server")]
-    pub(crate) fn encode_in(&self, welcome: &ServerMessage<'_>) -> Vec<u8> {
+    pub fn encode_in(&self, welcome: &ServerMessage<'_>) -> Vec<u8> {
         #[derive(Serialize)]
         struct CertifiedWelcome<'a> {
             #[serde(flatten)]
@@ -192,7 +187,7 @@ impl WelcomeIdentity {
 
 /// A client's request about other members of its chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MemberRequest {
+pub enum MemberRequest {
     /// Send their certificates.
     Keys(Vec<MemberId>),
     /// Name some at random.
@@ -241,7 +236,7 @@ impl<'a> MemberFields<'a> {
 
 impl MemberRequest {
     /// Returns the request as one line, newline included.
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         to_line(&match self {
             Self::Keys(nodes) => MemberFields::listing("KEYS", nodes),
             Self::Peers => MemberFields { msg: "PEERS", ..MemberFields::default() },
@@ -253,7 +248,6 @@ impl MemberRequest {
     }
 
     /// Returns `None` for other messages, such as a SIGNAL for a neighbour.
-    #[cfg(feature = "server")]
     pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
         let node = || node_in(object).ok_or_else(|| bad("node", "must be an id such as \"n17\""));
         let has_node = object.get("node").is_some();
@@ -274,14 +268,14 @@ impl MemberRequest {
 
 /// Why an id has no certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NoCertificate {
+pub enum NoCertificate {
     Gone,
     Keyless,
     Unassigned,
 }
 
 impl NoCertificate {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Gone => "gone",
             Self::Keyless => "keyless",
@@ -292,7 +286,7 @@ impl NoCertificate {
 
 /// A message of the service about other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MemberUpdate<'a> {
+pub enum MemberUpdate<'a> {
     /// The certificate is not verified.
     Key {
         member: MemberId,
@@ -316,7 +310,7 @@ pub(crate) enum MemberUpdate<'a> {
 
 impl<'a> MemberUpdate<'a> {
     /// Decodes a message. Returns `None` for other messages and incomplete ones.
-    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+    pub fn parse(object: &'a Object) -> Option<Self> {
         Some(match object.text("msg")? {
             "KEY" => {
                 let known =
@@ -343,25 +337,19 @@ impl<'a> MemberUpdate<'a> {
 }
 
 /// Encodes the answer to KEYS for one id.
-#[cfg(feature = "server")]
-pub(crate) fn key_line(
-    member: MemberId,
-    answer: &Result<MemberCertificate, NoCertificate>,
-) -> Vec<u8> {
+pub fn key_line(member: MemberId, answer: &Result<MemberCertificate, NoCertificate>) -> Vec<u8> {
     let certificate = answer.as_ref().ok().map(certificate_text);
     let why = answer.as_ref().err().map(|why| why.as_str());
     to_line(&MemberFields { certificate, why, ..MemberFields::about("KEY", member) }).into()
 }
 
 /// Encodes the answer to PEERS.
-#[cfg(feature = "server")]
-pub(crate) fn peers_line(members: &[MemberId], count: u64) -> Vec<u8> {
+pub fn peers_line(members: &[MemberId], count: u64) -> Vec<u8> {
     to_line(&MemberFields { count: Some(count), ..MemberFields::listing("PEERS", members) }).into()
 }
 
 /// Encodes a member's SIGNAL for its recipient.
-#[cfg(feature = "server")]
-pub(crate) fn signal_line(from: MemberId, socket: SocketAddr, data: &str) -> Vec<u8> {
+pub fn signal_line(from: MemberId, socket: SocketAddr, data: &str) -> Vec<u8> {
     let (ip, data) = (Some(socket), Some(data));
     to_line(&MemberFields { ip, data, ..MemberFields::about("SIGNAL", from) }).into()
 }
@@ -383,7 +371,6 @@ fn certificate_in(object: &Object) -> Option<MemberCertificate> {
     MemberCertificate::take(&mut &bytes[..])
 }
 
-#[cfg(feature = "server")]
 fn certificate_text(certificate: &MemberCertificate) -> String {
     let mut bytes = Vec::new();
     certificate.encode(&mut bytes);

@@ -13,17 +13,17 @@ use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
 /// The verification tag of one end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Tag(pub(crate) u64);
+pub struct Tag(pub u64);
 
 impl Tag {
     /// Used until the neighbour has announced its tag.
-    pub(crate) const UNKNOWN: Self = Self(0);
+    pub const UNKNOWN: Self = Self(0);
 }
 
 /// The repair id that both neighbours of a node use when it is gone. Every hello carries the
 /// sender's, so that the neighbours share an id even after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LeaveId(pub(crate) u128);
+pub struct LeaveId(pub u128);
 
 /// The form used in RECONNECT.
 impl fmt::Display for LeaveId {
@@ -34,14 +34,14 @@ impl fmt::Display for LeaveId {
 
 /// A datagram: the receiver's tag, and the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Datagram<'a> {
-    pub(crate) to: Tag,
-    pub(crate) payload: LinkPayload<'a>,
+pub struct Datagram<'a> {
+    pub to: Tag,
+    pub payload: LinkPayload<'a>,
 }
 
 /// The kinds of datagram, each with its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LinkPayload<'a> {
+pub enum LinkPayload<'a> {
     /// `!`: acknowledges a hello, echoing its timestamp.
     HelloAck(HelloBody),
     /// `?`: a heartbeat, which is always acknowledged.
@@ -58,27 +58,27 @@ pub(crate) enum LinkPayload<'a> {
 
 /// The fields of a hello and of its acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct HelloBody {
+pub struct HelloBody {
     /// The sender's tag of this link.
-    pub(crate) from: Tag,
+    pub from: Tag,
     /// The id to use when the sender is gone.
-    pub(crate) leave_id: LeaveId,
+    pub leave_id: LeaveId,
     /// Microseconds on the clock of the hello's sender, which the acknowledgement echoes.
-    pub(crate) time: u64,
+    pub time: u64,
 }
 
 /// Identifies a broadcast, for deduplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BroadcastId {
+pub struct BroadcastId {
     /// The random id of the originating node.
-    pub(crate) origin: u64,
+    pub origin: u64,
     /// The origin's sequence number, from 1.
-    pub(crate) count: u64,
+    pub count: u64,
 }
 
 impl<'a> Datagram<'a> {
     /// Decodes a datagram. Returns `None` if it is malformed.
-    pub(crate) fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (kind, rest) = bytes.split_first()?;
         let (to, rest) = take_u64(rest)?;
         let payload = match kind {
@@ -119,7 +119,7 @@ impl<'a> Datagram<'a> {
     }
 
     /// Returns the bytes to send.
-    pub(crate) fn to_bytes(self) -> Vec<u8> {
+    pub fn to_bytes(self) -> Vec<u8> {
         let with = |kind: u8, parts: &[&[u8]]| {
             let mut bytes = vec![kind];
             bytes.extend(self.to.0.to_be_bytes());

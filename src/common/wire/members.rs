@@ -4,33 +4,31 @@
 use serde::Serialize;
 
 use super::Object;
-#[cfg(feature = "server")]
 use super::v2::{ErrorReply, bad};
-#[cfg(feature = "server")]
 use crate::base::limits::MEMBER_PAGE_MAX;
 use crate::base::{departure::DepartureReason, keys::MemberKey, room::Grants};
 
 /// A request for one page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "msg", rename = "MEMBERS")]
-pub(crate) struct PageRequest {
+pub struct PageRequest {
     /// The lowest rank that is wanted.
-    pub(crate) from: u64,
+    pub from: u64,
     /// The most members that are wanted; 0 for the host alone.
-    pub(crate) limit: usize,
+    pub limit: usize,
     /// Whether changes are to follow.
-    pub(crate) watch: bool,
+    pub watch: bool,
     /// Whether members are to have the data that they have set since joining, and changes of it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) current: bool,
+    pub current: bool,
     /// Whether the room's state is to precede the end of the page.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) state: bool,
+    pub state: bool,
 }
 
 /// Why there is no page. It also ends a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PageRefusal {
+pub enum PageRefusal {
     /// The subscriber has missed departures.
     Lagged,
     /// The session represents no client.
@@ -45,17 +43,17 @@ pub(crate) enum PageRefusal {
 
 /// The message that ends a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PageEnd {
+pub struct PageEnd {
     /// The `from` of the next page.
-    pub(crate) next: u64,
-    pub(crate) has_more: bool,
+    pub next: u64,
+    pub has_more: bool,
     /// The host's number and its epoch, unless the chain has no member.
-    pub(crate) host: Option<(u64, u64)>,
+    pub host: Option<(u64, u64)>,
 }
 
 /// A message of the service. A `node` is the number in an id such as `n17`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListMessage<'a> {
+pub enum ListMessage<'a> {
     Member {
         node: u64,
         rank: u64,
@@ -76,7 +74,7 @@ pub(crate) enum ListMessage<'a> {
 }
 
 impl PageRefusal {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Lagged => "lagged",
             Self::NotJoined => "not_joined",
@@ -95,11 +93,10 @@ impl PageRefusal {
 
 impl PageRequest {
     /// Returns the request as one line, newline included.
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         to_line(self)
     }
 
-    #[cfg(feature = "server")]
     pub(super) fn parse(object: &Object) -> Result<Self, ErrorReply> {
         let integer = |field: &'static str, default| match object.get(field) {
             Some(_) => {
@@ -125,7 +122,7 @@ impl PageRequest {
 
 impl<'a> ListMessage<'a> {
     /// Decodes a message. Returns `None` for other messages and incomplete ones.
-    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+    pub fn parse(object: &'a Object) -> Option<Self> {
         let node = |key| object.text(key)?.strip_prefix('n')?.parse::<u64>().ok();
         Some(match (object.text("msg")?, object.text("why")) {
             ("MEMBER", _) => {
@@ -160,8 +157,7 @@ impl<'a> ListMessage<'a> {
     }
 
     /// Returns the message as one line, newline included.
-    #[cfg(feature = "server")]
-    pub(crate) fn encode(self) -> Vec<u8> {
+    pub fn encode(self) -> Vec<u8> {
         #[derive(Serialize)]
         #[serde(tag = "msg", rename_all = "UPPERCASE")]
         enum Fields<'a> {
@@ -230,20 +226,19 @@ impl<'a> ListMessage<'a> {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "test-util"))]
 thread_local! {
     /// The messages that this thread has encoded, for tests that count work.
-    pub(crate) static LINES_ENCODED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    pub static LINES_ENCODED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 pub(super) fn to_line(message: &impl Serialize) -> String {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "test-util"))]
     LINES_ENCODED.set(LINES_ENCODED.get() + 1);
     serde_json::to_string(message).expect("strings and numbers encode") + "\n"
 }
 
 #[cfg(test)]
-#[cfg(feature = "server")]
 mod tests {
     use super::*;
 

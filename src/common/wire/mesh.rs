@@ -22,10 +22,10 @@ use crate::base::{
 };
 
 /// The most members of a room in which a sender serves each member itself.
-pub(crate) const SMALL_ROOM_MAX: usize = 16;
+pub const SMALL_ROOM_MAX: usize = 16;
 
 /// The size in bytes of the longest message that may bypass the chain.
-pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
+pub const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The most payload bytes in one [`FanOutFrame`].
 const FAN_OUT_PAYLOAD_MAX: usize = CHUNK_BYTES;
@@ -61,7 +61,7 @@ fn take_number(body: &mut &[u8]) -> Option<u64> {
 
 /// The neighbour that a node has on one side, as it reports it to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReportedNeighbour {
+pub enum ReportedNeighbour {
     Nobody,
     /// The neighbour has only the datagram protocol.
     Legacy,
@@ -72,7 +72,7 @@ pub(crate) enum ReportedNeighbour {
 }
 
 /// The body of a NEIGHBOURS frame. `None` says that the node no longer takes part in the mesh.
-pub(crate) type NeighbourReport = Option<Sides<ReportedNeighbour>>;
+pub type NeighbourReport = Option<Sides<ReportedNeighbour>>;
 
 pub(super) fn put_report(out: &mut Vec<u8>, report: &NeighbourReport) {
     for neighbour in report.iter().flat_map(Sides::iter) {
@@ -109,7 +109,7 @@ pub(super) fn take_report(body: &mut &[u8]) -> Option<NeighbourReport> {
 impl ControlFrame {
     /// Encodes the frame for a peer that takes part in the mesh. A progress report that has no
     /// losses and covers whole messages then takes about 16 bytes instead of 53.
-    pub(crate) fn encode_short(&self, out: &mut Vec<u8>) {
+    pub fn encode_short(&self, out: &mut Vec<u8>) {
         if let Self::Progress(log, LogProgress { have, acked, loss }) = self
             && *loss == LossReport::default()
             && have.chunk() == 0
@@ -137,12 +137,12 @@ impl ControlFrame {
 
 /// One whole signed batch of small messages without a recipient, straight from their sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FanOutFrame {
-    pub(crate) sender: MemberId,
+pub struct FanOutFrame {
+    pub sender: MemberId,
     /// The sender's uptime in milliseconds, to which the ages of the messages refer.
-    pub(crate) uptime: u64,
+    pub uptime: u64,
     /// The members that the sender knows of, but has not sent this frame.
-    pub(crate) unserved: Vec<MemberId>,
+    pub unserved: Vec<MemberId>,
     /// The number of the first message in the sender's log.
     first: u64,
     time: u64,
@@ -153,7 +153,7 @@ pub(crate) struct FanOutFrame {
 
 impl FanOutFrame {
     /// Packs all entries of a batch. Returns `None` if they do not suit this frame.
-    pub(crate) fn pack(
+    pub fn pack(
         sender: MemberId,
         uptime: u64,
         batch: &SignedBatch,
@@ -180,7 +180,7 @@ impl FanOutFrame {
     }
 
     /// Restores the batch and its entries, in the form in which they travel along the chain.
-    pub(crate) fn unpack(&self, log: MessageLogId) -> (SignedBatch, Vec<EntryFrame>) {
+    pub fn unpack(&self, log: MessageLogId) -> (SignedBatch, Vec<EntryFrame>) {
         let start = LogOffset::of_message(self.first);
         let Self { time, signature, .. } = *self;
         let mut batch =
@@ -203,7 +203,7 @@ impl FanOutFrame {
         (batch, entries)
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_frame(out, b'b', |out| {
             out.put_slice(&self.signature);
             let count = self.unserved.len() as u64;
@@ -255,7 +255,7 @@ impl FanOutFrame {
 
 /// A QUIC datagram with an unreliable broadcast of the link's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MeshDatagram<'a> {
+pub enum MeshDatagram<'a> {
     /// The copy for the receiver itself. It has no signature, so it cannot be forwarded.
     Direct { number: u64, bytes: &'a [u8] },
     /// A signed copy, which the receiver is to pass to its neighbour on one side.
@@ -263,7 +263,7 @@ pub(crate) enum MeshDatagram<'a> {
 }
 
 impl<'a> MeshDatagram<'a> {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Direct { number, bytes } => {
                 let mut out = Vec::with_capacity(1 + VARINT_BYTES_MAX + bytes.len());
@@ -277,7 +277,7 @@ impl<'a> MeshDatagram<'a> {
         }
     }
 
-    pub(crate) fn parse(datagram: &'a [u8]) -> Option<Self> {
+    pub fn parse(datagram: &'a [u8]) -> Option<Self> {
         let (kind, mut bytes) = datagram.split_first()?;
         match kind {
             b'b' => {

@@ -43,54 +43,54 @@
 
 mod address;
 #[cfg(feature = "client")]
-pub(crate) mod certificate;
+pub mod certificate;
 pub mod chain;
-pub(crate) mod decoder;
+pub mod decoder;
 #[cfg(feature = "client")]
-pub(crate) mod description;
+pub mod description;
 #[cfg(feature = "client")]
-pub(crate) mod direct;
+pub mod direct;
 pub mod emnet;
 #[cfg(feature = "client")]
-pub(crate) mod entry_stream;
-#[cfg(feature = "server")]
-pub(crate) mod extensions;
+pub mod entry_stream;
 #[cfg(feature = "client")]
-pub(crate) mod frames;
+pub mod extensions;
+#[cfg(feature = "client")]
+pub mod frames;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 mod golden;
 #[cfg(feature = "client")]
-pub(crate) mod identity;
+pub mod identity;
 #[cfg(feature = "client")]
-pub(crate) mod link;
+pub mod link;
 #[cfg(feature = "client")]
-pub(crate) mod members;
+pub mod members;
 #[cfg(feature = "client")]
-pub(crate) mod mesh;
+pub mod mesh;
 #[cfg(feature = "client")]
-pub(crate) mod multicast;
+pub mod multicast;
 mod object;
 #[cfg(feature = "client")]
-pub(crate) mod pipe;
+pub mod pipe;
 #[cfg(feature = "client")]
-pub(crate) mod presence;
+pub mod presence;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
 mod ranges;
 pub mod reflector;
-#[cfg(feature = "server")]
-pub(crate) mod relay;
+#[cfg(feature = "client")]
+pub mod relay;
 pub mod repair;
 #[cfg(feature = "client")]
-pub(crate) mod room;
+pub mod room;
 #[cfg(feature = "client")]
-pub(crate) mod routed;
+pub mod routed;
 mod scanner;
 #[cfg(feature = "client")]
-pub(crate) mod signed;
+pub mod signed;
 pub mod stun;
 pub mod v2;
 mod version;

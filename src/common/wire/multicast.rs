@@ -9,7 +9,7 @@ use super::frames::put_frame;
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
 /// The payload of every chunk of a message but the last.
-pub(crate) const CHUNK_BYTES: usize = 16 * 1024;
+pub const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The low bits of a position, which number the chunks of a message.
 const CHUNK_BITS: u32 = (RELIABLE_BYTES_MAX / CHUNK_BYTES).ilog2();
@@ -31,15 +31,15 @@ const SIGNED: u64 = NOBODY - 2;
 const SEALED: u64 = 1 << 62;
 
 /// No member has this id, and a higher one cannot be addressed.
-pub(crate) const ADDRESSEE_MAX: MemberId = MemberId(SEALED - 1);
+pub const ADDRESSEE_MAX: MemberId = MemberId(SEALED - 1);
 
 /// Names the log of one process's reliable messages. It is random.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct MessageLogId(pub(crate) u64);
+pub struct MessageLogId(pub u64);
 
 /// A place in a log: the number of a message, and of a chunk in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LogOffset(u64);
+pub struct LogOffset(u64);
 
 impl LogOffset {
     pub(super) fn put(self, out: &mut Vec<u8>) {
@@ -50,42 +50,42 @@ impl LogOffset {
         take_counter(body).map(Self)
     }
 
-    pub(crate) fn of_message(number: u64) -> Self {
+    pub fn of_message(number: u64) -> Self {
         Self(number << CHUNK_BITS)
     }
 
-    pub(crate) fn message(self) -> u64 {
+    pub fn message(self) -> u64 {
         self.0 >> CHUNK_BITS
     }
 
-    pub(crate) fn chunk(self) -> usize {
+    pub fn chunk(self) -> usize {
         (self.0 % (1 << CHUNK_BITS)) as usize
     }
 
-    pub(crate) fn next_message(self) -> Self {
+    pub fn next_message(self) -> Self {
         Self::of_message(self.message() + 1)
     }
 
     /// Returns the numbers of the messages that have a chunk from here up to `end`.
-    pub(crate) fn messages_until(self, end: Self) -> Range<u64> {
+    pub fn messages_until(self, end: Self) -> Range<u64> {
         self.message()..end.message() + u64::from(end.chunk() > 0)
     }
 
     /// Returns the part of a message of `length` bytes that the chunk here holds.
-    pub(crate) fn span(self, length: usize) -> Range<usize> {
+    pub fn span(self, length: usize) -> Range<usize> {
         let start = self.chunk() * CHUNK_BYTES;
         start..length.min(start + CHUNK_BYTES)
     }
 
     /// Returns the position after this chunk of a message of `length` bytes.
-    pub(crate) fn after(self, length: usize) -> Self {
+    pub fn after(self, length: usize) -> Self {
         if self.span(length).end == length { self.next_message() } else { Self(self.0 + 1) }
     }
 }
 
 /// What the payload of a message is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum MessageKind {
+pub enum MessageKind {
     /// The application's bytes.
     #[default]
     Plain,
@@ -99,22 +99,22 @@ pub(crate) enum MessageKind {
 
 /// A piece of a message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MessageChunk {
+pub struct MessageChunk {
     /// `None` for a broadcast.
-    pub(crate) to: Option<MemberId>,
-    pub(crate) kind: MessageKind,
+    pub to: Option<MemberId>,
+    pub kind: MessageKind,
     /// The length of the whole message.
-    pub(crate) length: usize,
+    pub length: usize,
     /// A Lamport timestamp, which orders the large messages of all senders.
-    pub(crate) stamp: u64,
+    pub stamp: u64,
     /// The addressee has the chunk, so it travels on without its payload.
-    pub(crate) is_received: bool,
-    pub(crate) bytes: Arc<[u8]>,
+    pub is_received: bool,
+    pub bytes: Arc<[u8]>,
 }
 
 /// Why the chunks of a hole are not sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum HoleCause {
+pub enum HoleCause {
     /// They are no longer kept.
     #[default]
     Evicted,
@@ -126,17 +126,17 @@ pub(crate) enum HoleCause {
 
 /// A frame of the entry stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct EntryFrame {
-    pub(crate) log: MessageLogId,
-    pub(crate) sender: Option<MemberId>,
-    pub(crate) span: Range<LogOffset>,
+pub struct EntryFrame {
+    pub log: MessageLogId,
+    pub sender: Option<MemberId>,
+    pub span: Range<LogOffset>,
     /// Milliseconds from its date to when the frame was written.
-    pub(crate) age: u32,
+    pub age: u32,
     /// `None` for a hole: chunks that are not sent. Its age is that of the newest.
-    pub(crate) chunk: Option<MessageChunk>,
-    pub(crate) cause: HoleCause,
+    pub chunk: Option<MessageChunk>,
+    pub cause: HoleCause,
     /// It answers [`ControlFrame::Fetch`], and does not continue the receiver's log.
-    pub(crate) is_fetched: bool,
+    pub is_fetched: bool,
 }
 
 impl EntryFrame {
@@ -148,7 +148,7 @@ impl EntryFrame {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let kind = match (&self.chunk, self.cause) {
             (Some(_), _) => b'c',
             (None, HoleCause::Evicted) => b'h',
@@ -174,7 +174,7 @@ impl EntryFrame {
         }
     }
 
-    pub(crate) fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
+    pub fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         let body = &mut body;
         let (log, sender) = (MessageLogId(body.try_get_u64().ok()?), take_member(body)?);
         let (start, age) = (LogOffset(take_counter(body)?), body.try_get_u32().ok()?);
@@ -206,15 +206,15 @@ impl EntryFrame {
 
 /// What has gone wrong with a log anywhere in the chain, in message numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LossReport {
+pub struct LossReport {
     /// The latest run of messages that an addressee has missed, or may have.
-    pub(crate) lost: Range<u64>,
+    pub lost: Range<u64>,
     /// Some message below this was handed to a neighbour without end-to-end delivery.
-    pub(crate) unconfirmed: u64,
+    pub unconfirmed: u64,
 }
 
 /// Keeps the later run, or both if they touch. The order of calls does not matter for its end.
-pub(crate) fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
+pub fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
     if run.is_empty() || run.end < kept.start {
         return;
     }
@@ -225,26 +225,26 @@ pub(crate) fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
 
 /// What has become of a log's doubted messages on one side.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DoubtVerdict {
+pub struct DoubtVerdict {
     /// All present members have processed those below this number after all.
-    pub(crate) confirmed: u64,
+    pub confirmed: u64,
     /// The latest run that an addressee has missed for certain.
-    pub(crate) missed: Range<u64>,
+    pub missed: Range<u64>,
 }
 
 /// A node's state of one log, as told to a neighbour.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogProgress {
+pub struct LogProgress {
     /// The node has all entries before this.
-    pub(crate) have: LogOffset,
+    pub have: LogOffset,
     /// It and all nodes beyond it have processed all entries before this.
-    pub(crate) acked: LogOffset,
-    pub(crate) loss: LossReport,
+    pub acked: LogOffset,
+    pub loss: LossReport,
 }
 
 /// A frame of the control stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ControlFrame {
+pub enum ControlFrame {
     Progress(MessageLogId, LogProgress),
     /// The addressee has the chunk at this position.
     Receipt(MessageLogId, LogOffset),
@@ -279,7 +279,7 @@ impl ControlFrame {
         }
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         let mut put = |kind, fields: &[u64]| {
             put_frame(out, kind, |out| fields.iter().for_each(|field| out.put_u64(*field)));
         };

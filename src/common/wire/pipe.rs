@@ -7,32 +7,32 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use serde::{Deserialize, Serialize};
 
 /// With these, a description fits a SIGNAL.
-pub(crate) const CANDIDATES_MAX: usize = 5;
+pub const CANDIDATES_MAX: usize = 5;
 const UFRAG_BYTES_MAX: usize = 16;
 const PWD_BYTES_MAX: usize = 32;
 
 /// What WebRTC needs to know of the other end. All is empty until that has created its pipe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct PipeEnd {
+pub struct PipeEnd {
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(crate) ufrag: String,
+    pub ufrag: String,
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(crate) pwd: String,
+    pub pwd: String,
     /// The SHA-256 of its DTLS certificate, in hexadecimal.
     #[serde(skip_serializing_if = "str::is_empty")]
-    pub(crate) fingerprint: String,
+    pub fingerprint: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) candidates: Vec<String>,
+    pub candidates: Vec<String>,
 }
 
 /// A UDP candidate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PipeCandidate(Option<SocketAddr>);
+pub struct PipeCandidate(Option<SocketAddr>);
 
 impl PipeCandidate {
     /// Parses `IP:PORT`, or `UUID.local:PORT`, by which a browser hides an interface's address.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         if let Ok(address) = text.parse() {
             return (!text.contains('%')).then_some(Self(Some(address)));
         }
@@ -44,21 +44,21 @@ impl PipeCandidate {
     }
 
     /// Returns `None` for a name, which only resolves on the same network.
-    pub(crate) fn address(self) -> Option<SocketAddr> {
+    pub fn address(self) -> Option<SocketAddr> {
         self.0
     }
 }
 
 impl PipeEnd {
     /// Returns the IPv4 addresses of its first candidates.
-    pub(crate) fn ipv4(&self) -> impl Iterator<Item = Ipv4Addr> {
+    pub fn ipv4(&self) -> impl Iterator<Item = Ipv4Addr> {
         let candidates = self.candidates.iter().take(CANDIDATES_MAX);
         candidates.filter_map(|text| Some(*text.parse::<SocketAddrV4>().ok()?.ip()))
     }
 
     /// Returns this end with its first candidates that are valid and usable; `None` if it is empty
     /// or malformed.
-    pub(crate) fn filtered(&self, is_usable: impl Fn(&PipeCandidate) -> bool) -> Option<Self> {
+    pub fn filtered(&self, is_usable: impl Fn(&PipeCandidate) -> bool) -> Option<Self> {
         let is_ice_text = |text: &str, max| {
             (1..=max).contains(&text.len())
                 && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"+/".contains(&it))
@@ -73,20 +73,22 @@ impl PipeEnd {
     }
 }
 
+/// Returns the end whose encoding is the longest.
+#[cfg(any(test, feature = "test-util"))]
+pub fn longest() -> PipeEnd {
+    let candidate = "0123abcd-0123-abcd-0123-0123456789ab.local:65535".to_owned();
+    PipeEnd {
+        ufrag: "u".repeat(UFRAG_BYTES_MAX),
+        pwd: "p".repeat(PWD_BYTES_MAX),
+        fingerprint: "f".repeat(64),
+        candidates: vec![candidate; CANDIDATES_MAX],
+    }
+}
+
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use crate::fuzz::Target;
-
-    pub(crate) fn longest() -> PipeEnd {
-        let candidate = "0123abcd-0123-abcd-0123-0123456789ab.local:65535".to_owned();
-        PipeEnd {
-            ufrag: "u".repeat(UFRAG_BYTES_MAX),
-            pwd: "p".repeat(PWD_BYTES_MAX),
-            fingerprint: "f".repeat(64),
-            candidates: vec![candidate; CANDIDATES_MAX],
-        }
-    }
 
     #[test]
     fn a_peer_cannot_have_a_name_looked_up() {

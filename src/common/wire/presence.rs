@@ -2,32 +2,31 @@
 
 use serde::Serialize;
 
-#[cfg(feature = "server")]
 use super::v2::{ErrorReply, bad};
 use super::{Object, members::to_line};
 use crate::base::ids::{MemberId, Sides};
 
 /// Asks who else is present in the sender's chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PresenceRequest {
+pub struct PresenceRequest {
     /// A node of which the sender wants to know whether it may still receive a message.
-    pub(crate) node: Option<MemberId>,
+    pub node: Option<MemberId>,
 }
 
 /// Who else is present in the asker's chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PresenceReply {
+pub struct PresenceReply {
     /// Whether anybody who is present may lie on each side. Both false means that it is alone.
-    pub(crate) is_present: Sides<bool>,
+    pub is_present: Sides<bool>,
     /// If it is alone: how long ago the last client that may return stopped being a member.
-    pub(crate) absent_ms: Option<u64>,
+    pub absent_ms: Option<u64>,
     /// The node of the request, and whether it is still a client of the chain, present or absent.
-    pub(crate) node: Option<(MemberId, bool)>,
+    pub node: Option<(MemberId, bool)>,
 }
 
 /// The instance cannot answer at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PresenceRefusal;
+pub struct PresenceRefusal;
 
 #[derive(Default, Serialize)]
 #[serde(tag = "msg", rename = "PRESENCE")]
@@ -48,12 +47,11 @@ struct PresenceFields {
 
 impl PresenceRequest {
     /// Returns the request as one line, newline included.
-    pub(crate) fn encode(self) -> String {
+    pub fn encode(self) -> String {
         let node = self.node.map(|node| node.to_string());
         to_line(&PresenceFields { node, ..PresenceFields::default() })
     }
 
-    #[cfg(feature = "server")]
     pub(super) fn parse(object: &Object) -> Result<Self, ErrorReply> {
         let node = || node_in(object).ok_or_else(|| bad("node", "must be an id such as \"n17\""));
         Ok(Self { node: object.get("node").map(|_| node()).transpose()? })
@@ -62,7 +60,7 @@ impl PresenceRequest {
 
 impl PresenceReply {
     /// Decodes a message. Returns `None` for other messages and incomplete ones.
-    pub(crate) fn parse(object: &Object) -> Option<Result<Self, PresenceRefusal>> {
+    pub fn parse(object: &Object) -> Option<Result<Self, PresenceRefusal>> {
         if object.text("msg")? != "PRESENCE" {
             return None;
         }
@@ -77,8 +75,7 @@ impl PresenceReply {
     }
 
     /// Returns a reply or a refusal as one line, newline included.
-    #[cfg(feature = "server")]
-    pub(crate) fn encode(answer: Result<Self, PresenceRefusal>) -> Vec<u8> {
+    pub fn encode(answer: Result<Self, PresenceRefusal>) -> Vec<u8> {
         let fields = match answer {
             Ok(Self { is_present: Sides([tail, head]), absent_ms, node }) => PresenceFields {
                 tail: Some(tail),
@@ -99,7 +96,6 @@ fn node_in(object: &Object) -> Option<MemberId> {
 }
 
 #[cfg(test)]
-#[cfg(feature = "server")]
 mod tests {
     use super::*;
 

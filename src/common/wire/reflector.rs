@@ -114,7 +114,7 @@ pub fn is_reflection(payload: &[u8]) -> bool {
 
 /// Decodes a [`Reflection::Text`]. The original implementation writes IPv6 without brackets.
 #[cfg(feature = "client")]
-pub(crate) fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
+pub fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
     let text = str::from_utf8(datagram).ok()?.trim();
     let (ip, port) = text.rsplit_once(':')?;
     let ip: IpAddr = ip.trim_matches(['[', ']']).parse().ok()?;
@@ -122,7 +122,7 @@ pub(crate) fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
 }
 
 /// Returns whether a source is plausible for a client: a unicast address and an unprivileged port.
-pub(crate) fn may_be_client(source: Endpoint) -> bool {
+pub fn may_be_client(source: Endpoint) -> bool {
     let broadcast = matches!(source.ip, IpAddr::V4(ip) if ip.is_broadcast());
     source.port >= CLIENT_PORT_MIN
         && !source.ip.is_unspecified()

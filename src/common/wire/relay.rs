@@ -9,37 +9,37 @@ use crate::base::ids::{MemberId, Part};
 
 /// Where the relay is, and the credentials of both ends.
 #[derive(Serialize)]
-pub(crate) struct GrantFields {
-    pub(crate) udp: Vec<SocketAddr>,
-    pub(crate) tcp: Vec<SocketAddr>,
+pub struct GrantFields {
+    pub udp: Vec<SocketAddr>,
+    pub tcp: Vec<SocketAddr>,
     /// The STUN port of the built-in relay, 0 if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) port: Option<u16>,
-    pub(crate) user: String,
-    pub(crate) pass: String,
-    pub(crate) peeruser: String,
-    pub(crate) peerpass: String,
-    pub(crate) ttl: u64,
+    pub port: Option<u16>,
+    pub user: String,
+    pub pass: String,
+    pub peeruser: String,
+    pub peerpass: String,
+    pub ttl: u64,
     /// Only in a shared grant: the same for both ends of the link, if they have the same relay.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<u32>,
+    pub id: Option<u32>,
     /// Only in a shared grant of the built-in relay: the neighbour's relayed address.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) peeraddr: Option<SocketAddr>,
+    pub peeraddr: Option<SocketAddr>,
     #[serde(flatten)]
-    pub(crate) issuer: Option<GrantIssuer>,
+    pub issuer: Option<GrantIssuer>,
 }
 
 /// An instance of a cluster. A client cannot tell from addresses whether they lead to all of them.
 #[derive(Serialize)]
-pub(crate) struct GrantIssuer {
-    pub(crate) instance: u64,
-    pub(crate) instances: usize,
+pub struct GrantIssuer {
+    pub instance: u64,
+    pub instances: usize,
 }
 
 /// Why a client gets no grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum GrantRefusal {
+pub enum GrantRefusal {
     Draining,
     Full,
     Off,
@@ -49,7 +49,7 @@ pub(crate) enum GrantRefusal {
 }
 
 impl GrantRefusal {
-    pub(crate) fn as_str(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Draining => "draining",
             Self::Full => "full",
@@ -61,7 +61,7 @@ impl GrantRefusal {
 }
 
 /// Encodes the answer. It echoes `part` and `link`, so that the client can match it.
-pub(crate) fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
+pub fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
     #[derive(Serialize)]
     struct GrantLine {
         msg: &'static str,
@@ -77,7 +77,7 @@ pub(crate) fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefu
 }
 
 /// Encodes the answer for a link with a member.
-pub(crate) fn member_answer(member: MemberId, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
+pub fn member_answer(member: MemberId, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
     #[derive(Serialize)]
     #[serde(tag = "msg", rename = "RELAY")]
     struct MemberGrantLine {

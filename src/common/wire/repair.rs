@@ -56,7 +56,7 @@ pub fn reply(ip: &Socket) -> Vec<u8> {
 /// Encodes a client's request. It must be sent in one write with nothing after it, because the
 /// original implementation reads only once.
 #[cfg(feature = "client")]
-pub(crate) fn request(id: super::link::LeaveId, orphan: SocketAddr) -> String {
+pub fn request(id: super::link::LeaveId, orphan: SocketAddr) -> String {
     #[derive(Serialize)]
     struct Request {
         msg: &'static str,
@@ -69,7 +69,7 @@ pub(crate) fn request(id: super::link::LeaveId, orphan: SocketAddr) -> String {
 
 /// Decodes a [`reply`] into the new neighbour's socket.
 #[cfg(feature = "client")]
-pub(crate) fn parse_reply(object: &Object) -> Option<SocketAddr> {
+pub fn parse_reply(object: &Object) -> Option<SocketAddr> {
     object.neighbour()
 }
 

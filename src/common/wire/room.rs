@@ -4,14 +4,12 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Serialize;
 
-#[cfg(feature = "server")]
 use super::v2::{ErrorReply, Secret, bad};
 use super::{
     Object,
     members::to_line,
     v2::client::{Credentials, strings},
 };
-#[cfg(feature = "server")]
 use crate::base::room::{Expulsion, StateBytes};
 use crate::base::{
     ids::MemberId,
@@ -20,22 +18,19 @@ use crate::base::{
 };
 
 /// The error code for an access token that is missing or invalid.
-pub(crate) const BAD_ACCESS_TOKEN: &str = "BAD_ACCESS_TOKEN";
+pub const BAD_ACCESS_TOKEN: &str = "BAD_ACCESS_TOKEN";
 
 /// The error code for one that has expired.
-pub(crate) const TOKEN_EXPIRED: &str = "TOKEN_EXPIRED";
+pub const TOKEN_EXPIRED: &str = "TOKEN_EXPIRED";
 
 /// The error code for a member that was removed, and for its user and secret during the ban.
-#[cfg(feature = "server")]
-pub(crate) const REMOVED: &str = "REMOVED";
+pub const REMOVED: &str = "REMOVED";
 
 /// The error code for a node whose user has one seat, which a newer node has taken.
-#[cfg(feature = "server")]
-pub(crate) const REPLACED: &str = "REPLACED";
+pub const REPLACED: &str = "REPLACED";
 
 /// The error code for a newcomer to a closed room.
-#[cfg(feature = "server")]
-pub(crate) const ROOM_CLOSED: &str = "ROOM_CLOSED";
+pub const ROOM_CLOSED: &str = "ROOM_CLOSED";
 
 /// The fields of all these messages.
 #[derive(Default, Serialize)]
@@ -74,7 +69,7 @@ fn named(msg: &str) -> RoomFields<'_> {
 }
 
 /// Returns the number of messages that carry this many bytes of state.
-pub(crate) fn state_parts(bytes: usize) -> usize {
+pub fn state_parts(bytes: usize) -> usize {
     bytes.div_ceil(ROOM_STATE_PART_BYTES).max(1)
 }
 
@@ -92,20 +87,19 @@ fn part_in(object: &Object) -> Option<Vec<u8>> {
 
 impl Credentials {
     /// Returns ACCESS as one line, newline included; nothing without an access token.
-    pub(crate) fn access(&self) -> String {
+    pub fn access(&self) -> String {
         let token = Some(self.access_token.as_str()).filter(|token| !token.is_empty());
         token.map(|_| to_line(&RoomFields { token, ..named("ACCESS") })).unwrap_or_default()
     }
 }
 
-#[cfg(feature = "server")]
 pub(super) fn parse_access(object: &Object) -> Result<Secret, ErrorReply> {
     let token = object.text("token").ok_or_else(|| bad("token", "must be a string"))?;
     Ok(Secret(token.to_owned()))
 }
 
 /// Returns the lines of a request.
-pub(crate) fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
+pub fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
     let request = |msg| RoomFields { id: Some(id), ..named(msg) };
     let fields = match action {
         RoomAction::SetData(data) => RoomFields { data: Some(data), ..request("SET_DATA") },
@@ -127,15 +121,13 @@ pub(crate) fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
 }
 
 /// One message of a request. Only a state takes several, and each has its next bytes.
-#[cfg(feature = "server")]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RoomRequest {
-    pub(crate) id: u64,
-    pub(crate) action: RoomAction,
-    pub(crate) has_more: bool,
+pub struct RoomRequest {
+    pub id: u64,
+    pub action: RoomAction,
+    pub has_more: bool,
 }
 
-#[cfg(feature = "server")]
 impl RoomRequest {
     /// Returns `None` for other messages.
     pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
@@ -168,7 +160,7 @@ impl RoomRequest {
 
 /// A message of the service about the room.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum RoomUpdate {
+pub enum RoomUpdate {
     /// The answer to a request: the new version of a state, or else 0.
     Done {
         id: u64,
@@ -180,15 +172,15 @@ pub(crate) enum RoomUpdate {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StatePart {
-    pub(crate) version: u64,
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) has_more: bool,
+pub struct StatePart {
+    pub version: u64,
+    pub bytes: Vec<u8>,
+    pub has_more: bool,
 }
 
 impl RoomUpdate {
     /// Decodes a message. Returns `None` for other messages and incomplete ones.
-    pub(crate) fn parse(object: &Object) -> Option<Self> {
+    pub fn parse(object: &Object) -> Option<Self> {
         let (why, version) = (object.text("why").map(RoomError::parse), object.integer("version"));
         Some(match (object.text("msg")?, why) {
             ("DONE", why) => {
@@ -211,8 +203,7 @@ impl RoomUpdate {
     }
 }
 
-#[cfg(feature = "server")]
-pub(crate) fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
+pub fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
     // An earlier release would take a new reason for a temporary one.
     let forbidden = result == Err(RoomError::Forbidden);
     let result = if forbidden { Err(RoomError::NotHost) } else { result };
@@ -221,8 +212,7 @@ pub(crate) fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
 }
 
 /// Encodes as many REMOVED as the ids take.
-#[cfg(feature = "server")]
-pub(crate) fn removed_lines(members: &[MemberId]) -> Vec<u8> {
+pub fn removed_lines(members: &[MemberId]) -> Vec<u8> {
     let line = |part: &[MemberId]| {
         let nodes = part.iter().map(MemberId::to_string).collect();
         to_line(&RoomFields { nodes, ..named("REMOVED") })
@@ -231,8 +221,7 @@ pub(crate) fn removed_lines(members: &[MemberId]) -> Vec<u8> {
 }
 
 /// Encodes one of the [`state_parts`] of a state with its version, or the refusal.
-#[cfg(feature = "server")]
-pub(crate) fn state_line(state: &Result<(u64, StateBytes), RoomError>, index: usize) -> Vec<u8> {
+pub fn state_line(state: &Result<(u64, StateBytes), RoomError>, index: usize) -> Vec<u8> {
     match state {
         Ok((version, data)) => {
             state_part(RoomFields { version: Some(*version), ..named("STATE") }, &data.0, index)
@@ -243,7 +232,6 @@ pub(crate) fn state_line(state: &Result<(u64, StateBytes), RoomError>, index: us
 }
 
 #[cfg(test)]
-#[cfg(feature = "server")]
 mod tests {
     use super::*;
     use crate::base::limits::{MESSAGE_BYTES_MAX, ROOM_STATE_BYTES_MAX};

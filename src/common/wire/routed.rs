@@ -16,18 +16,18 @@ const PIECE_BYTES: usize = UNRELIABLE_BYTES_MAX - 5;
 
 /// An unreliable message, or a [`DatagramPiece`] of one that is not plain, in one QUIC datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RoutedDatagram<'a> {
-    pub(crate) from: MemberId,
+pub struct RoutedDatagram<'a> {
+    pub from: MemberId,
     /// `None` for a broadcast.
-    pub(crate) to: Option<MemberId>,
-    pub(crate) kind: MessageKind,
+    pub to: Option<MemberId>,
+    pub kind: MessageKind,
     /// Links that it may still cross. Stale links can close a ring for a moment.
-    pub(crate) hops_left: u16,
-    pub(crate) bytes: &'a [u8],
+    pub hops_left: u16,
+    pub bytes: &'a [u8],
 }
 
 impl<'a> RoutedDatagram<'a> {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(HEADER_BYTES + self.bytes.len());
         out.put_u8(b'u');
         out.put_u64(self.from.0);
@@ -37,7 +37,7 @@ impl<'a> RoutedDatagram<'a> {
         out
     }
 
-    pub(crate) fn parse(datagram: &'a [u8]) -> Option<Self> {
+    pub fn parse(datagram: &'a [u8]) -> Option<Self> {
         let mut body = datagram.strip_prefix(b"u")?;
         let from = MemberId(body.try_get_u64().ok().filter(|id| *id != u64::MAX)?);
         let ((to, kind), hops_left) = (take_addressee(&mut body)?, body.try_get_u16().ok()?);
@@ -48,17 +48,17 @@ impl<'a> RoutedDatagram<'a> {
 
 /// A signed or sealed message, or one of its two halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DatagramPiece<'a> {
+pub struct DatagramPiece<'a> {
     /// The same in both halves.
-    pub(crate) id: u32,
+    pub id: u32,
     /// `None` if it is whole, and otherwise whether it is the first half.
-    pub(crate) is_first: Option<bool>,
-    pub(crate) bytes: &'a [u8],
+    pub is_first: Option<bool>,
+    pub bytes: &'a [u8],
 }
 
 impl<'a> DatagramPiece<'a> {
     /// Returns the encoded pieces of a message.
-    pub(crate) fn cut(id: u32, message: &[u8]) -> Vec<Vec<u8>> {
+    pub fn cut(id: u32, message: &[u8]) -> Vec<Vec<u8>> {
         let piece = |tag: u8, bytes: &[u8]| [&id.to_be_bytes()[..], &[tag], bytes].concat();
         if message.len() <= PIECE_BYTES {
             return vec![piece(0, message)];
@@ -67,7 +67,7 @@ impl<'a> DatagramPiece<'a> {
         vec![piece(1, first), piece(2, second)]
     }
 
-    pub(crate) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let (id, tag) = (bytes.try_get_u32().ok()?, bytes.try_get_u8().ok()?);
         (tag <= 2).then_some(Self { id, is_first: (tag > 0).then_some(tag == 1), bytes })
     }
@@ -75,20 +75,20 @@ impl<'a> DatagramPiece<'a> {
 
 /// An unreliable broadcast with its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SignedDatagram<'a> {
+pub struct SignedDatagram<'a> {
     /// Set on a shortcut: the members that have been sent it too.
-    pub(crate) served: Option<Vec<MemberId>>,
-    pub(crate) certificate: Option<MemberCertificate>,
-    pub(crate) log: MessageLogId,
-    pub(crate) number: u64,
+    pub served: Option<Vec<MemberId>>,
+    pub certificate: Option<MemberCertificate>,
+    pub log: MessageLogId,
+    pub number: u64,
     /// The service's log time when it was signed, or later.
-    pub(crate) time: u64,
-    pub(crate) signature: Signature,
-    pub(crate) bytes: &'a [u8],
+    pub time: u64,
+    pub signature: Signature,
+    pub bytes: &'a [u8],
 }
 
 impl<'a> SignedDatagram<'a> {
-    pub(crate) fn signed_bytes(&self, chain: &str, sender: MemberId) -> Vec<u8> {
+    pub fn signed_bytes(&self, chain: &str, sender: MemberId) -> Vec<u8> {
         let mut out = signing_context("datagram", chain);
         out.put_u64(sender.0);
         self.encode_fields(&mut out);
@@ -100,7 +100,7 @@ impl<'a> SignedDatagram<'a> {
         out.put_slice(self.bytes);
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out =
             vec![u8::from(self.served.is_some()) | u8::from(self.certificate.is_some()) << 1];
         self.served.iter().for_each(|served| put_served(&mut out, served));
@@ -110,7 +110,7 @@ impl<'a> SignedDatagram<'a> {
         out
     }
 
-    pub(crate) fn parse(mut bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(mut bytes: &'a [u8]) -> Option<Self> {
         let body = &mut bytes;
         let flags = body.try_get_u8().ok()?;
         let served = if flags & 1 == 0 { None } else { Some(take_served(body)?) };

@@ -14,16 +14,16 @@ use super::{
 use crate::base::ids::MemberId;
 
 /// The most chunks under one signature.
-pub(crate) const BATCH_CHUNKS_MAX: usize = 64;
+pub const BATCH_CHUNKS_MAX: usize = 64;
 
 /// The most members that a frame on a shortcut names as served.
 pub(crate) const SERVED_MAX: usize = 16;
 
 /// The BLAKE3 hash of a chunk.
-pub(crate) type ChunkDigest = [u8; 32];
+pub type ChunkDigest = [u8; 32];
 
 /// Returns the digest of all in a chunk that forwarders do not change.
-pub(crate) fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDigest {
+pub fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDigest {
     let mut header = Vec::with_capacity(20);
     position.put(&mut header);
     put_addressee(&mut header, chunk.to, chunk.kind);
@@ -31,7 +31,7 @@ pub(crate) fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDi
     blake3::Hasher::new().update(&header).update(&chunk.bytes).finalize().into()
 }
 
-pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
+pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     let mut context = Context::new(&SHA256);
     parts.iter().for_each(|part| context.update(part));
     context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
@@ -39,17 +39,17 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> [u8; 32] {
 
 /// A sender's signature of consecutive chunks. It precedes them, and verifies each on its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SignedBatch {
-    pub(crate) log: MessageLogId,
-    pub(crate) span: Range<LogOffset>,
+pub struct SignedBatch {
+    pub log: MessageLogId,
+    pub span: Range<LogOffset>,
     /// The service's log time when it was signed, or later.
-    pub(crate) time: u64,
-    pub(crate) digests: Vec<ChunkDigest>,
-    pub(crate) signature: Signature,
+    pub time: u64,
+    pub digests: Vec<ChunkDigest>,
+    pub signature: Signature,
 }
 
 impl SignedBatch {
-    pub(crate) fn signed_bytes(&self, chain: &str, sender: MemberId) -> Vec<u8> {
+    pub fn signed_bytes(&self, chain: &str, sender: MemberId) -> Vec<u8> {
         let mut out = signing_context("batch", chain);
         out.put_u64(sender.0);
         self.encode_fields(&mut out);
@@ -64,7 +64,7 @@ impl SignedBatch {
         out.put_slice(self.digests.as_flattened());
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    pub fn encode(&self, out: &mut Vec<u8>) {
         put_frame(out, b'g', |out| {
             out.put_slice(&self.signature);
             self.encode_fields(out);

@@ -21,10 +21,10 @@ pub mod tcp;
 
 mod compat;
 pub(crate) mod handshake;
-pub(crate) mod membership;
+pub mod membership;
 pub(crate) mod node;
 pub(crate) mod replication;
-pub(crate) mod state;
+pub mod state;
 #[cfg(test)]
 mod tests;
 

@@ -12,27 +12,27 @@ use crate::{
 
 /// The id and the loopback addresses of one instance of the development cluster.
 #[derive(Clone, Copy)]
-pub(crate) struct DevConfig {
-    pub(crate) id: InstanceId,
-    pub(crate) chain: SocketAddr,
-    pub(crate) http: SocketAddr,
+pub struct DevConfig {
+    pub id: InstanceId,
+    pub chain: SocketAddr,
+    pub http: SocketAddr,
     repair: SocketAddr,
     stun: SocketAddr,
     raft: SocketAddr,
 }
 
 /// A port that an instance needs and cannot bind.
-pub(crate) struct UnavailablePort {
+pub struct UnavailablePort {
     /// `TCP` or `UDP`.
-    pub(crate) protocol: &'static str,
-    pub(crate) port: u16,
-    pub(crate) error: io::Error,
+    pub protocol: &'static str,
+    pub port: u16,
+    pub error: io::Error,
 }
 
 impl DevConfig {
     /// All instances. The first has the standard ports, so that the default URLs of clients and
     /// commands reach it.
-    pub(crate) const CLUSTER: [Self; 3] = [Self::nth(0), Self::nth(1), Self::nth(2)];
+    pub const CLUSTER: [Self; 3] = [Self::nth(0), Self::nth(1), Self::nth(2)];
 
     const fn nth(index: u16) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl DevConfig {
     }
 
     /// Returns the flags of this instance, except for its data directory.
-    pub(crate) fn flags(&self) -> [String; 7] {
+    pub fn flags(&self) -> [String; 7] {
         let members = Self::CLUSTER.map(|member| format!("{}={}", member.id.0, member.raft));
         [
             format!("--node-id={}", self.id.0),
@@ -62,7 +62,7 @@ impl DevConfig {
 
     /// Binds and releases each port as the instance would, and returns the ports that failed.
     /// Must be called within a tokio runtime.
-    pub(crate) fn unavailable_ports(&self) -> Vec<UnavailablePort> {
+    pub fn unavailable_ports(&self) -> Vec<UnavailablePort> {
         let tcp = [self.repair, self.chain, self.http, self.raft]
             .map(|address| ("TCP", address, listen(address, |_| Ok(())).err()));
         let udp = ("UDP", self.stun, Datagrams::bind(self.stun).err());

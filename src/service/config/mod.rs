@@ -37,15 +37,15 @@ use std::{
 
 pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
-pub(crate) use dev::DevConfig;
+pub use dev::DevConfig;
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
-pub(crate) use raw::key;
+pub use raw::key;
 pub(crate) use relay::changed_relay_keys;
-pub(crate) use rooms::{TokenAudience, changed_room_keys};
+pub use rooms::{TokenAudience, changed_room_keys};
 pub(crate) use sources::Automatic;
 pub use sources::Sources;
-pub(crate) use spelling::switch;
+pub use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 pub(crate) use web::changed_web_keys;
 

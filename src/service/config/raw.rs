@@ -239,7 +239,7 @@ fn lookalike(line: &str) -> Option<String> {
 }
 
 /// Returns the key of that name. Panics if there is none.
-pub(crate) fn key(name: &str) -> &'static Key {
+pub fn key(name: &str) -> &'static Key {
     Config::key(name).expect("the key exists")
 }
 

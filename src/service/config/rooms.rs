@@ -59,7 +59,7 @@ pub(super) const STATE: Key = Key {
 };
 
 /// The value of `access_audience`.
-pub(crate) struct TokenAudience(pub(crate) Option<Arc<str>>);
+pub struct TokenAudience(pub Option<Arc<str>>);
 
 impl Setting for TokenAudience {
     const PLACEHOLDER: &'static str = AUDIENCE.placeholder;
@@ -116,7 +116,7 @@ impl RoomSettings {
 }
 
 /// Returns the keys whose values differ.
-pub(crate) fn changed_room_keys(old: &RoomOptions, new: &RoomOptions) -> Vec<&'static str> {
+pub fn changed_room_keys(old: &RoomOptions, new: &RoomOptions) -> Vec<&'static str> {
     let keys = [
         (KEYS_FILE, old.keys == new.keys),
         (AUDIENCE, old.audience == new.audience),

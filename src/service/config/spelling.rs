@@ -11,7 +11,7 @@ const CHAIN_PORT: u16 = 8081;
 const REPAIR_PORT: u16 = 8080;
 
 /// Returns whether a word switches something on or off; `None` for any other text.
-pub(crate) fn switch(text: &str) -> Option<bool> {
+pub fn switch(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Some(true),
         "false" | "off" | "no" | "none" | "0" => Some(false),

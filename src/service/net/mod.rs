@@ -1,7 +1,7 @@
 //! Building blocks that all listeners share: opening sockets, TLS certificates, connection
 //! eviction, the file descriptor budget and rate limits.
 
-pub(crate) mod certificates;
+pub mod certificates;
 pub(crate) mod directory;
 pub(crate) mod eviction;
 pub(crate) mod fd_budget;

@@ -12,7 +12,7 @@ pub mod counters;
 pub mod gauges;
 pub mod http;
 pub mod readiness;
-pub(crate) mod token;
+pub mod token;
 
 mod backend;
 mod compat;

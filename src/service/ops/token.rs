@@ -14,7 +14,7 @@ use crate::{
 
 /// Why no token can be made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum IssueError {
+pub enum IssueError {
     #[error("--access-keys-file {0}")]
     Keys(KeyFileError),
     #[error("the user must be printable text of 1 to {USER_BYTES_MAX} bytes")]
@@ -28,13 +28,13 @@ pub(crate) enum IssueError {
 }
 
 /// Whom a token is for.
-pub(crate) enum TokenHolder {
+pub enum TokenHolder {
     BackEnd,
     User { name: String, size: Option<u64>, grants: Grants },
 }
 
 /// Returns a token that is signed with a key from the file.
-pub(crate) fn issue(
+pub fn issue(
     keys_file: &Path,
     chain: &str,
     holder: TokenHolder,

@@ -74,7 +74,6 @@ mod operation;
 mod order;
 mod policy;
 pub(crate) mod query;
-#[cfg(feature = "server")]
 pub mod queue;
 mod record;
 mod restore;

@@ -75,14 +75,12 @@ pub use requests::hash_of;
 pub(crate) use rooms::RoomOptions;
 pub use stream::ClientStream;
 pub use tls::ClientTls;
-#[cfg(test)]
-pub(crate) use v2::presence_at;
 pub(crate) use web::{WebOptions, WebOrigin};
-#[cfg(test)]
-pub(crate) use {
+// For the client's simulators.
+pub use {
     certifier::Certifier,
     requests::sign_in,
-    v2::{refused, released},
+    v2::{presence_at, refused, released},
 };
 
 use listener::{Acceptor, reached};
@@ -397,7 +395,7 @@ impl Protocol {
 }
 
 /// Encodes a message for a client.
-pub(crate) fn encode(message: &Message) -> Vec<u8> {
+pub fn encode(message: &Message) -> Vec<u8> {
     match message {
         Message::Link { part, ip } => wire::chain::reply(*part, ip),
         Message::Repair { ip } => wire::repair::reply(ip),

@@ -57,10 +57,9 @@ mod wal;
 mod digests;
 mod end_sessions;
 pub(crate) mod offline;
-#[cfg(feature = "server")]
 pub mod raft_types;
 #[cfg(test)]
-#[path = "../../tests/sim/sim_disk/mod.rs"]
+#[path = "../../../tests/sim/sim_disk/mod.rs"]
 pub(crate) mod sim_disk;
 #[cfg(test)]
 mod tests;
@@ -78,9 +77,9 @@ pub use image::ImageProgress;
 pub use image_store::{
     FoundImage, ImagePage, ImageStore, Intact, OpenImage, RunningDigest, Stamp, Tally, digest,
 };
-pub(crate) use legacy::import as import_legacy;
+pub use legacy::import as import_legacy;
 pub use log_store::{LogOptions, LogReader, LogStore, LogSummary};
-pub(crate) use offline::backup::export_legacy;
+pub use offline::backup::export_legacy;
 pub use offline::backup::{Backup, BackupDraft, backup};
 pub use offline::check::{CheckReport, Finding, check};
 pub use offline::restore::{Restoration, restore};

@@ -1,4 +1,4 @@
 //! Logs, traces and Prometheus metrics.
 
-pub(crate) mod logging;
+pub mod logging;
 pub mod metrics;

@@ -1,4 +1,4 @@
-//! The relay of a real instance, over loopback. `src/relay/tests` has the details of TURN.
+//! The relay of a real instance, over loopback. `src/service/relay/tests` has the details of TURN.
 
 mod client;
 mod messages;

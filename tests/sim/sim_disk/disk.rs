@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::storage::{
+use emnetchain_service::storage::{
     Access, ClusterId, Disk, DiskFile, DiskLock, ImageStore, fault::DiskFault,
 };
 use futures_util::future::BoxFuture;

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use emnetchain::{
+use emnetchain_service::{
     registry::{Image, Record, Registry, Table},
     storage::{
         ClusterId, FoundImage, ImagePage, ImageStore, Intact, OpenImage, RunningDigest, Stamp,

@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard},
 };
 
-use emnetchain::storage::Disk;
+use emnetchain_service::storage::Disk;
 use tokio::sync::Notify;
 
 use self::{image::Images, state::Sim};

@@ -7,7 +7,7 @@ use std::{
     sync::Weak,
 };
 
-use emnetchain::storage::fault::DiskFault;
+use emnetchain_service::storage::fault::DiskFault;
 
 use super::{Faults, Pace, Survives, TestRng, image::Images};
 

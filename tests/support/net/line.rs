@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tokio::{io::unix::AsyncFd, sync::oneshot, time::sleep_until};
 
 use super::{

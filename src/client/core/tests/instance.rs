@@ -7,13 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Answer, Open, Service, object, received};
-use crate::{
-    base::{
-        clock::Instant,
-        ids::{ChainName, Incarnation, InstanceId, MemberId, Part, SessionId, Source, Timestamp},
-    },
-    client::core::{Input, action::RelayTransport},
+use emnetchain_service::{
     registry::{
         ApplyOutcome, BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal,
         MemberChange, Message, PathReport, Proposal, Registry, Rules, Serial, SignIn, Then,
@@ -25,6 +19,15 @@ use crate::{
     },
     server::{Certifier, encode, presence_at, refused, released, sign_in},
     telemetry::metrics::Metrics,
+};
+
+use super::{Answer, Open, Service, object, received};
+use crate::{
+    base::{
+        clock::Instant,
+        ids::{ChainName, Incarnation, InstanceId, MemberId, Part, SessionId, Source, Timestamp},
+    },
+    client::core::{Input, action::RelayTransport},
     wire::{
         AddressPolicy, Object,
         chain::ConnectRequest,

@@ -32,7 +32,7 @@ impl Pipes {
             PipeAction::Open { .. } => {
                 assert!(self.ends.insert(id, (node, None)).is_none());
                 let candidates = vec!["192.168.1.2:9".into(), format!("203.0.113.{}:9", node + 1)];
-                let longest = crate::wire::pipe::tests::longest();
+                let longest = crate::wire::pipe::longest();
                 let end = PipeEnd { ufrag: id.to_string(), candidates, ..longest };
                 self.reports.push((id, Report::Described(end)));
             }

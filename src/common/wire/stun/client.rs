@@ -8,12 +8,12 @@ use super::{
 };
 
 /// Encodes a Binding request without attributes.
-pub(crate) fn binding_request(transaction: [u8; 12]) -> Vec<u8> {
+pub fn binding_request(transaction: [u8; 12]) -> Vec<u8> {
     [&BINDING_REQUEST.to_be_bytes()[..], &[0, 0], &MAGIC_COOKIE, &transaction].concat()
 }
 
 /// Returns the reflexive address in a valid success response.
-pub(crate) fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
+pub fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
     let (header, mut rest) = datagram.split_at_checked(HEADER_BYTES)?;
     let is_ours = be16(header) == BINDING_SUCCESS
         && header[4..8] == MAGIC_COOKIE

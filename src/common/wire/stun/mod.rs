@@ -10,7 +10,7 @@
 //! has no second address, so a CHANGE-REQUEST for one gets error 420.
 
 #[cfg(feature = "client")]
-pub(crate) mod client;
+pub mod client;
 
 use std::net::IpAddr;
 

@@ -25,32 +25,32 @@ use crate::{
 const SECONDS_MAX: f64 = 3600.0;
 
 /// The most bytes that the original implementation is sure to read at once.
-pub(crate) const FIRST_WRITE_BYTES_MAX: usize = 1000;
+pub const FIRST_WRITE_BYTES_MAX: usize = 1000;
 
 /// The fields of CONNECT that stay the same for a node's lifetime, and its access token. Empty
 /// fields are omitted.
 #[derive(Clone, Default, Serialize)]
-pub(crate) struct Credentials {
+pub struct Credentials {
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) secret: String,
+    pub secret: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) chain: String,
+    pub chain: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) token: String,
+    pub token: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) name: String,
+    pub name: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) key: String,
+    pub key: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
-    pub(crate) data: String,
+    pub data: String,
     /// It may be replaced, and has a message of its own.
     #[serde(skip)]
-    pub(crate) access_token: String,
+    pub access_token: String,
 }
 
 impl Credentials {
     /// Returns the number of bytes that these fields add to a CONNECT.
-    pub(crate) fn encoded_len(&self) -> usize {
+    pub fn encoded_len(&self) -> usize {
         // One comma replaces the two braces.
         to_json(self).len() - 1
     }
@@ -59,7 +59,7 @@ impl Credentials {
 /// A message to the server, as [`super::ClientMessage::parse`] reads it.
 #[derive(Serialize)]
 #[serde(tag = "msg", rename_all = "UPPERCASE")]
-pub(crate) enum NodeRequest<'a> {
+pub enum NodeRequest<'a> {
     /// See [`Self::connect`].
     Connect {
         head: SocketAddr,
@@ -94,7 +94,7 @@ impl<'a> NodeRequest<'a> {
     /// accepts it as a legacy CONNECT, so it must be sent in one write, and no other write may
     /// follow before HELLO. It promises an IDENTIFY, and with an access token an ACCESS. `relay`
     /// names the sides whose links need a grant before WELCOME.
-    pub(crate) fn connect(
+    pub fn connect(
         [tail, head]: [SocketAddr; 2],
         seq: u64,
         relay: &'a [&'static str],
@@ -118,12 +118,12 @@ impl<'a> NodeRequest<'a> {
         }
     }
 
-    pub(crate) fn preflight() -> Self {
+    pub fn preflight() -> Self {
         Self::Preflight { v: VERSION, caps: [ICE_CAPABILITY] }
     }
 
     /// Returns the message as one line, newline included.
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         to_json(self) + "\n"
     }
 }
@@ -164,7 +164,7 @@ impl Formatter for LegacySafeFormatter {
 
 /// What lies beyond one side of a node, according to the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Beyond {
+pub enum Beyond {
     /// More nodes; also assumed until the service reports otherwise.
     Nodes,
     /// The neighbour is gone, and no replacement has asked for the link.
@@ -175,36 +175,36 @@ pub(crate) enum Beyond {
 
 /// The neighbour that a CONNECT introduces. Absent fields are empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IntroducedPeer<'a> {
-    pub(crate) socket: SocketAddr,
-    pub(crate) id: &'a str,
-    pub(crate) name: &'a str,
-    pub(crate) key: &'a str,
-    pub(crate) data: &'a str,
+pub struct IntroducedPeer<'a> {
+    pub socket: SocketAddr,
+    pub id: &'a str,
+    pub name: &'a str,
+    pub key: &'a str,
+    pub data: &'a str,
     /// Whether both ends have the `ice` capability.
-    pub(crate) has_ice: bool,
+    pub has_ice: bool,
 }
 
 /// The relay and the credentials that an instance offers for one link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OfferedRelay<'a> {
-    pub(crate) udp: &'a [String],
-    pub(crate) tcp: &'a [String],
+pub struct OfferedRelay<'a> {
+    pub udp: &'a [String],
+    pub tcp: &'a [String],
     /// The STUN port, if the relay is the instance itself; 0 if it has none.
-    pub(crate) own_port: Option<u16>,
+    pub own_port: Option<u16>,
     /// User name and password of this end, and of the neighbour.
-    pub(crate) own: [&'a str; 2],
-    pub(crate) peer: [&'a str; 2],
+    pub own: [&'a str; 2],
+    pub peer: [&'a str; 2],
     /// Of a shared grant: the ticket's id, and the neighbour's relayed address if it is known.
-    pub(crate) id: Option<u32>,
-    pub(crate) peer_address: Option<SocketAddr>,
+    pub id: Option<u32>,
+    pub peer_address: Option<SocketAddr>,
     /// In a cluster: the instance's id, and the number of instances.
-    pub(crate) issuer: Option<(u64, u64)>,
+    pub issuer: Option<(u64, u64)>,
 }
 
 /// Why an instance offers no relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RelayRefusal<'a> {
+pub enum RelayRefusal<'a> {
     Off,
     /// Any other reason, as the instance names it.
     Temporary(&'a str),
@@ -233,7 +233,7 @@ impl<'a> OfferedRelay<'a> {
 /// A server message that a client acts on. Intervals are in seconds, from 0 to [`SECONDS_MAX`].
 /// Strings are not sanitised.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum ServerUpdate<'a> {
+pub enum ServerUpdate<'a> {
     /// The node has left its chain. The id is for legacy neighbours.
     Bye(Option<LeaveId>),
     /// A request failed. `retry_after` is set if the same request may succeed later.
@@ -272,7 +272,7 @@ pub(crate) enum ServerUpdate<'a> {
 
 impl<'a> ServerUpdate<'a> {
     /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete ones.
-    pub(crate) fn parse(object: &'a Object) -> Option<Self> {
+    pub fn parse(object: &'a Object) -> Option<Self> {
         let text = |key| object.text(key).unwrap_or_default();
         let confirms = |capability| strings(object, "caps").iter().any(|name| name == capability);
         let (part, link) = (object.part(), object.integer("link"));
@@ -336,13 +336,14 @@ pub(crate) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
 
 impl Code {
     /// Parses the `code` of an ERROR. Returns `None` for a code that this enum lacks.
-    pub(crate) fn parse(code: &str) -> Option<Self> {
+    #[doc(hidden)] // for the other crates, not for users
+    pub fn parse(code: &str) -> Option<Self> {
         Self::deserialize(StrDeserializer::<serde::de::value::Error>::new(code)).ok()
     }
 }
 
 /// Extracts the server's stored `seq` from the text of a TAKEN_OVER error.
-pub(crate) fn highest_seq(text: &str) -> Option<u64> {
+pub fn highest_seq(text: &str) -> Option<u64> {
     let mut numbers = text.split(|c: char| !c.is_ascii_digit());
     numbers.find_map(|digits| digits.parse().ok()).filter(|seq| *seq <= INTEGER_MAX)
 }

@@ -5,7 +5,7 @@
 //! fields and messages.
 
 #[cfg(feature = "client")]
-pub(crate) mod client;
+pub mod client;
 
 use std::{fmt, net::IpAddr};
 
@@ -200,7 +200,7 @@ pub(crate) fn link_end(object: &Object) -> Result<(Part, u64), ErrorReply> {
 
 /// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
 /// forwarded message exceed the recipient's size limit.
-#[cfg(feature = "server")]
+#[cfg(feature = "client")]
 pub(super) fn signal_data(object: &Object) -> Result<String, ErrorReply> {
     use crate::base::limits::SIGNAL_BYTES_MAX;
 

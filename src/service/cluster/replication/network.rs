@@ -34,7 +34,7 @@ use super::{
 use crate::{
     base::{
         ids::{InstanceId, StoreId},
-        log, mutex,
+        mutex,
     },
     cluster::{
         handshake::peers::Peers,
@@ -225,7 +225,7 @@ impl MemberNetwork {
         within: Duration,
     ) {
         let answer = self.calls(leader, member).call(&RpcRequest::Mark(mark), within).await;
-        log::trace!(?answer, "marked");
+        crate::base::log::trace!(?answer, "marked");
     }
 
     /// Returns the link for calls to a member, a new one if its address has changed.

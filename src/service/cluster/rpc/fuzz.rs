@@ -91,7 +91,7 @@ fn framed(input: &[u8], chance: &mut TestRng) -> Vec<u8> {
 
 #[test]
 fn frames() {
-    let bodies = ["requests.txt", "responses.txt"].map(codec::golden::all_of).concat();
+    let bodies = ["requests.txt", "responses.txt"].map(crate::golden::all_of).concat();
     let framed_bodies: Vec<_> =
         bodies.iter().map(|body| frame::encode(7, &body.as_slice()).expect("short")).collect();
     // A list is made with room for 1 MiB at most before its items are seen (serde).

@@ -14,11 +14,9 @@ use openraft::{
 
 use super::{Response, RpcRequest};
 use crate::{
-    base::{
-        codec::golden::Page,
-        ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
-    },
+    base::ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
     cluster::rpc::{Change, SignalBatch, WrittenEntry},
+    golden::Page,
     registry::{AddressedSignal, BatchId, Command, LinkSignal, Serial, Verdict},
     storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };

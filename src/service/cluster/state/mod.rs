@@ -5,7 +5,7 @@ pub(crate) mod divergence;
 pub(crate) mod fenced;
 pub mod gate;
 pub(super) mod leader_state;
-pub(crate) mod lease;
+pub mod lease;
 pub mod log_clock;
 pub(super) mod own_address;
 pub mod progress;

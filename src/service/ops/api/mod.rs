@@ -15,11 +15,11 @@ mod status;
 mod transport;
 mod views;
 
-pub(crate) use self::room::{
+pub use self::room::{
     BanRequest, MemberGrants, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest,
     WatchEvent,
 };
-pub(crate) use self::status::StatusReport;
+pub use self::status::StatusReport;
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,

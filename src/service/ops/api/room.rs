@@ -6,19 +6,19 @@ use utoipa::ToSchema;
 
 /// A member of a chain.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct RoomMember {
+pub struct RoomMember {
     /// Its id, such as `n17`.
-    pub(crate) id: String,
+    pub id: String,
     /// The user that its access token names.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// The name that it chose, which is not verified.
-    pub(crate) name: String,
+    pub name: String,
     /// Its current data.
-    pub(crate) data: String,
+    pub data: String,
     /// The Ed25519 public key that it signs with.
     pub(crate) key: Option<String>,
     /// The grants in its access token.
-    pub(crate) grants: MemberGrants,
+    pub grants: MemberGrants,
     /// Whether it has gone silent, but is still within the grace period that it asked for.
     #[serde(default)]
     pub(crate) away: bool,
@@ -26,10 +26,10 @@ pub(crate) struct RoomMember {
 
 /// The claim `emnet` of a member's access token.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct MemberGrants {
+pub struct MemberGrants {
     /// Whether it may remove members and close the room; null if it may do so only while it is the
     /// host.
-    pub(crate) moderate: Option<bool>,
+    pub moderate: Option<bool>,
     /// Whether its user may have only one node in the room, so that a new node replaces the old
     /// node.
     pub(crate) exclusive: bool,
@@ -51,14 +51,14 @@ pub struct BanReport {
 
 /// A room, with one page of its members.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct RoomPage {
+pub struct RoomPage {
     /// The members, oldest first. A crashed or sleeping node is listed only until its grace period
     /// ends.
-    pub(crate) members: Vec<RoomMember>,
+    pub members: Vec<RoomMember>,
     /// The value of `from` that requests the next page; null on the last page.
-    pub(crate) next: Option<u64>,
+    pub next: Option<u64>,
     /// The id of the host; null if the room has no member.
-    pub(crate) host: Option<String>,
+    pub host: Option<String>,
     /// The host's epoch: a number that rises whenever the host changes.
     pub(crate) epoch: Option<u64>,
     /// The version of the state; 0 if there is none.
@@ -66,72 +66,72 @@ pub(crate) struct RoomPage {
     /// Whether it is closed.
     pub(crate) closed: bool,
     /// All bans, regardless of who issued them.
-    pub(crate) bans: Vec<BanReport>,
+    pub bans: Vec<BanReport>,
 }
 
 /// The state of a room.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct StateWrite {
+pub struct StateWrite {
     /// The chain.
-    pub(crate) chain: String,
+    pub chain: String,
     /// The version that was read; 0 if there was no state.
-    pub(crate) version: u64,
+    pub version: u64,
     /// Up to 16 KiB, in padded base64.
-    pub(crate) data: String,
+    pub data: String,
 }
 
 /// The state of a room, as it is stored.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StateReport {
+pub struct StateReport {
     /// Its version; 0 if there is none.
-    pub(crate) version: u64,
+    pub version: u64,
     /// Its bytes, in padded base64.
-    pub(crate) data: String,
+    pub data: String,
 }
 
 /// Selects a room.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct OneRoom {
+pub struct OneRoom {
     /// The chain.
-    pub(crate) chain: String,
+    pub chain: String,
 }
 
 /// Removes and bans a user or a member. Set either `user` or `member`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BanRequest {
+pub struct BanRequest {
     /// The chain.
-    pub(crate) chain: String,
+    pub chain: String,
     /// The user to ban, who need not be in the room.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// The id of the member to ban. If the member has a user, that user is banned.
-    pub(crate) member: Option<String>,
+    pub member: Option<String>,
     /// The reason, which the removed node is told; at most 128 bytes.
     #[serde(default)]
-    pub(crate) reason: String,
+    pub reason: String,
     /// The duration of the ban from now, at most a day. 0 removes without a ban. An existing ban
     /// that ends later is not shortened.
-    pub(crate) seconds: u64,
+    pub seconds: u64,
 }
 
 /// Lifts the bans of a user or a member. Set either `user` or `member`.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct UnbanRequest {
+pub struct UnbanRequest {
     /// The chain.
-    pub(crate) chain: String,
+    pub chain: String,
     /// A user.
-    pub(crate) user: Option<String>,
+    pub user: Option<String>,
     /// The id that a member had.
-    pub(crate) member: Option<String>,
+    pub member: Option<String>,
 }
 
 /// The data of one event of the watch.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "lowercase")]
-pub(crate) enum WatchEvent {
+pub enum WatchEvent {
     /// Discard your copy of the state: the current state follows, as events without ids. `why` is
     /// `new`, `expired` or `restored`.
     Reset { why: String },
@@ -167,7 +167,7 @@ pub(crate) enum WatchEvent {
 }
 
 impl WatchEvent {
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         match self {
             Self::Reset { .. } => "reset",
             Self::Listed => "listed",

@@ -10,13 +10,13 @@ use crate::base::ids::InstanceId;
 
 /// The status of an instance and its cluster, with warnings.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub(crate) struct StatusReport {
+pub struct StatusReport {
     /// The status.
     #[serde(flatten)]
-    pub(crate) status: Status,
+    pub status: Status,
     /// The partial failures of the network between the instances; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The status of an instance and its cluster.

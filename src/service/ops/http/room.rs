@@ -278,7 +278,7 @@ pub(super) fn id_of(client: Serial) -> String {
 
 impl RoomMember {
     pub(super) fn of(facts: &MemberFacts) -> Self {
-        let Grants { moderate, exclusive } = facts.grants;
+        let Grants { moderate, exclusive, .. } = facts.grants;
         Self {
             id: id_of(facts.client),
             user: facts.user.as_deref().map(str::to_owned),

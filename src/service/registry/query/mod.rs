@@ -2,7 +2,6 @@
 
 pub(super) mod event_log;
 mod identity;
-#[cfg(feature = "server")]
 mod links;
 pub(super) mod presence;
 pub(super) mod window;

@@ -87,6 +87,7 @@ impl Registry {
             RoomAction::SetClosed(is_closed) => {
                 self.set_closed(&chain, source, *is_closed).map(|()| 0)
             }
+            _ => unreachable!("clippy refuses this arm if it matches a variant"),
         };
         if let Ok(version) = result {
             self.keep_receipt(client, command, version);

@@ -566,7 +566,7 @@ fn settings(mut policy: Policy, args: &mut ArgumentConsumer<'_>) -> Result<Polic
 /// Runs the scripts of a folder, each starting at the version `rules`. Returns the number of
 /// scripts.
 fn run_scripts(folder: &str, rules: Rules) -> usize {
-    let folder = format!("{}/src/registry/testscripts/{folder}", env!("CARGO_MANIFEST_DIR"));
+    let folder = format!("{}/registry/testscripts/{folder}", env!("CARGO_MANIFEST_DIR"));
     let paths = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
     let run = |path: &std::path::PathBuf| {
         goldenscript::run(&mut Script::new(rules), path)

@@ -1,7 +1,7 @@
 //! The TURN server without sockets, in virtual time.
 
 mod fuzz;
-#[path = "../../../tests/service/relay/messages.rs"]
+#[path = "../../../../tests/service/relay/messages.rs"]
 mod messages;
 
 use std::{

@@ -41,7 +41,7 @@ pub(super) const NOT_TEXT: &str = "the secret is not UTF-8 text, so it is read a
 
 /// Why a file of keys cannot be used. It never quotes the file.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum KeyFileError {
+pub enum KeyFileError {
     #[error(transparent)]
     Exposed(#[from] Exposed),
     #[error("{} cannot be read: {source}", path.display())]

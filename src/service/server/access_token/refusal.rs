@@ -3,7 +3,7 @@
 use crate::base::limits::USER_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum AccessRefusal {
+pub enum AccessRefusal {
     #[error("this service requires an access token; the application's back end issues it")]
     Missing,
     #[error("this service has no keys for access tokens (--access-keys-file)")]
@@ -23,7 +23,7 @@ pub(crate) enum AccessRefusal {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum BadClaim {
+pub enum BadClaim {
     #[error("chain must be a chain's name, as text")]
     Chain,
     #[error("sub must be printable text of 1 to {USER_BYTES_MAX} bytes; put a number in quotes")]

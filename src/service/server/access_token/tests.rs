@@ -14,10 +14,10 @@ use crate::{
 
 const SECRET: &str = "a secret of thirty-two characters";
 const OTHER: &str = "another secret, also long enough..";
-const PUBLIC: &str = include_str!("../../../tests/fixtures/tokens/public.pem");
-const RSA: &str = include_str!("../../../tests/fixtures/tokens/rsa.pem");
-const P256: &str = include_str!("../../../tests/fixtures/tokens/p256.pem");
-const ED25519: &str = include_str!("../../../tests/fixtures/tokens/ed25519.pem");
+const PUBLIC: &str = include_str!("../../../../tests/fixtures/tokens/public.pem");
+const RSA: &str = include_str!("../../../../tests/fixtures/tokens/rsa.pem");
+const P256: &str = include_str!("../../../../tests/fixtures/tokens/p256.pem");
+const ED25519: &str = include_str!("../../../../tests/fixtures/tokens/ed25519.pem");
 
 impl AccessKeys {
     fn admit(&self, token: &str, chain: &ChainName) -> Result<TokenAccess, AccessRefusal> {
@@ -52,7 +52,7 @@ fn token(secret: &[u8], changes: &Value) -> String {
 fn tokens_of_pyjwt_and_jose_are_accepted_by_any_of_the_keys() {
     let keys =
         keys(&format!("# old\r\n{OTHER}\r\n\r\n  {SECRET} \r\n{PUBLIC}{RSA}{P256}{ED25519}"));
-    let lines = include_str!("../../../tests/fixtures/tokens/tokens.txt").lines().skip(1);
+    let lines = include_str!("../../../../tests/fixtures/tokens/tokens.txt").lines().skip(1);
     let tokens = Vec::from_iter(lines.map(|line| line.split_once(' ').unwrap()));
     assert_eq!(tokens.len(), 7);
     for (maker, token) in tokens {

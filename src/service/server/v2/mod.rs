@@ -28,9 +28,8 @@ use tokio::{
 };
 
 pub(super) use messages::encode;
-pub(crate) use messages::{refused, released};
-#[cfg(test)]
-pub(crate) use presence::presence_at;
+pub use messages::{refused, released};
+pub use presence::presence_at;
 
 use messages::{displaced, error_reply, new_id, not_ready};
 use state::V2Session;

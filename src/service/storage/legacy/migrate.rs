@@ -94,7 +94,7 @@ pub(in crate::storage) fn export(
 }
 
 /// Replaces the files of one member by an export. Repeating it is harmless.
-pub(crate) fn import(disk: &dyn Disk, from: &Path, dir: &Path) -> Result<Identity, StorageError> {
+pub fn import(disk: &dyn Disk, from: &Path, dir: &Path) -> Result<Identity, StorageError> {
     let (header, image) = read_export(disk, from)?;
     let _lock = data_dir::lock_existing(disk, dir)?;
     let old = OldDirectory::read(disk, dir)?;

@@ -18,6 +18,6 @@ mod types;
 
 pub(super) use directory::OldDirectory;
 pub(super) use install::refuse_unfinished;
-pub(crate) use migrate::import;
+pub use migrate::import;
 pub(super) use migrate::{export, migrate_at_start};
 pub(super) use snapshot::load_backup;

@@ -181,10 +181,7 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
 
 /// Writes what a cluster of version 0.2.0 is migrated with into a new file, and changes nothing in
 /// the data directories. Also returns the one whose log was chosen.
-pub(crate) fn export_legacy(
-    data_dirs: &[PathBuf],
-    to: &Path,
-) -> Result<(Backup, PathBuf), StorageError> {
+pub fn export_legacy(data_dirs: &[PathBuf], to: &Path) -> Result<(Backup, PathBuf), StorageError> {
     let draft = BackupDraft::create(to)?;
     let (header, image, from) = legacy::export(&RealDisk, data_dirs)?;
     snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)?;

@@ -70,7 +70,7 @@ fn decodes<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
 #[test]
 fn coded() {
     // A list is made with room for 1 MiB at most before its items are seen (serde).
-    let corpus = codec::golden::all_of("storage.txt");
+    let corpus = crate::golden::all_of("storage.txt");
     Target::new("coded", 2 << 20).with(corpus).run(20_000, |input, _| {
         let is_log = decodes::<Entry>(input) | decodes::<SnapshotMeta>(input);
         is_log | decodes::<(Serial, Record)>(input) | decodes::<Meta>(input)
@@ -79,7 +79,7 @@ fn coded() {
 
 #[test]
 fn snapshot() {
-    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures");
     let corpus = [fs::read(fixtures.join("rules-2/chain.backup")).expect("a fixture")];
     // A list is made with room for 1 MiB at most before its items are seen (serde).
     Target::new("snapshot", 3 << 20).with(corpus).run(5000, |input, chance| {
@@ -102,7 +102,8 @@ fn snapshot() {
 /// Checksums say that the bytes are as they were written, and not that they were written rightly.
 #[test]
 fn a_record_that_cannot_be_read_spoils_a_snapshot_with_right_checksums() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/chain.backup");
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/rules-2/chain.backup");
     let bytes = fs::read(fixture).expect("a fixture");
     let (contents, _) = read(&bytes).expect("it is whole");
     let first = 12 + 8 + u32::from_le_bytes(bytes[12..16].try_into().expect("4 bytes")) as usize;

@@ -13,10 +13,8 @@ use tokio::sync::mpsc;
 
 use super::{backup::entry, golden as samples, *};
 use crate::{
-    base::{
-        codec::golden,
-        ids::{HistoryId, StoreId},
-    },
+    base::ids::{HistoryId, StoreId},
+    golden,
     registry::{Command, Policy, Proposal, Registry, Rules},
     storage::{
         self, ClusterId, RealDisk, Stores,
@@ -35,7 +33,7 @@ const IN_SNAPSHOT: u64 = 20;
 const IN_IMAGE: u64 = 30;
 
 fn of_0_2(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/v0.2.0").join(name)
 }
 
 fn open(dir: &Path, node: InstanceId) -> Stores {

@@ -227,7 +227,7 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
 
 #[test]
 fn golden_bytes_of_version_3() {
-    let mut page = crate::base::codec::golden::Page::open("../rules-3/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-3/storage.txt");
     for (name, command) in commands_of_version_3() {
         page.holds(&format!("command-{name}"), &command);
     }
@@ -248,7 +248,7 @@ fn golden_bytes_of_version_12() {
         ChainOperation, CheckedSignIn, Expulsion, OperationAction, PolicyFields, TokenAccess,
     };
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-12/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-12/storage.txt");
     let all = PolicyFields {
         token: Some(Some(sign_in().secret)),
         connected_max: Some(Some(300)),
@@ -278,7 +278,7 @@ fn golden_bytes_of_version_12() {
 fn golden_bytes_of_version_11() {
     use crate::registry::{BoundKeys, ChainMembership, IdentifiedSignIn};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-11/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-11/storage.txt");
     let keys = BoundKeys::new([1; 32], 300, true).with_grace_ms(30_000);
     let command = Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(sign_in(), keys)));
     page.holds("command-sign-in-with-grace", &command);
@@ -294,7 +294,7 @@ fn golden_bytes_of_version_11() {
 fn golden_bytes_of_version_10() {
     use crate::registry::{Attributes, ChangeReceipt, ProgramRun, ReplacedNode};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-10/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-10/storage.txt");
     let receipt = Some(Box::new(ChangeReceipt { request: 4711, checksum: 1 << 31, version: 299 }));
     let attributes = Attributes { receipt, ..Attributes::blank(Serial(12), terms().chain) };
     page.holds("record-attributes", &(Serial(301), Record::Attributes(Box::new(attributes))));
@@ -314,7 +314,7 @@ fn golden_bytes_of_version_10() {
 fn golden_bytes_of_version_9() {
     use crate::registry::{Meta, RecoveryProgress};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-9/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-9/storage.txt");
     page.holds("behind", &Command::Behind(InstanceId(3)));
     page.holds("turned-away", &Command::TurnedAway(Box::new(SecretHash([7; 32]))));
     let recovery = Some(RecoveryProgress { began: Timestamp(4000), returned: 300 });
@@ -329,7 +329,7 @@ fn golden_bytes_of_version_8() {
         ReplacedNode, Room, RoomOrder, StateBytes, TokenAccess,
     };
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-8/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-8/storage.txt");
     let (chain, client, user) = (terms().chain, Serial(12), Arc::<str>::from("ada"));
     let (secret, run, until) = (sign_in().secret, ProgramRun(300), Timestamp(600_000));
     let (grants, reason) = (Grants::new(Some(false), true), || "idle".to_owned());
@@ -391,7 +391,7 @@ fn golden_bytes_of_version_8() {
 fn golden_bytes_of_version_7() {
     use crate::registry::{BoundKeys, IdentifiedSignIn, IssuerSeed, Meta};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-7/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-7/storage.txt");
     let (keys, seed) = (BoundKeys::new([1; 32], 300, true), IssuerSeed::new([3; 32]));
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     account.keys = Some(Box::new(keys));
@@ -413,7 +413,7 @@ fn golden_bytes_of_rooms() {
         StoredState, TokenAccess,
     };
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-7/rooms.txt");
+    let mut page = crate::golden::Page::open("../rules-7/rooms.txt");
     let (chain, client, user) = (terms().chain, Serial(12), Arc::<str>::from("ada"));
     let (data, order) = (StateBytes([1, 2, 3].into()), Expulsion::new(12, "idle".into(), 60_000));
     let removal = Removal {
@@ -467,7 +467,7 @@ fn golden_bytes_of_rooms() {
 fn golden_bytes_of_version_6() {
     use crate::registry::{Grace, Meta};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-6/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-6/storage.txt");
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     account.grace = Grace { excused_until: Timestamp(16_000), handshake_until: Timestamp(4000) };
     page.holds("record-account-excused", &(Serial(300), Record::Account(account)));
@@ -480,7 +480,7 @@ fn golden_bytes_of_version_6() {
 fn golden_bytes_of_version_5() {
     use crate::registry::{ChainMembership, Meta};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-5/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-5/storage.txt");
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     for (name, until) in [("member", None), ("member-in-doubt", Some(Timestamp(5000)))] {
         account.membership = Some(ChainMembership { rank: Serial(12), until, is_away: false });
@@ -495,7 +495,7 @@ fn golden_bytes_of_version_5() {
 fn golden_bytes_of_version_4() {
     use crate::registry::{LinkSignal, Meta, PathReport};
 
-    let mut page = crate::base::codec::golden::Page::open("../rules-4/storage.txt");
+    let mut page = crate::golden::Page::open("../rules-4/storage.txt");
     let (part, link) = (Part::Tail, Serial(11));
     let mut request = sign_in();
     request.profile.has_ice = true;

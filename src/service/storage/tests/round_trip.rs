@@ -7,8 +7,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::{
-    base::codec::golden,
-    platform,
+    golden, platform,
     registry::Instance,
     storage::{
         Finding, FoundImage, LogError, LogOptions, LogStore, Stores, check, data_dir, disk::files,

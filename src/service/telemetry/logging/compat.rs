@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn every_new_path_is_a_module() {
         for (_, new) in MOVED_TARGETS {
-            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+            let path = Path::new(env!("CARGO_MANIFEST_DIR"));
             let path = path.join(new.replace("::", "/"));
             assert!(path.is_dir() || path.with_extension("rs").is_file(), "{new} has moved");
         }

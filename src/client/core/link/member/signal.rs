@@ -118,7 +118,7 @@ mod tests {
 
         let PairingSignal::Describe(mut page) = longest() else { unreachable!() };
         (page.link.public, page.link.opened, page.link.hosts) = (None, None, Vec::new());
-        page.link.rtc = Some(crate::wire::pipe::tests::longest());
+        page.link.rtc = Some(crate::wire::pipe::longest());
         let page = PairingSignal::Describe(page);
         assert!(page.encode().len() <= SIGNAL_BYTES_MAX, "{}", page.encode().len());
         assert_eq!(PairingSignal::parse(&page.encode()), Some(page));

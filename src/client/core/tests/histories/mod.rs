@@ -118,7 +118,7 @@ fn a_printed_script_plays_the_same_history() {
 
 #[test]
 fn every_excuse_quotes_the_guide() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/guide.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/guide.md");
     let guide = std::fs::read_to_string(path).unwrap();
     let guide = Vec::from_iter(guide.split_whitespace()).join(" ");
     for (excuse, sentence) in Excuse::ALL {

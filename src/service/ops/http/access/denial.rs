@@ -4,7 +4,7 @@
 use axum::http::{HeaderMap, header};
 
 /// The `User-Agent` prefix of this program's command line; the version follows.
-pub(crate) const CLI_USER_AGENT: &str = "EMNetChain/";
+pub const CLI_USER_AGENT: &str = "EMNetChain/";
 
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -32,7 +32,7 @@ use axum::{
 use subtle::ConstantTimeEq as _;
 use tokio::sync::watch;
 
-pub(crate) use self::denial::CLI_USER_AGENT;
+pub use self::denial::CLI_USER_AGENT;
 use self::{
     denial::{Denial, UserAgent},
     request::{RequestFacts, TokenStatus, bearer, forwarded_for},

@@ -143,7 +143,7 @@ fn assert_described(document: &Value, method: &str, target: &str, reply: &Reply)
 async fn the_golden_file_is_what_is_served() {
     let bench = Bench::start(HttpOptions::default());
     let served = send(&bench, "GET", PATH, "", "").await.body;
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/openapi.json");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/openapi.json");
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         fs::write(&file, &served).unwrap();
     }

@@ -25,7 +25,7 @@ use crate::{
 
 /// The fixtures, or larger ones that were made the same way.
 fn fixture(name: &str) -> PathBuf {
-    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
+    let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/v0.2.0");
     std::env::var_os("EMNETCHAIN_LEGACY_FIXTURES").map_or(kept, PathBuf::from).join(name)
 }
 
