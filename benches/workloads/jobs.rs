@@ -4,12 +4,12 @@ use std::{ops::Range, thread::sleep, time::Duration};
 
 use crate::{
     Options,
-    results::{Cost, Results},
-    room::{
-        Contender,
+    results::{
+        Cost,
         Library::{Baseline, Current, Enet, Udp, WithGrace},
-        Messages, Room, World,
+        Results,
     },
+    room::{Contender, Messages, Room, World},
     support::net::{Access, Bottleneck},
 };
 

@@ -15,8 +15,9 @@ mod support;
 
 use std::{path::PathBuf, process::ExitCode};
 
+use results::Library;
 use results::Results;
-use room::{Contender, Library};
+use room::Contender;
 
 const USAGE: &str = "usage: workloads --python PYTHON [--baseline PYTHON] \
     [game] [narrow] [game16] [download] [relayed] [idle] \

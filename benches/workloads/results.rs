@@ -1,9 +1,16 @@
 //! The figures of a job, and their table.
 
-use crate::{
-    report::{Table, whole},
-    room::Library,
-};
+use crate::report::{Table, whole};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Library {
+    Udp,
+    Enet,
+    Baseline,
+    Current,
+    /// The current wheel, with a grace of 30 s.
+    WithGrace,
+}
 
 /// What a member uses in a second: bytes with their IP headers, and seconds of CPU time.
 #[derive(Clone, Copy, Debug)]

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::{
-    results::{Arrivals, Cost},
+    results::{Arrivals, Cost, Library},
     support::{
         ChildGuard, Server,
         net::{Access, Net},
@@ -27,16 +27,6 @@ const LINE_DELAY: Duration = Duration::from_millis(10);
 
 /// The time that nodes get to open their shortcuts, and to move from the relay to direct paths.
 const SETTLING_TIME: Duration = Duration::from_secs(4);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Library {
-    Udp,
-    Enet,
-    Baseline,
-    Current,
-    /// The current wheel, with a grace of 30 s.
-    WithGrace,
-}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contender<'a> {

@@ -324,7 +324,12 @@ fn the_modules_of_the_bindings_and_benchmarks_form_no_circle() {
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         Source { path, code: code.collect::<Vec<_>>().join("\n") }
     };
-    let benchmarks = ["benches/links", "benches/service/rooms", "benches/service/throughput"];
+    let benchmarks = [
+        "benches/links",
+        "benches/service/rooms",
+        "benches/service/throughput",
+        "benches/workloads",
+    ];
     let bindings = ["src/bindings/c/src", "src/bindings/python/src", "src/bindings/web/src"];
     for folder in bindings.iter().chain(&benchmarks) {
         let all = Vec::from_iter(files(folder, &[".rs"]).into_iter().map(source));
