@@ -70,7 +70,7 @@ help:
 
 # tests/stages/stages.sh defines the stages.
 verify:
-	@tests/stages/run fmt clippy doc python deny test slow features
+	@tests/stages/run fmt clippy doc python shell deny test slow features
 
 fmt clippy doc deny test:
 	@tests/stages/run $@
@@ -153,8 +153,7 @@ performance:
 
 # Uses the profile of the long tests, so that `make test-all` needs no further build.
 instructions:
-	$(CARGO) bench --locked --profile test --config 'profile.dev.package.EMNetChain.opt-level=1' \
-		--bench instructions
+	$(CARGO) bench --locked --profile test --config tests/stages/optimised.toml --bench instructions
 
 mutants:
 	@tests/stages/mutants $(PIECE)

@@ -4,7 +4,7 @@
 
 BEGIN {
     ADDITION = "^(enum_variant_added|enum_struct_variant_field_added|constructible_struct_adds_field):$"
-    GROWING = " in (.*/)?src/(registry|cluster/rpc)/"
+    GROWING = " in (.*/)?src/service/(registry|cluster/rpc)/"
     HAS_FINDINGS = 100
 }
 

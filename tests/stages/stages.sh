@@ -14,7 +14,7 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt manual python deny clippy doc web c test slow multi-thread dist ignored-lib)
+STAGES=(fmt manual python shell deny clippy doc web c test slow multi-thread dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
@@ -24,6 +24,7 @@ STAGES+=(packages platforms api-reference)
 
 # The stages that only `make test-all` runs. CI runs all others, new ones included.
 # `ignored-system-recipes` is the stage that runs the recipes under Docker and systemd.
+# shellcheck disable=SC2034 # .ci/run reads it
 LONG_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
@@ -62,7 +63,8 @@ stage_fmt() { cargo fmt --all --check; }
 stage_clippy() {
     cargo clippy --locked --quiet --all-targets --all-features -- -D warnings
     # With the bindings, clippy also sees the library with `client` alone.
-    cargo clippy --locked --quiet --all-targets --workspace --exclude EMNetChain -- -D warnings
+    cargo clippy --locked --quiet --all-targets --workspace \
+        --exclude={EMNetChain,emnetchain-{client,common,fuzz,service,test-support}} -- -D warnings
 }
 
 stage_doc() {
@@ -117,6 +119,13 @@ stage_python() {
     return "$status"
 }
 
+# A script is recognised by its first line, because most have no extension.
+stage_shell() {
+    shellcheck --version
+    git grep --untracked -nE '^(#!.*[/ ](ba)?sh$|# shellcheck shell=)' | sed -n 's/:1:#.*//p' |
+        xargs shellcheck --external-sources
+}
+
 stage_deny() { cargo deny --locked --workspace check bans licenses sources; }
 
 # The README's command, with the number of threads from .cargo/config.toml.
@@ -148,7 +157,7 @@ run_ignored() {
     local command=(cargo test --locked --no-fail-fast)
     if [ "$program" = lib ]; then command+=(--lib); else command+=(--test "$program"); fi
     if matches "ignored-$1" "${OPTIMISED_STAGES[@]}"; then
-        command+=(--config profile.dev.package.EMNetChain.opt-level=1) # as `make instructions`
+        command+=(--config tests/stages/optimised.toml) # as `make instructions`
     fi
     if [ "$program" = network ]; then
         # One for each processor: even an idle cluster of a debug build takes a third of one.

@@ -121,6 +121,22 @@ fn each_layer_knows_only_those_below_it() {
     assert!(faults.is_empty(), "{faults:#?}");
 }
 
+/// A crate that is missing from these lists would silently go untested or unoptimised.
+#[test]
+fn every_inner_crate_is_tested_and_optimised() {
+    let read = |name| fs::read_to_string(root().join(name)).unwrap();
+    let (manifest, optimised) = (read("Cargo.toml"), read("tests/stages/optimised.toml"));
+    let tested = manifest.lines().find(|it| it.starts_with("default-members")).unwrap();
+    let folders = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap().path());
+    for folder in folders.filter(|it| it.join("Cargo.toml").exists()) {
+        let name = folder.file_name().unwrap().display();
+        assert!(tested.contains(&format!("\"src/{name}\"")), "{name}");
+        assert!(optimised.contains(&format!("emnetchain-{name}.opt-level")), "{name}");
+    }
+    let helpers = [files("tests/fuzz", &[".rs"]), files("tests/support", &[".rs"])].concat();
+    no_line(&helpers, |line| line.ends_with("test]").then(|| "this test never runs".to_owned()));
+}
+
 #[test]
 fn old_names_are_used_by_compat_modules_only() {
     let uses = Modules::new(&sources(false)).uses_of_old_names();

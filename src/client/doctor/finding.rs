@@ -41,11 +41,13 @@ pub enum CheckStatus {
 /// One line of the report. Its texts may quote a server, so sanitise them for display.
 #[derive(Clone, Debug, Serialize)]
 pub struct Diagnosis {
+    /// The kind of check.
     pub check: DoctorCheck,
     /// How the check ended.
     pub status: CheckStatus,
     /// The name or address that was checked.
     pub subject: String,
+    /// The check's result, in words.
     pub detail: String,
     /// What to change. Every warning and failure has it.
     pub advice: Option<String>,

@@ -351,3 +351,18 @@ fn stun() {
         true
     });
 }
+
+/// Shows that the harness can fail.
+#[test]
+fn fuzz_finds_a_planted_fault_and_names_its_seed() {
+    let target = Target::new("chain", 1 << 20);
+    let found = |one: fn(&[u8]) -> bool| {
+        let run = || target.run(20_000, |input, _| one(input));
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err()
+    };
+    let is_object = |input: &[u8]| input.starts_with(b"{");
+    assert!(!found(is_object));
+    assert!(found(|input| input.len() != 42 && input[0] == b'{'), "a panic");
+    assert!(found(|input| Vec::<u8>::with_capacity(input.len() * 1000).is_empty()), "memory");
+    assert!(found(|_| true), "nothing is ever refused");
+}

@@ -591,6 +591,7 @@ fn the_client_alone_needs_few_packages() {
     let mut command = Command::new(env!("CARGO"));
     command.args([
         "tree",
+        "--package=EMNetChain",
         "--locked",
         "--offline",
         "--no-default-features",
