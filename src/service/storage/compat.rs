@@ -12,11 +12,11 @@ use super::{
 };
 
 impl SnapshotFile {
-    /// Opens a snapshot that another instance sent, and checks all of it. [`super::SnapshotInbox`]
-    /// also receives it.
+    /// Opens and verifies a snapshot that another instance sent. [`super::SnapshotInbox`] both
+    /// receives and verifies a snapshot.
     ///
     /// # Errors
-    /// If it is damaged, another cluster's, or cannot be read.
+    /// If the snapshot is damaged, belongs to another cluster, or cannot be read.
     pub fn received(path: &Path, cluster: ClusterId) -> Result<Self, StorageError> {
         Self::open(&RealDisk, path, cluster).map_err(|bad| bad.refusal(path, snapshot::SENT_AGAIN))
     }
@@ -24,10 +24,11 @@ impl SnapshotFile {
 
 impl StateMachine {
     /// Restores the registry from the data directory, and begins to write its image.
-    /// [`super::Stores::open`] opens the raft log as well, and checks one against the other.
+    /// [`super::Stores::open`] opens the raft log as well, and checks that the log and the registry
+    /// agree.
     ///
     /// # Errors
-    /// If nothing in the directory connects with the log, or the disk fails.
+    /// If neither the image nor a snapshot covers the purged entries, or the disk fails.
     pub fn open(
         dir: &mut DataDir,
         log: LogEnds,

@@ -8,8 +8,8 @@ use crate::{
     storage::raft_types::{LogId, SnapshotMeta},
 };
 
-/// Says what is wrong with an image or a snapshot that was written after entry `at`, where the log
-/// holds `own` at that index.
+/// Returns an error message if `at`, the last entry of an image or a snapshot, differs from `own`,
+/// the log's entry at the same index.
 pub(super) fn contradiction(at: LogId, own: Option<LogId>) -> Option<String> {
     let own = own.filter(|own| *own != at)?;
     Some(format!(
@@ -18,8 +18,9 @@ pub(super) fn contradiction(at: LogId, own: Option<LogId>) -> Option<String> {
     ))
 }
 
-/// Says what is wrong with a log whose last vote is of the term `vote`, where `newest` is the last
-/// entry that log, image or snapshot know of: a vote is saved before the first entry of its term.
+/// Returns an error message if the log's vote was rolled back. `vote` is the term of that vote, and
+/// `newest` is the last entry in the log, image or snapshot. A vote is saved before the first entry
+/// of its term, so no entry can have a later term.
 pub(super) fn older_vote(vote: u64, newest: Option<LogId>) -> Option<String> {
     let newest = newest.filter(|newest| newest.committed_leader_id().term > vote)?;
     let term = newest.committed_leader_id().term;
@@ -29,8 +30,8 @@ pub(super) fn older_vote(vote: u64, newest: Option<LogId>) -> Option<String> {
     ))
 }
 
-/// Reports a raft log whose store id `own` differs from the one in the identity file, or in the
-/// membership of image and snapshot. A raft id keeps one store for ever.
+/// Returns an error message if the log's store id `own` differs from the id in the identity file,
+/// or in the membership of the image or snapshot. The store id of a raft member never changes.
 pub(super) fn other_store<'a>(
     identity: Identity,
     known: impl IntoIterator<Item = &'a SnapshotMeta>,

@@ -8,27 +8,27 @@ use serde::{Deserialize, Serialize};
 use super::image_store::{RunningDigest, Tally};
 use crate::registry::{Registry, Serial};
 
-/// The number of last entries that each have a digest: replicas that wait for the next entry, or
-/// are a heartbeat apart, have some of them in common.
+/// How many of the latest entries keep their digest. Replicas that are idle, or a heartbeat apart,
+/// then have entries in common to compare.
 const RECENT: usize = 64;
 
-/// Of the entries before those, the ones whose index is a multiple of this have one.
+/// An older entry keeps its digest only if its index is a multiple of this number.
 const EVERY: u64 = 64;
 
-/// The number of these that are kept: 8,192 entries, more than a replica that keeps up is ever
-/// behind.
+/// How many older digests are kept. They span 8,192 entries, which is more than a healthy replica
+/// ever lags.
 const KEPT: usize = 128;
 
-/// The encoding and hash of records. Digests of different kinds are not compared, so that another
-/// encoding is not mistaken for divergence.
+/// Identifies how records are encoded and hashed. Digests of different kinds are not compared, so
+/// that another encoding is not mistaken for divergence.
 const KIND: u32 = 1;
 
 /// The digests of a replica's registry at some entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digests {
-    /// Their kind; only those of one kind can be compared.
+    /// The digest algorithm. Only digests of the same kind can be compared.
     pub kind: u32,
-    /// The digests, by rising entry; the last one is that of the last entry applied.
+    /// The digests in log order, ending with the last applied entry.
     pub points: Vec<DigestPoint>,
 }
 
@@ -37,7 +37,7 @@ pub struct Digests {
 pub struct DigestPoint {
     /// The index of the entry.
     pub entry: u64,
-    /// The digest of the registry as that entry left it.
+    /// The digest of the registry after that entry was applied.
     pub digest: u64,
 }
 
@@ -51,9 +51,9 @@ pub(super) struct DigestPoints {
 }
 
 impl DigestPoints {
-    /// Returns those of a registry, whose records are digested already, as this entry left it. What
-    /// no entry was applied to has no point, because that would be taken for what the first entry
-    /// left.
+    /// Starts with the digest of `registry`, whose last applied entry is `entry`. `running` must
+    /// already cover its records. If no entry was applied, no digest is recorded, because it would
+    /// be mistaken for the digest after entry 0.
     pub(super) fn new(running: RunningDigest, registry: &Registry, entry: Option<u64>) -> Self {
         let (recent, older) = (VecDeque::new(), VecDeque::new());
         let mut points = Self { running, recent, older, disowned: false };
@@ -62,8 +62,8 @@ impl DigestPoints {
         points
     }
 
-    /// Notes that an entry has changed the registry; returns the serials of the records that it
-    /// changed.
+    /// Records the digest after `entry` was applied, and returns the serials of the changed
+    /// records.
     pub(super) fn follow(
         &mut self,
         entry: u64,
@@ -83,22 +83,22 @@ impl DigestPoints {
         before.into_keys()
     }
 
-    /// Returns the digest of the registry, which stands at this entry.
+    /// Returns the digest of `registry`, whose last applied entry is `entry`.
     pub(super) fn newest(&mut self, entry: u64, registry: &Registry) -> DigestPoint {
         DigestPoint { entry, digest: self.running.digest(&registry.image().meta) }
     }
 
-    /// Returns the number of the records, and the digest over them alone.
+    /// Returns the count and the digest of the records, without the registry's metadata.
     pub(super) fn tally(&self) -> Tally {
         self.running.tally()
     }
 
-    /// No digests are reported any more.
+    /// Stops reporting digests, because this replica has diverged.
     pub(super) fn disown(&mut self) {
         self.disowned = true;
     }
 
-    /// Returns all that are known.
+    /// Returns the stored digests, or an empty list if this replica has diverged.
     pub(super) fn all(&self) -> Digests {
         if self.disowned {
             return Digests { kind: KIND, points: Vec::new() };

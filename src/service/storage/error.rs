@@ -18,7 +18,7 @@ pub type ErrorSource = Box<dyn Error + Send + Sync>;
 /// Why a log cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// Something that was acknowledged is gone or changed, or the files are not this instance's.
+    /// Acknowledged data is missing or corrupt, or the files belong to another instance.
     #[error(
         "{} at byte {offset}: {what}. The raft log is left untouched, because opening it could \
          revoke acknowledged writes. If a file was moved or replaced, put it back. Otherwise \
@@ -29,9 +29,9 @@ pub enum LogError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where in it.
+        /// The byte offset of the damage.
         offset: u64,
-        /// The fault.
+        /// A description of the damage.
         #[source]
         what: ErrorSource,
     },
@@ -46,10 +46,10 @@ impl LogError {
     }
 }
 
-/// Why a data directory cannot be used. Each says what the operator can do about it.
+/// Why a data directory cannot be used. Each message says what the operator can do about it.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// Another process works on the directory.
+    /// Another process has locked the directory.
     #[error(
         "{}: another process holds this data directory; stop that one, or choose another \
          directory with --data-dir",
@@ -66,45 +66,45 @@ pub enum StorageError {
         path.display()
     )]
     Foreign {
-        /// The file or directory that says so.
+        /// The file or directory that records the other owner.
         path: PathBuf,
-        /// Whose it is.
+        /// The actual owner.
         found: String,
-        /// Whose it should be.
+        /// The expected owner.
         expected: String,
     },
-    /// Something is missing or broken that cannot be healed from the rest of the directory.
+    /// Data is missing or corrupt, and cannot be rebuilt from the rest of the directory.
     #[error("{}: {what}; {way_out}", path.display())]
     Damaged {
         /// The file or directory.
         path: PathBuf,
-        /// The fault.
+        /// A description of the damage.
         what: String,
         /// The remedy for the operator.
         way_out: &'static str,
     },
-    /// An earlier start, or a restore that was interrupted, has found the directory of no use.
+    /// An earlier run, or an interrupted restore, has marked the directory as unusable.
     #[error("{}: {why}", path.display())]
     Refused {
-        /// The file that says so.
+        /// The marker file.
         path: PathBuf,
-        /// Why, and what to do.
+        /// The reason and the remedy.
         why: String,
     },
-    /// It is of a rules version that this binary does not know.
+    /// The data uses a rules version that this binary does not support.
     #[error("{}: {newer}", path.display())]
     Newer {
         /// The file or directory.
         path: PathBuf,
-        /// Which version.
+        /// The version found, and the newest supported version.
         newer: Newer,
     },
-    /// A file or directory that was named cannot serve for what it was named for.
+    /// The user gave an unsuitable path, such as an existing file as the target of a backup.
     #[error("{}: {what}", path.display())]
     Unfit {
-        /// The path that was named.
+        /// The path that the user gave.
         path: PathBuf,
-        /// Why it cannot serve, and what can.
+        /// Why the path is unsuitable, and which path to give instead.
         what: &'static str,
     },
     /// The raft log cannot be used.
@@ -125,8 +125,8 @@ impl From<LogError> for StorageError {
 }
 
 impl StorageError {
-    /// Returns the exit code of a process that stops because of this: 2 when it was given the wrong
-    /// name, 74 when the disk fails, 78 when the data is refused.
+    /// Returns the process exit code for this error: 2 for an unsuitable path, 74 for a disk
+    /// failure, and 78 for data that must not be used.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Unfit { .. } => 2,
@@ -141,27 +141,27 @@ impl StorageError {
     }
 }
 
-/// Why an image or a snapshot cannot serve as the source of a registry. At start another source
-/// is tried; only if there is none does this become a [`StorageError`].
+/// Why the registry cannot be loaded from an image or a snapshot. After damage, startup tries
+/// another source, and returns a [`StorageError`] only if none is left. The other cases are fatal.
 #[derive(Debug)]
 pub(super) enum Unusable {
-    /// Its bytes contradict themselves.
+    /// The data is corrupt.
     Damaged(String),
-    /// It is another cluster's.
+    /// The data belongs to another cluster.
     Foreign {
-        /// Whose it is.
+        /// The actual owner.
         found: ClusterId,
-        /// Whose it should be.
+        /// The expected owner.
         expected: ClusterId,
     },
-    /// It is of a rules version that this binary does not know.
+    /// The data uses a rules version that this binary does not support.
     Newer(Newer),
-    /// The system refused to read it, which says nothing about the bytes.
+    /// A read failed, so the data may still be intact.
     Io(io::Error),
 }
 
 impl From<DiskFault> for Unusable {
-    /// [`Self::damage`] names the file again.
+    /// Drops the path, which [`Self::damage`] adds again.
     fn from(fault: DiskFault) -> Self {
         Self::Io(fault.source)
     }
@@ -185,10 +185,11 @@ impl From<Undecodable> for Unusable {
 }
 
 impl Unusable {
-    /// Parts damage, which another source may heal, from what must end the start.
+    /// Returns the description of the damage, so that the caller can try another source. Every
+    /// other case becomes an error that aborts startup.
     ///
     /// # Errors
-    /// If the file is another cluster's or of a later version, or the system refused to read it.
+    /// If the file belongs to another cluster, has a newer rules version, or cannot be read.
     pub(super) fn damage(self, path: &Path) -> Result<String, StorageError> {
         match self {
             Self::Damaged(what) => Ok(what),
@@ -202,7 +203,7 @@ impl Unusable {
         }
     }
 
-    /// Returns the end of an undertaking that has no other source.
+    /// Converts every case into an error, for a caller that has no other source to try.
     pub(super) fn refusal(self, path: &Path, way_out: &'static str) -> StorageError {
         match self.damage(path) {
             Ok(what) => StorageError::Damaged { path: path.to_path_buf(), what, way_out },

@@ -1,5 +1,5 @@
-//! Fatal storage errors, and the channel that reports the first one: a failing disk (exit code 74)
-//! or contradictory data (exit code 78). A failed sync is never retried, because the kernel may
+//! Fatal storage errors, and the channel that reports the first error: a failing disk (exit code
+//! 74) or contradictory data (exit code 78). A failed sync is never retried, because the kernel may
 //! have dropped the pages that it could not write. After a contradiction nothing is written at all.
 
 use std::{
@@ -23,13 +23,13 @@ pub struct DiskFault {
     pub source: io::Error,
 }
 
-/// Names the operation and the path of an IO error.
+/// Returns a function that adds the operation and the path to an IO error.
 pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskFault {
     let path = path.to_path_buf();
     move |source| DiskFault { operation, path, source }
 }
 
-/// Data that contradict what this instance has applied. It reads as a sentence.
+/// An error for data that contradicts the applied entries. Its text is a full sentence.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct DataFault(String);
@@ -40,13 +40,13 @@ impl DataFault {
     }
 }
 
-/// A reason for the instance to end.
+/// An error that stops the instance.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     /// The disk failed.
     #[error("the disk failed: {0}")]
     Disk(#[from] DiskFault),
-    /// The data are refused.
+    /// The data contradicts the applied entries, or needs a newer rules version.
     #[error("the data are refused: {0}")]
     Data(#[from] DataFault),
 }
@@ -60,15 +60,15 @@ impl Fault {
     }
 }
 
-/// The sending side, one for each thread that writes.
+/// The sending side of the fault channel. Each writer thread has a clone.
 #[derive(Clone, Debug)]
 pub struct FaultReporter(Arc<watch::Sender<Option<Arc<Fault>>>>);
 
-/// The receiving side: the instance waits on it.
+/// The receiving side of the fault channel, on which the instance waits.
 #[derive(Clone, Debug)]
 pub struct FaultWatch(watch::Receiver<Option<Arc<Fault>>>);
 
-/// Both sides of a new channel.
+/// Creates a fault channel.
 pub fn channel() -> (FaultReporter, FaultWatch) {
     let (sender, receiver) = watch::channel(None);
     (FaultReporter(Arc::new(sender)), FaultWatch(receiver))
@@ -94,8 +94,8 @@ impl FaultReporter {
 }
 
 impl DiskFault {
-    /// Returns the fault of an operation that has not ended for longer than it may take. Nothing
-    /// can be concluded from it about what is on the disk.
+    /// Returns the error for a disk operation that has timed out after `pending`. The operation may
+    /// or may not have reached the disk.
     pub fn hung(path: PathBuf, pending: Duration) -> Self {
         let text = format!("the disk has not answered for {} s", pending.as_secs());
         let source = io::Error::new(io::ErrorKind::TimedOut, text);
@@ -109,7 +109,7 @@ impl FaultWatch {
         self.0.borrow().clone()
     }
 
-    /// Waits for the first failure; for ever if all reporters are gone without one.
+    /// Waits for the first failure. Never returns if all reporters are dropped without a failure.
     pub async fn wait(&mut self) -> Arc<Fault> {
         loop {
             if let Some(fault) = self.current() {

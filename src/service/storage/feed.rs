@@ -1,7 +1,8 @@
 //! A bounded ring of the latest [`FeedEvent`]s, which the apply step fills and watchers read.
 //!
-//! Readers pull, each from its own position, so a slow one delays nobody: the ring overtakes it,
-//! and it is told so. The ring is written under the replica's lock, and read without it.
+//! Each reader pulls from its own position, so a slow reader delays nobody. If its unread events
+//! are evicted, its next read reports that. Writing the ring needs the replica's lock, but reading
+//! does not.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,20 +17,22 @@ use crate::{
     registry::{ApplyOutcome, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
 };
 
-/// At 1,000 joins a second, these keep 30 s of eight events a join, with the longest texts.
+/// These two limits hold 30 s of events at 1,000 joins a second, assuming eight events per join and
+/// texts of the maximum length.
 const EVENTS_MAX: usize = 1 << 18;
 const HEAP_BYTES_MAX: usize = 24 * 1024 * 1024;
 
-/// The events that a reader looks at, and the members that it lists, while it holds a lock.
+/// The maximum number of events that a reader scans, or members that it lists, under a lock.
 const STEP_MAX: usize = 512;
 
 /// How many results of one kind are kept. Each is fetched as soon as its entry is applied.
 const RESULTS_MAX: usize = 4096;
 
-/// A log entry, and an event's ordinal in it from 1 on. Ordinal 0 lies before the entry.
+/// The index of a log entry, and the event's ordinal within that entry, counted from 1. Ordinal 0
+/// is the position before the entry's first event.
 type FeedPosition = (u64, u32);
 
-/// The place of an event, which is the same at every instance.
+/// The id of an event, which is the same at every instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FeedId {
     history: HistoryId,
@@ -37,7 +40,8 @@ pub struct FeedId {
 }
 
 impl FeedId {
-    /// Returns its log entry, and its ordinal in that. With ordinal 0, it lies before the entry.
+    /// Returns the index of the log entry, and the event's ordinal within that entry. Ordinal 0 is
+    /// the position before the entry's first event.
     pub fn position(self) -> (u64, u32) {
         self.position
     }
@@ -56,15 +60,15 @@ impl fmt::Display for FeedId {
     }
 }
 
-/// Why a reader begins with a list.
+/// Why a reader starts with a list of the current state, instead of resuming after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ResetCause {
-    /// It has named no event.
+    /// The reader gave no event id to resume from.
     New,
-    /// This instance does not have the events that followed.
+    /// This instance does not have the events after the reader's last event.
     Expired,
-    /// The event is of another history.
+    /// The reader's last event has another history id, for example from before a restore.
     Restored,
 }
 
@@ -81,7 +85,7 @@ impl ResetCause {
 /// The members, hosts and rooms at the position where a reader begins.
 #[derive(Debug)]
 pub struct PendingList {
-    /// Why there is a list.
+    /// Why the reader could not resume.
     pub cause: ResetCause,
     source: ListSource,
 }
@@ -89,17 +93,17 @@ pub struct PendingList {
 #[derive(Debug)]
 enum ListSource {
     Short(Vec<FeedEvent>),
-    /// Too long to be read while entries wait.
+    /// A copy of the registry, for a list that is too long to build under the registry's lock.
     Long(Box<Image>, ChainScope),
 }
 
 impl PendingList {
-    /// Returns whether it keeps a copy of a large registry, which takes long to read.
+    /// Returns whether the list holds a copy of a large registry, which takes long to read.
     pub(crate) fn is_costly(&self) -> bool {
         matches!(&self.source, ListSource::Long(image, _) if image.records.len() > 8 * STEP_MAX)
     }
 
-    /// Returns the events that build the present from nothing. It may read every record.
+    /// Returns events that describe the whole current state. This may read every record.
     pub fn into_events(self) -> Box<dyn Iterator<Item = FeedEvent> + Send> {
         match self.source {
             ListSource::Short(events) => Box::new(events.into_iter()),
@@ -112,11 +116,11 @@ impl PendingList {
 struct FeedRing {
     events: VecDeque<(FeedPosition, FeedEvent)>,
     heap_bytes: usize,
-    /// All events after this one are kept.
+    /// The ring holds all events after this position.
     floor: FeedPosition,
     /// The position before the next entry.
     head: FeedPosition,
-    /// One for each scope that has a reader, so that an event wakes only those whom it concerns.
+    /// A notifier for each watched scope, so that an event wakes only the readers of its chain.
     bells: BTreeMap<ChainScope, watch::Sender<()>>,
     order_results: RecentResults<Result<u64, RoomError>>,
     operation_verdicts: RecentResults<OperationVerdict>,
@@ -154,7 +158,8 @@ impl Feed {
         feed
     }
 
-    /// Goes on after an entry whose events, and those before, are unknown.
+    /// Empties the ring and continues after `entry`, because the events up to that entry are
+    /// unknown.
     pub(super) fn skip_to(&self, entry: u64) {
         let ring = &mut *mutex::lock(&self.0);
         ring.events = VecDeque::new();
@@ -196,7 +201,8 @@ impl Feed {
         mutex::lock(&self.0).operation_verdicts.get(id)
     }
 
-    /// `registry` must be as of the last entry that was appended.
+    /// Creates a reader that resumes after `last`, or else starts with a list of the current state.
+    /// `registry` must be the state after the last appended entry.
     pub(super) fn subscribe(
         &self,
         registry: &Registry,
@@ -237,23 +243,25 @@ pub struct FeedReader {
 }
 
 impl FeedReader {
-    /// Returns how far it has read. That passes the events of other chains too.
+    /// Returns the reader's position, which also advances over the events of other chains.
     pub fn at(&self) -> FeedId {
         self.at
     }
 
-    /// Returns whether it had read all that there was when it last looked, and nothing is new.
+    /// Returns whether the last read reached the end of the ring, and no event for this reader has
+    /// arrived since.
     pub fn is_current(&self) -> bool {
         !self.bell.has_changed().unwrap_or_default()
     }
 
-    /// Waits until it is not [current](Self::is_current). Cancel safe.
+    /// Waits until the reader is no longer [current](Self::is_current). Cancel safe.
     pub(crate) async fn changed(&mut self) {
-        // Cannot fail: a bell stays while it has a reader.
+        // This cannot fail, because the ring keeps a sender as long as it has a receiver.
         let _ = self.bell.changed().await;
     }
 
-    /// Takes a bounded step, and returns its events; `None` if the next ones are no longer kept.
+    /// Scans up to `STEP_MAX` events, and returns the events in the reader's scope. Returns `None`
+    /// if unread events were evicted.
     pub fn read(&mut self) -> Option<Vec<(FeedId, FeedEvent)>> {
         let ring = mutex::lock(&self.feed.0);
         if self.at.position < ring.floor {

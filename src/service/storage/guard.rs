@@ -22,14 +22,14 @@ const REMEDY: &str = "two histories were mixed, or a disk came back older than i
                        was changed here. Keep the data directories of all instances, and compare \
                        them with `EMNetChain check` before any of them starts again";
 
-/// Knows what was applied here, and which entries the log holds.
+/// Tracks the last applied entry, and rejects operations that contradict an applied entry.
 #[derive(Clone, Debug, Default)]
 pub struct LogGuard(Arc<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     applied: Mutex<Option<LogId>>,
-    /// `None` where the log is not ours, as in tests of the state machine.
+    /// `None` if the state machine runs without a log, as it does in tests.
     log: Option<(Arc<SharedLog>, FaultReporter)>,
     store: Option<StoreId>,
 }
@@ -40,7 +40,7 @@ impl LogGuard {
         Self(Arc::new(Inner { applied: Mutex::default(), log, store }))
     }
 
-    /// Returns the store that the log makes of its directory; `None` where the log is not ours.
+    /// Returns the log's store id, or `None` if the guard has no log.
     pub(super) fn store(&self) -> Option<StoreId> {
         self.0.store
     }
@@ -50,7 +50,7 @@ impl LogGuard {
         *mutex::lock(&self.0.applied)
     }
 
-    /// Notes the last entry that was applied, or that a snapshot stands for.
+    /// Records the last entry that was applied, or that an installed snapshot covers.
     pub(super) fn set_applied(&self, id: Option<LogId>) {
         *mutex::lock(&self.0.applied) = id;
     }
@@ -66,17 +66,17 @@ impl LogGuard {
         self.0.log.as_ref()?.0.lock().id_at(index)
     }
 
-    /// Returns the term of the last vote, 0 before the first; `None` where the log is not ours.
+    /// Returns the term of the last vote, or 0 before the first vote. Returns `None` without a log.
     pub(super) fn vote_term(&self) -> Option<u64> {
         let log = self.0.log.as_ref()?.0.lock();
         Some(log.vote.map_or(0, |vote| vote.leader_id.term))
     }
 
-    /// Checks what a leader sends before raft sees it. A contradiction is reported, and ends the
+    /// Checks a leader's entries before raft sees them. A contradiction is reported, and ends the
     /// instance.
     ///
     /// # Errors
-    /// If an entry of it, or the one before them, is another one than was applied at its index.
+    /// If `previous` or an entry in `entries` differs from the entry applied at the same index.
     pub fn check_leader(
         &self,
         vote: &Vote,
@@ -86,13 +86,14 @@ impl LogGuard {
         let (Some((log, faults)), Some(applied)) = (&self.0.log, self.applied()) else {
             return Ok(());
         };
-        // A leader that was replaced may still send entries that were revoked. Raft refuses it by
-        // its vote. An applied entry of a later leader came after that leader's vote was saved.
+        // A deposed leader may still send entries that were truncated since. Raft rejects that
+        // leader because of its older vote. Comparing the votes is enough, because a later leader's
+        // vote is saved before any of its entries is applied.
         if log.lock().vote.is_some_and(|own| *vote < own) {
             return Ok(());
         }
         // Committed entries are in the log of every later leader (Raft, section 5.4). So a leader
-        // that differs below what was applied is of another history, or has lost a part of its own.
+        // that contradicts an applied entry has another history, or has lost a part of its log.
         let ids = previous.into_iter().chain(entries.iter().map(|entry| entry.log_id));
         for id in ids.take_while(|id| id.index <= applied.index) {
             if let Some(own) = self.own(id.index).filter(|own| *own != id) {
@@ -108,13 +109,13 @@ impl LogGuard {
         Ok(())
     }
 
-    /// Checks that entries from an index on may be written.
+    /// Checks that appending at `first` overwrites no applied entry.
     pub(super) fn check_append(&self, first: LogId) -> Result<(), DataFault> {
         let index = first.index;
         self.check_end(index, format_args!("writes {first} as entry {index}"))
     }
 
-    /// Checks that the entries behind one may be revoked.
+    /// Checks that truncating the log after `after` removes no applied entry.
     pub(super) fn check_truncation(&self, after: Option<LogId>) -> Result<(), DataFault> {
         let first = after.map_or(0, |after| after.index + 1);
         self.check_end(first, format_args!("revokes the entries from {first} on"))
@@ -132,11 +133,11 @@ impl LogGuard {
         }
     }
 
-    /// Checks that the entries up to one may be forgotten: all of them were applied, and it is
-    /// ours.
+    /// Checks that the entries through `upto` may be purged: they must all be applied, and `upto`
+    /// must match the local entry at its index.
     pub(super) fn check_purge(&self, upto: LogId) -> Result<(), DataFault> {
         let Some(applied) = self.applied() else { return Ok(()) };
-        // What was not applied is in the log alone, and would be lost with it.
+        // An unapplied entry exists only in the log, so purging would lose it.
         let own = self.own(upto.index);
         if upto.index > applied.index || own.is_some_and(|own| own != upto) {
             let own = own.unwrap_or(applied);
@@ -148,8 +149,8 @@ impl LogGuard {
         Ok(())
     }
 
-    /// Checks that an entry is the next to be applied; false if that very entry was applied
-    /// before.
+    /// Returns true if `id` is the next entry to apply, and false if the same entry was already
+    /// applied. Any other entry is an error.
     pub(super) fn check_apply(&self, id: LogId) -> Result<bool, DataFault> {
         let applied = self.applied();
         let next = applied.map_or(0, |applied| applied.index + 1);
@@ -157,7 +158,7 @@ impl LogGuard {
         if id.index == next && Some(id.committed_leader_id()) >= leader {
             return Ok(true);
         }
-        // After a start openraft applies again what it does not know to be applied.
+        // After a restart, openraft may repeat entries that were already applied.
         let own = self.own(id.index);
         if id.index < next && own == Some(id) {
             return Ok(false);

@@ -47,7 +47,7 @@ pub struct LogStore {
     bytes: Vec<u8>,
 }
 
-/// Reads the log beside its writer; cheap to clone.
+/// Reads the log concurrently with its writer. Cloning is cheap.
 #[derive(Clone, Debug)]
 pub struct LogReader {
     shared: Arc<SharedLog>,
@@ -56,27 +56,27 @@ pub struct LogReader {
 }
 
 impl LogStore {
-    /// Opens the log in its directory, or makes it there.
+    /// Opens the log in its directory, or creates it there.
     ///
     /// # Errors
     /// [`LogError::Damaged`] if anything that was acknowledged may be missing, or if the files
-    /// belong to someone else; [`LogError::Io`] if the disk does not answer.
+    /// belong to another instance; [`LogError::Io`] if the disk fails.
     pub fn open(options: LogOptions) -> Result<Self, LogError> {
         Self::open_on(Arc::new(RealDisk), options, Sizes::default())
     }
 
-    /// Reads a log without touching it, as [`Self::open`] would.
+    /// Verifies a log as [`Self::open`] does, but read-only.
     ///
     /// # Errors
-    /// The same; also if there is no log.
+    /// If `open` would fail, or there is no log.
     pub fn check(dir: &Path, cluster_id: [u8; 16]) -> Result<LogSummary, LogError> {
         Self::check_on(&RealDisk, dir, cluster_id)
     }
 
-    /// Does the same on another disk, such as that of a simulation.
+    /// Like `check`, but on the given disk, which may be simulated.
     ///
     /// # Errors
-    /// The same.
+    /// If `open` would fail, or there is no log.
     pub fn check_on(
         disk: &dyn Disk,
         dir: &Path,
@@ -85,21 +85,21 @@ impl LogStore {
         Ok(Self::open_offline(disk, dir, cluster_id)?.summary())
     }
 
-    /// Returns whether nothing was ever stored in a log that is there.
+    /// Returns whether an existing log has never stored a vote or an entry.
     pub(super) fn is_blank(
         disk: &dyn Disk,
         dir: &Path,
         cluster_id: [u8; 16],
     ) -> Result<bool, LogError> {
-        // This runs at every start. A log that was ever used has a vote, so only other logs are
-        // scanned.
+        // This runs at every start, so avoid scanning the entries if a saved vote or purge position
+        // already shows that the log was used.
         if wal::has_begun(disk, dir)? {
             return Ok(false);
         }
         Ok(Self::check_on(disk, dir, cluster_id)?.last.is_none())
     }
 
-    /// Opens a log to read it, and leaves it as it is.
+    /// Opens and verifies a log, read-only.
     pub(super) fn open_offline(
         disk: &dyn Disk,
         dir: &Path,
@@ -108,7 +108,7 @@ impl LogStore {
         OfflineLog::open(disk, dir, cluster_id)
     }
 
-    /// Makes a log that begins behind `purged`, with this vote given; returns its store.
+    /// Creates an empty log that begins after `purged` and holds `vote`. Returns its store id.
     pub(super) fn found(
         disk: &dyn Disk,
         dir: &Path,
@@ -124,18 +124,18 @@ impl LogStore {
         self.reader.shared.lock().purged
     }
 
-    /// Returns the last entry, or the last purged one if there is none.
+    /// Returns the last entry, or the last purged entry if the log is empty.
     pub fn last(&self) -> Option<LogId> {
         self.reader.shared.lock().last
     }
 
-    /// The vote given last.
+    /// The last saved vote.
     #[cfg(test)]
     pub(super) fn vote(&self) -> Option<Vote> {
         self.reader.shared.lock().vote
     }
 
-    /// Returns the store that this log makes of its directory.
+    /// Returns the store id, which was chosen at random when the log was created.
     pub fn store(&self) -> StoreId {
         self.wal.store
     }
@@ -162,20 +162,20 @@ impl LogStore {
         self.guard.clone()
     }
 
-    /// Reports what contradicts an applied entry; the instance ends.
+    /// Reports an operation that contradicts an applied entry, which stops the instance.
     fn refuse(&self, fault: DataFault) -> io::Error {
         log::error!(%fault, "the raft log refuses an operation");
         self.reader.faults.report(fault)
     }
 
-    /// Has a job carried out, and waits until it is durable.
+    /// Sends a job to the writer, and waits until its result is durable.
     async fn execute(&self, job: impl FnOnce(Done) -> LogJob) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         self.wal.send(job(done));
         result.await.unwrap_or_else(|_| Err(wal::thread_ended()))
     }
 
-    /// Waits until entries may be added to those that are not synced yet.
+    /// Waits until the unsynced entries are below their memory budget.
     async fn room(&self) -> io::Result<()> {
         loop {
             {
@@ -187,7 +187,7 @@ impl LogStore {
                     return Ok(());
                 }
             }
-            // Only one append waits at a time, so a ring before this is not lost.
+            // No wakeup is lost: `Notify` stores one permit, and only one append waits at a time.
             self.reader.shared.room.notified().await;
         }
     }
@@ -256,8 +256,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 impl LogReader {
-    /// Entries from a range, the oldest first; at least one if there is any, and no more once
-    /// `bytes_max` bytes are reached.
+    /// Reads the entries `from..to` in order, and stops once it has read `bytes_max` bytes. Returns
+    /// at least one entry if the log has any in that range.
     async fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let plan = self.shared.lock().plan(from, to);
         let read = if plan.needs_disk() {
@@ -299,7 +299,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(entries)
     }
 
-    /// In steps, so that catching up after a start does not hold the whole log in memory.
+    /// Reads in batches, so that the replay after a restart does not load the whole log into
+    /// memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -320,11 +321,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 }
 
-/// Entries as they will stand on disk.
+/// Entries in their on-disk encoding.
 struct EncodedEntries {
     entries: Vec<Encoded>,
     ids: LogIds,
-    /// The ids of the first and the last, if there are any.
+    /// The ids of the first and last entries, or `None` if there are no entries.
     span: Option<(LogId, LogId)>,
 }
 

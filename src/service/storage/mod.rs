@@ -1,37 +1,39 @@
 //! Persistence and recovery: the raft log, snapshots, and the sled image of the registry.
 //!
 //! ```text
-//! LOCK             held by the process that works here
+//! LOCK             held by the process that uses the directory
 //! identity.json    cluster id, node id, format; see [`data_dir`]
 //! raft/            the raft log and the vote: the source of truth
-//! snapshot/        one whole registry in a checksummed file; the log is purged only behind it
-//! registry/        the image of the registry in sled, written behind, for a fast start
-//! REFUSED          only where the directory must not be started: why, and what to do
+//! snapshot/        one whole registry in a checksummed file; the log is purged only up to it
+//! registry/        the image of the registry in sled, written in the background, for a fast start
+//! REFUSED          exists only if the directory must not be used; holds reason and remedy
 //! ```
 //!
-//! The invariant: *an entry is in the raft log, on disk, before it is acknowledged; and it stays
-//! there until a snapshot file that holds its outcome is on disk.* The image is a convenience. If
-//! it is lost or damaged it is rebuilt, with a warning; if a snapshot is damaged a new one is
-//! written from the image. What cannot be rebuilt is refused ([`StorageError::Damaged`], exit code
-//! 78), and nothing is ever silently older than what was acknowledged. When a write or a sync
-//! fails, the instance stops ([`fault`], exit code 74).
+//! The invariant: *an entry is durable in the raft log before it is acknowledged, and stays there
+//! until a durable snapshot covers it.* The image only speeds up startup. A lost or damaged image
+//! is rebuilt, with a warning, and a damaged snapshot is rewritten from the image. If the data
+//! cannot be rebuilt, the instance refuses to start ([`StorageError::Damaged`], exit code 78), so
+//! acknowledged writes are never silently lost. When a write or a sync fails, the instance stops
+//! ([`fault`], exit code 74).
 //!
 //! # Order of opening
 //!
 //! [`Stores::open`] first migrates the directory of a single instance of version 0.2.0. Then:
 //!
-//! 1. [`DataDir::open`] locks the directory and verifies its owner. It refuses a directory
-//!    that has lost its raft log, so it must come before the log creates one.
-//! 2. The raft log is opened in [`DataDir::raft_dir`]; it gives its [`LogEnds`]. On the first
-//!    start it must have created at least one file there, because an empty `raft/` counts as lost
+//! 1. [`DataDir::open`] locks the directory and verifies its owner. It refuses a directory that has
+//!    lost its raft log, so it must run before step 2 creates a new log.
+//! 2. The raft log is opened in [`DataDir::raft_dir`], and reports its [`LogEnds`]. On the first
+//!    start the log must create at least one file there, because an empty `raft/` counts as lost
 //!    afterwards. The snapshots are read meanwhile.
 //! 3. The [`StateMachine`] restores the registry, starts to write its image, and marks the
 //!    directory as initialised.
-//! 4. A task begins to receive from the channel of effects, for
-//! 5. `openraft::Raft::new` applies what is left of the log before it returns.
+//! 4. The caller starts a task that receives from the effects channel, because the next step
+//!    already sends effects.
+//! 5. `openraft::Raft::new` applies the remaining log entries before it returns.
 //!
-//! At the end: shut raft down, which drops the state machine; then [`ImageProgress::ended`] tells
-//! when the last write into `registry/` is done. Skipping that wait loses nothing.
+//! To close the stores, shut raft down, which drops the state machine. Then
+//! [`ImageProgress::ended`] tells when the last write into `registry/` is done. Skipping that wait
+//! loses nothing.
 
 pub mod fault;
 
@@ -106,17 +108,17 @@ use fault::FaultReporter;
 pub struct Stores {
     /// The raft log.
     pub log: LogStore,
-    /// The registry under openraft.
+    /// The state machine through which openraft applies entries to the registry.
     pub machine: StateMachine,
-    /// The registry as others see it.
+    /// A read-only view of the registry.
     pub view: RegistryView,
-    /// The progress of the image on disk.
+    /// Reports the last entry that is durable in the image.
     pub image: ImageProgress,
-    /// The pulses of the threads that work with the disk.
+    /// The stall monitors of the log, the image and the snapshots.
     pub pulses: StallMonitors,
     /// The cluster that the directory belongs to.
     pub cluster: ClusterId,
-    /// Checks what leaders send against what was applied here.
+    /// Checks that a leader's entries agree with the entries that this instance has applied.
     pub guard: LogGuard,
     /// Receives the snapshots of other instances.
     pub inbox: SnapshotInbox,
@@ -124,10 +126,12 @@ pub struct Stores {
 
 impl Stores {
     /// Opens the data directory of `node`, in the order described above. The effects of applied
-    /// entries are sent to `effects`. A new directory joins the given cluster, or a new one.
+    /// entries are sent to `effects`. A new directory joins the given cluster, or gets a random
+    /// cluster id if `cluster` is `None`.
     ///
     /// # Errors
-    /// If the directory is in use, another node's, damaged beyond healing, or cannot be read.
+    /// If the directory is in use, belongs to another instance, is damaged beyond repair, or cannot
+    /// be read.
     pub fn open(
         path: &Path,
         node: InstanceId,
@@ -139,10 +143,10 @@ impl Stores {
         Self::open_on(Arc::new(RealDisk), path, node, cluster, effects, metrics, faults)
     }
 
-    /// Does the same on another disk, such as that of a simulation.
+    /// Like `open`, but on the given disk, which may be simulated.
     ///
     /// # Errors
-    /// The same.
+    /// The same errors as for `open`.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -161,9 +165,9 @@ impl Stores {
             metrics: metrics.clone(),
             faults: faults.clone(),
         };
-        // Log and snapshots are read side by side, because each takes its time for a million
-        // clients. The image has to wait: sled writes when it opens, and a start that the log
-        // refuses changes nothing.
+        // Read the log and the snapshots in parallel, because both are slow with a million clients.
+        // Open the image only afterwards: sled writes when it opens, and the directory must stay
+        // unchanged if the log turns out to be damaged.
         let (log, snapshots) = thread::scope(|scope| {
             let snapshots = scope.spawn(|| snapshot::survey(&*disk, path, dir.cluster_id()));
             (LogStore::open_on(Arc::clone(&disk), options, wal::Sizes::default()), snapshots.join())
@@ -180,10 +184,10 @@ impl Stores {
         Ok(Self { log, machine, view, image, pulses, cluster, guard, inbox })
     }
 
-    /// Makes sure that they are of the cluster that an operator has named, if any.
+    /// Checks that the stores belong to the cluster `named`, if the operator has named a cluster.
     ///
     /// # Errors
-    /// If they are another cluster's.
+    /// If the stores belong to another cluster.
     pub fn of_cluster(self, named: Option<ClusterId>, path: &Path) -> Result<Self, StorageError> {
         match named.filter(|named| *named != self.cluster) {
             Some(named) => Err(StorageError::Foreign {
@@ -195,10 +199,10 @@ impl Stores {
         }
     }
 
-    /// Makes the instance older than its program: it knows no newer rules than these.
+    /// Limits the instance to rules versions up to `newest`, as if it ran an older release.
     ///
     /// # Errors
-    /// If newer ones are in force.
+    /// If the registry already uses a newer rules version.
     pub fn limited_to(mut self, newest: Rules) -> Result<Self, StorageError> {
         let refused = |newer| StorageError::Newer { path: self.inbox.dir().to_path_buf(), newer };
         self.machine.limit_rules(newest).map_err(refused)?;

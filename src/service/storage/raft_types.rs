@@ -28,22 +28,22 @@ pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 /// The vote that a node has given.
 pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-/// The members of the cluster and the entry that made them so.
+/// The cluster's membership, and the id of the entry that set it.
 pub type Membership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
-/// The entries that a snapshot covers.
+/// The last entry that a snapshot covers, and the membership at that entry.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
-/// A leader, or a candidate: its term, then its number. openraft lets a term have several leaders,
-/// one after the other, with rising numbers.
+/// Identifies a leader or candidate, ordered by term and then by raft id. openraft allows several
+/// successive leaders in one term, with increasing ids.
 ///
 /// Term 0 has no leader. Each initial member writes the bootstrap entry itself, and it must have
 /// the same id in all logs. Otherwise the first leader would truncate it and write its own, and a
-/// power cut in between would leave a log without members beside a granted vote.
+/// power cut in between would leave a log that has a saved vote but no membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct LeaderId {
     /// The term.
     pub term: u64,
-    /// The number of the instance.
+    /// The raft id of the instance.
     pub node_id: u64,
 }
 
@@ -75,13 +75,13 @@ impl fmt::Display for LeaderId {
     }
 }
 
-/// The address and the store of a member.
+/// The address and the store id of a cluster member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// `host:port` of its raft listener; the host is resolved at each connect.
     pub raft_addr: String,
-    /// The store that bears this number; `None` for a learner that was not promoted yet. It is
-    /// written once: a member whose disk is lost comes back under another number.
+    /// The store id of the member's log, or `None` for a learner that was not promoted yet. It
+    /// never changes once set: a member that loses its disk must rejoin under a new raft id.
     pub store: Option<StoreId>,
 }
 
@@ -95,16 +95,16 @@ impl Member {
 /// Why a text is not the address of a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// It is no `HOST:PORT`.
+    /// The text does not have the form `HOST:PORT`.
     #[error("{0:?} is not the address of an instance; write HOST:PORT, such as 10.0.0.1:7000")]
     NoAddress(String),
-    /// It is a wildcard address, which an instance can listen on but not connect to.
+    /// The text is a wildcard address, which an instance can listen on but not connect to.
     #[error("no instance can connect to {0}; write HOST:PORT as the others reach this one")]
     Unspecified(SocketAddr),
 }
 
-/// Reads `HOST:PORT`. Of all spellings of an address it keeps one: names in small letters, ports
-/// and IPv6 addresses in their shortest form.
+/// Parses and normalises `HOST:PORT`. Host names become lower case, and ports and IPv6 addresses
+/// get their shortest form.
 impl FromStr for Member {
     type Err = MemberError;
 
@@ -122,8 +122,8 @@ impl FromStr for Member {
     }
 }
 
-/// Returns whether this may be the name of a host. One that ends in digits alone would be an IPv4
-/// address to some, in an odd spelling, and none to others.
+/// Returns whether `host` is a valid host name. A numeric last label is rejected, because only some
+/// resolvers read a name such as `127.1` as an IPv4 address.
 fn is_name(host: &str) -> bool {
     let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     let last = host.trim_end_matches('.').rsplit('.').next().unwrap_or_default();

@@ -26,10 +26,10 @@ use crate::{
     storage::raft_types::SnapshotMeta,
 };
 
-/// The registry after some entry, and what is known beside it.
+/// The registry, with its log position, recent events, digests and dirty pages.
 ///
-/// Its lock ignores poisoning. Between entries the registry is whole, even if a reader has
-/// panicked; and a panic while an entry is applied ends the task that applies.
+/// The replica's lock ignores poisoning. A reader that panics leaves the registry consistent, and a
+/// panic while applying an entry ends the task that applies entries.
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) registry: Registry,
@@ -37,27 +37,27 @@ pub(super) struct Replica {
     pub(super) at: SnapshotMeta,
     pub(super) history: EventLog,
     pub(super) points: DigestPoints,
-    /// `None` until the writer of the image takes from this replica.
+    /// The changes that the image lacks. `None` until this replica is attached to the image writer.
     pub(super) unsaved: Option<DirtyPages>,
     /// When the last entry was applied here.
     pub(super) applied_at: Instant,
 }
 
 impl Replica {
-    /// Begins with a registry whose records are digested already.
+    /// Creates a replica. `digest` must already cover the records of `registry`.
     pub(super) fn new(registry: Registry, at: SnapshotMeta, digest: RunningDigest) -> Self {
         let points = DigestPoints::new(digest, &registry, at.last_log_id.map(|last| last.index));
         let history = EventLog::new(HISTORY_EVENTS);
         Self { registry, at, history, points, unsaved: None, applied_at: clock::now() }
     }
 
-    /// Hands what the image lacks over to its writer.
+    /// Takes the changes that the image writer has not yet collected.
     pub(super) fn take_dirty(&mut self) -> Option<ImageChanges> {
         self.unsaved.as_mut()?.take(self.registry.image(), &self.at, self.points.tally())
     }
 }
 
-/// The registry as others see it: always as it was after some entry.
+/// A read-only view of the registry, which never shows a partly applied entry.
 #[derive(Clone, Debug)]
 pub struct RegistryView {
     pub(super) replica: Arc<Mutex<Replica>>,
@@ -67,13 +67,14 @@ pub struct RegistryView {
 }
 
 impl RegistryView {
-    /// Looks at the registry. Entries wait meanwhile, so be quick; for a long look take a clone
-    /// of [`Registry::image`], which is cheap.
+    /// Calls `look` under the registry's lock, which blocks raft from applying entries. For a long
+    /// read, clone [`Registry::image`] instead, which is cheap.
     pub fn read<T>(&self, look: impl FnOnce(&Registry) -> T) -> T {
         look(&mutex::lock(&self.replica).registry)
     }
 
-    /// Looks at the registry and at what happened lately. Entries wait meanwhile.
+    /// Calls `look` with the registry and its recent events. This blocks raft from applying
+    /// entries.
     pub fn look<T>(&self, look: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let replica = mutex::lock(&self.replica);
         let since = clock::now().duration_since(replica.applied_at).as_millis();
@@ -85,16 +86,16 @@ impl RegistryView {
         })
     }
 
-    /// Returns a copy of the registry, and the index of the entry that it is as of. It is cheap to
-    /// make.
+    /// Returns the index of the last applied entry, and a cheap copy-on-write clone of the
+    /// registry.
     pub fn image(&self) -> (u64, Image) {
         let replica = mutex::lock(&self.replica);
         (index_of(&replica.at), replica.registry.image().clone())
     }
 
-    /// Begins to read the changes of some chains after the event `last`. If that is not possible,
-    /// the reader comes with a list of the present, and goes on from there. Returns `None` before
-    /// the cluster is founded.
+    /// Returns a reader of the events in `scope` after the event `last`. If the reader cannot
+    /// resume there, it comes with a list of the current state, and continues after that list.
+    /// Returns `None` before the cluster is bootstrapped.
     pub fn watch(
         &self,
         scope: ChainScope,
@@ -103,7 +104,7 @@ impl RegistryView {
         self.read(|registry| self.feed.subscribe(registry, scope, last))
     }
 
-    /// Returns the result of a back end's order that was applied here lately.
+    /// Returns the result of a back end's command that was applied here recently.
     pub(crate) fn order_result(&self, id: u64) -> Option<Result<u64, RoomError>> {
         self.feed.order_result(id)
     }
@@ -113,19 +114,18 @@ impl RegistryView {
         self.feed.operation_verdict(id)
     }
 
-    /// Returns the digest of the registry, and the entry that it is as of.
+    /// Returns the digest of the registry, and the index of the last applied entry.
     pub fn digest(&self) -> DigestPoint {
         let Replica { registry, at, points, .. } = &mut *mutex::lock(&self.replica);
         points.newest(index_of(at), registry)
     }
 
-    /// Returns the digests of the registry as some entries left it, to be held against other
-    /// replicas'.
+    /// Returns the registry's digests at selected entries, for comparison with other replicas.
     pub fn digests(&self) -> Digests {
         mutex::lock(&self.replica).points.all()
     }
 
-    /// Changes the registry by no entry, as memory that was damaged does.
+    /// Simulates memory corruption by changing the registry without a log entry.
     #[cfg(test)]
     pub(crate) fn damage(&self, command: Command) {
         let registry = &mut mutex::lock(&self.replica).registry;
@@ -144,7 +144,7 @@ impl RegistryView {
         self.installed.load(Ordering::Acquire)
     }
 
-    /// Follows [`Registry::next_deadline`]; it is renewed after each entry that changes it.
+    /// Returns a receiver of [`Registry::next_deadline`], updated whenever an entry changes it.
     pub fn next_deadline(&self) -> watch::Receiver<Option<Timestamp>> {
         self.deadline.clone()
     }

@@ -27,13 +27,13 @@ use crate::{
 /// The two ends of the raft log, as it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogEnds {
-    /// The last entry that was purged; everything after it is there.
+    /// The last purged entry. The log holds all later entries.
     pub purged: Option<LogId>,
-    /// The last entry; the purged one if the log is empty.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogId>,
 }
 
-/// A registry to begin with.
+/// The registry that was loaded at startup.
 #[derive(Debug)]
 pub(super) struct Restored {
     /// The registry.
@@ -42,23 +42,23 @@ pub(super) struct Restored {
     pub(super) at: SnapshotMeta,
     /// The digest of its records.
     pub(super) digest: RunningDigest,
-    /// The image it came from; without one a new image must be written.
+    /// The image that the registry was loaded from. If `None`, a new image must be written.
     pub(super) image: Option<Box<dyn OpenImage>>,
     /// The snapshots.
     pub(super) snapshots: SnapshotDir,
 }
 
-/// Everything that may serve as a source.
+/// The sources from which the registry can be loaded.
 struct RegistrySources {
     images: Arc<dyn ImageStore>,
     image: Option<Intact>,
-    /// The fault of the image, if it is there and not whole.
+    /// A description of the damage, if the image exists but is corrupt.
     image_fault: Option<String>,
     snapshot: Option<SnapshotFile>,
     snapshot_faults: Vec<(PathBuf, String)>,
 }
 
-/// Chooses a source, repairs what can be repaired, and logs it.
+/// Loads the registry from the newest usable source, and moves damaged files aside with a warning.
 pub(super) fn restore(
     dir: &DataDir,
     log: LogEnds,
@@ -73,7 +73,7 @@ pub(super) fn restore(
     if ahead {
         accept_short_log(dir, log, &at)?;
     }
-    // Nothing but a failing disk refuses the start from here on, so files may be moved.
+    // All checks have passed, and only a disk failure can abort startup now. So files may be moved.
     let offered = sources.snapshot.clone();
     if image.is_none() {
         replace_image(dir, &mut sources)?;
@@ -83,8 +83,9 @@ pub(super) fn restore(
         log::warn!(path = %path.display(), %fault, moved_to = %aside.display(),
             "a snapshot is damaged; a new one will be written");
     }
-    // openraft must not see a snapshot that ends before the log begins; it has a new one built
-    // instead. A log that ends before the registry will begin again where the registry stands.
+    // Hide a snapshot that ends before the log begins, so that openraft builds a new snapshot
+    // instead. If the registry is ahead of the log, the log will restart at the registry's
+    // position, so the snapshot must reach that position.
     let begins = if ahead { index(at.last_log_id) } else { index(log.purged) };
     let connects = |file: &SnapshotFile| index(file.meta().last_log_id) >= begins;
     let snapshots = SnapshotDir::open(dir, offered.filter(connects))?;
@@ -95,7 +96,7 @@ pub(super) fn restore(
     Ok(Restored { registry, at, digest, image, snapshots })
 }
 
-/// Opens the image, and puts it beside the snapshots that were found.
+/// Opens the image, and returns it together with the snapshots.
 fn find(
     dir: &DataDir,
     snapshots: SnapshotSurvey,
@@ -107,7 +108,7 @@ fn find(
         FoundImage::Intact(intact) => (Some(*intact), None),
         FoundImage::Damaged(fault) => (None, Some(fault)),
         FoundImage::Hung => {
-            // sled still has its hands on the files, so this process cannot go on.
+            // sled's hung thread still holds the files, so this process cannot continue.
             let aside = images.set_aside()?;
             return Err(StorageError::Damaged {
                 path,
@@ -138,8 +139,8 @@ fn refuse_contradictions(
     if let Some(what) = other_store(dir.identity(), metas.into_iter().flatten(), guard.store()) {
         return refuse(dir.raft_dir(), what);
     }
-    // Log matching (Raft, section 5.3): one index and term, one entry. Another entry in the log
-    // where image or snapshot stand means another history.
+    // An index and a term identify one entry (Raft, section 5.3). So if the log disagrees with the
+    // last entry of the image or snapshot, they come from different histories.
     let [image, snapshot] = metas.map(|at| at.and_then(|at| at.last_log_id));
     for (path, at) in [(dir.registry_dir(), image), (dir.snapshot_dir(), snapshot)] {
         let wrong = at.and_then(|at| contradiction(at, guard.in_log(at.index)));
@@ -147,8 +148,8 @@ fn refuse_contradictions(
             return refuse(path, what);
         }
     }
-    // A vote is durable before the first entry of its term. An entry of a later term is from a time
-    // that this log no longer knows.
+    // A vote is durable before the first entry of its term. So an entry of a later term than the
+    // vote shows that the log was rolled back.
     let newest = image.max(snapshot).max(log.last);
     match guard.vote_term().and_then(|vote| older_vote(vote, newest)) {
         Some(what) => refuse(dir.raft_dir(), what),
@@ -156,9 +157,10 @@ fn refuse_contradictions(
     }
 }
 
-/// An entry may be committed, and applied, while it is on the disks of others only; then a
-/// power cut leaves a registry that is ahead of its own log, and openraft mends that. But a voter
-/// alone applies nothing that is not in its own log: there the log has lost entries.
+/// Checks whether the log may end before the last applied entry. In a cluster, an entry can be
+/// committed and applied while only other instances have synced it. A power cut then leaves the
+/// registry ahead of the log, which openraft repairs. A sole voter applies only entries that it has
+/// synced, so its short log means that entries were lost.
 fn accept_short_log(dir: &DataDir, log: LogEnds, at: &SnapshotMeta) -> Result<(), StorageError> {
     let (applied, last) = (index(at.last_log_id), index(log.last));
     let applied = applied.unwrap_or_default();
@@ -175,7 +177,7 @@ fn accept_short_log(dir: &DataDir, log: LogEnds, at: &SnapshotMeta) -> Result<()
     Ok(())
 }
 
-/// The source that a start goes on with, read.
+/// The registry as loaded from the chosen source.
 struct Chosen {
     registry: Registry,
     at: SnapshotMeta,
@@ -183,8 +185,8 @@ struct Chosen {
     image: Option<Box<dyn OpenImage>>,
 }
 
-/// Takes the newest source, if it connects with the log; an image that is not chosen stays where it
-/// is.
+/// Loads the newest source, which must cover all purged entries. An image that is not chosen stays
+/// in `sources`.
 fn choose(
     dir: &DataDir,
     log: LogEnds,
@@ -192,12 +194,12 @@ fn choose(
 ) -> Result<Chosen, StorageError> {
     let image_at = sources.image.as_ref().map(|intact| index(intact.at.last_log_id));
     let snapshot_at = sources.snapshot.as_ref().map(|file| index(file.meta().last_log_id));
-    // Entries between the source and the first one in the log would be missing without a word.
+    // Refuse a gap between the source and the log, because its entries would be silently lost.
     let best = image_at.max(snapshot_at);
     if log.purged.is_some() && best.is_none_or(|at| at < index(log.purged)) {
         return Err(refuse(dir, log, sources));
     }
-    // Of two that are equally new the image is read already, and need not be written again.
+    // On a tie prefer the image, which is already loaded and then need not be rewritten.
     if let Some(Intact { image, at, registry, tally }) = sources.image.take_if(|_| image_at == best)
     {
         return Ok(Chosen { registry, at, digest: tally.into(), image: Some(image) });
@@ -218,7 +220,7 @@ fn replace_image(dir: &DataDir, sources: &mut RegistrySources) -> Result<(), Sto
         log::warn!(path = %registry.display(), %fault, moved_to = %aside.display(),
             "the image is damaged and is rebuilt");
     } else if sources.image.take().is_some() {
-        // sled has let go of its files now; the writer moves them.
+        // Dropping the image has closed sled's files. The image writer will replace them.
         log::info!("the image is behind the snapshot; it is rebuilt");
     } else if !dir.is_new() {
         log::warn!(path = %registry.display(), "the image is missing; it is rebuilt");
@@ -233,7 +235,7 @@ fn replace_image(dir: &DataDir, sources: &mut RegistrySources) -> Result<(), Sto
     Ok(())
 }
 
-/// Neither image nor snapshot connects with the log.
+/// Returns the error for a log whose purged entries neither the image nor a snapshot covers.
 fn refuse(dir: &DataDir, log: LogEnds, sources: &RegistrySources) -> StorageError {
     let RegistrySources { image_fault, snapshot_faults, .. } = sources;
     let image = image_fault.as_deref().unwrap_or("missing or too old");

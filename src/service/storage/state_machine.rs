@@ -2,10 +2,11 @@
 //! order.
 //!
 //! No entry waits for the image writer. Effects go to the dispatcher over a bounded channel, so an
-//! overloaded instance applies more slowly instead of buffering. No lock is held while it waits.
+//! overloaded instance applies more slowly instead of buffering. No lock is held while waiting for
+//! the channel.
 //!
-//! An entry that was applied before is skipped. One that contradicts the applied entries stops the
-//! instance ([`LogGuard`]).
+//! An entry that was applied before is skipped. An entry that contradicts the applied entries stops
+//! the instance ([`LogGuard`]).
 
 use std::{
     io,
@@ -48,18 +49,18 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// The parts that a state machine works with.
+/// The channels and settings of a state machine.
 #[derive(Clone, Debug)]
 pub struct StateMachineOptions {
-    /// Takes what each entry brought about, in order. A task must receive from the moment openraft
-    /// starts, because it applies what is left of the log before it comes back.
+    /// The channel for each entry's effects, in log order. A task must already be receiving when
+    /// openraft starts, because `Raft::new` applies the remaining log entries before it returns.
     pub effects: mpsc::Sender<Applied>,
     /// The service's metrics.
     pub metrics: Metrics,
-    /// Told when the disk fails, and when an entry is refused.
+    /// Reports disk failures and rejected entries.
     pub faults: FaultReporter,
-    /// The newest rules that this instance applies: [`Rules::NEWEST`], unless a test makes an
-    /// instance older than its program.
+    /// The newest rules that this instance applies: [`Rules::NEWEST`], unless a test simulates an
+    /// older release.
     pub newest_rules: Rules,
     /// Shared with the log whose entries are applied.
     guard: LogGuard,
@@ -72,14 +73,14 @@ impl StateMachineOptions {
         Self { effects, metrics, faults, newest_rules, guard }
     }
 
-    /// With the guard of the log whose entries are applied.
+    /// Sets the guard of the log whose entries are applied.
     pub(super) fn guarding(mut self, guard: LogGuard) -> Self {
         self.guard = guard;
         self
     }
 }
 
-/// The registry under openraft.
+/// The state machine through which openraft applies entries to the registry.
 #[derive(Debug)]
 pub struct StateMachine {
     replica: Arc<Mutex<Replica>>,
@@ -88,8 +89,8 @@ pub struct StateMachine {
     snapshots: SnapshotDir,
     deadline: watch::Sender<Option<Timestamp>>,
     installed: Arc<AtomicU64>,
-    /// The last entry that was in the log at the start: the process before, or another instance,
-    /// counted it.
+    /// The index of the last log entry at startup. Entries up to this index are left out of the
+    /// metrics, because the previous process or another instance has counted them.
     counted_through: Option<u64>,
     /// If set, takes the place of [`StateMachineOptions::effects`].
     outcomes: Option<mpsc::Sender<ApplyOutcome>>,
@@ -97,11 +98,11 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Restores the registry from what the data directory holds, and begins to write its image.
-    /// The ends of the raft log decide what can be used.
+    /// Restores the registry from the data directory, and starts the image writer. The bounds in
+    /// `log` decide whether the image and the snapshot are recent enough to use.
     ///
     /// # Errors
-    /// If nothing in the directory connects with the log, or the disk fails.
+    /// If neither the image nor a snapshot covers the purged entries, or the disk fails.
     pub(super) fn open_with(
         dir: &mut DataDir,
         log: LogEnds,
@@ -159,7 +160,7 @@ impl StateMachine {
         Ok((machine, view, progress))
     }
 
-    /// Has the machine know no newer rules than these.
+    /// Limits the supported rules versions to `newest`. Fails if the registry uses a newer version.
     pub(super) fn limit_rules(&mut self, newest: Rules) -> Result<(), Newer> {
         self.options.newest_rules = newest;
         check_rules(mutex::lock(&self.replica).registry.rules(), newest)
@@ -177,8 +178,8 @@ impl StateMachine {
         if !is_next.map_err(|fault| self.options.faults.report(fault))? {
             return Ok(Verdict::Duplicate);
         }
-        // Nothing behind a raise that this binary cannot follow may be applied by it: its rules
-        // would make another registry of the same entries.
+        // Stop at an entry that raises the rules version beyond this binary. Applying later entries
+        // with older rules would make this replica diverge.
         check_entry(&entry, self.options.newest_rules).map_err(|newer| {
             let index = entry.log_id.index;
             self.options.faults.refuse(format!("entry {index} of the raft log: {newer}"))
@@ -206,7 +207,7 @@ impl StateMachine {
         Ok(verdict)
     }
 
-    /// Does the part that needs the lock.
+    /// Applies an entry under the replica's lock, and updates the feed, digests and dirty pages.
     fn advance(&mut self, entry: Entry) -> ApplyOutcome {
         let mut replica = mutex::lock(&self.replica);
         let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
@@ -224,14 +225,14 @@ impl StateMachine {
         outcome
     }
 
-    /// Calls the image's writer, if something waits for it that it does not know of.
+    /// Wakes the image writer if `is_needed`.
     fn wake_writer(&self, is_needed: bool) {
         if is_needed {
             self.image.ring();
         }
     }
 
-    /// Replaces the registry with a received one.
+    /// Replaces the registry with the contents of a received snapshot.
     async fn install(&mut self, snapshot: SnapshotFile) -> io::Result<()> {
         let (snapshots, received) = (self.snapshots.clone(), snapshot.clone());
         snapshots.wait().await;
@@ -241,7 +242,7 @@ impl StateMachine {
             Ok::<_, StorageError>(Replica::new(registry, received.meta().clone(), digest))
         };
         let adopted = spawn_blocking(adopt).await?;
-        // What happened before is the history of another registry.
+        // The new replica drops the recent events and digests, which describe the old registry.
         let mut installed = adopted.map_err(|error| report(&self.options.faults, error))?;
         check_rules(installed.registry.rules(), self.options.newest_rules)
             .map_err(|newer| self.options.faults.refuse(format!("a snapshot: {newer}")))?;
@@ -314,7 +315,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// A registry at one moment, to be written to a snapshot while entries are applied to the next.
+/// A copy of the registry, which is written to a snapshot while raft keeps applying entries.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
     image: Image,
@@ -354,7 +355,7 @@ pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
     })
 }
 
-/// Applies an entry to a registry that stands at the one before it.
+/// Applies the next entry to `registry`, and advances its position `at`.
 pub(super) fn apply_to(
     registry: &mut Registry,
     at: &mut SnapshotMeta,
@@ -385,7 +386,8 @@ fn publish_deadline(deadline: &watch::Sender<Option<Timestamp>>, registry: &Regi
     deadline.send_if_modified(|slot| std::mem::replace(slot, next) != next);
 }
 
-/// A failed disk ends the instance; a bad snapshot only the attempt to install it.
+/// Reports a disk failure or an unsupported rules version as fatal. Any other error, such as a
+/// damaged snapshot, is only returned to openraft.
 fn report(faults: &FaultReporter, error: StorageError) -> io::Error {
     match error {
         StorageError::Io(fault) => faults.report(fault),

@@ -28,23 +28,23 @@ pub(in crate::storage) const MIGRATE: &str = "a single instance migrates it when
 /// The remedy for a directory of a later version.
 const NEWER: &str = "install a newer EMNetChain";
 
-/// Its name in the data directory.
+/// The name of the identity file in the data directory.
 pub(super) const IDENTITY_FILE: &str = "identity.json";
 
-/// Whose the directory is.
+/// The cluster and the instance that own the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
-    /// The seal of raft log and image, so that neither can be another directory's: the cluster that
-    /// the directory was made for.
+    /// The cluster id that the directory was created with. It is written into the raft log and the
+    /// image to detect foreign files, and stays the same if the directory adopts another cluster.
     pub seal: ClusterId,
     /// The node.
     pub node: InstanceId,
     /// Whether log and image have been opened once.
     pub initialised: bool,
-    /// The store that the raft log made of the directory when it was initialised, so that the log
-    /// of another directory is refused; `None` before that.
+    /// The store id of the raft log, or `None` before initialisation. It is recorded so that the
+    /// log of another directory is refused.
     pub store: Option<StoreId>,
 }
 
@@ -55,24 +55,24 @@ impl Identity {
     }
 }
 
-/// The identity as it stands in the file.
+/// The JSON form of the identity.
 #[derive(Serialize, Deserialize)]
 struct IdentityFile {
     format: u32,
     cluster: String,
-    /// If it is not the same.
+    /// Omitted if it equals `cluster`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     seal: Option<String>,
     node: u64,
     initialised: bool,
-    /// Once it is known.
+    /// Omitted until the store id is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<String>,
     check: String,
 }
 
 impl IdentityFile {
-    /// Returns the checksum over everything else.
+    /// Returns the checksum over all other fields.
     fn expected_check(&self) -> String {
         let mut text =
             format!("{} {} {} {}", self.format, self.cluster, self.node, self.initialised);
@@ -106,7 +106,7 @@ pub(in crate::storage) fn read_legacy_identity(
     parse_identity(&files::read(disk, &directory.join(IDENTITY_FILE)).ok()??, FORMAT_OF_0_2).ok()
 }
 
-/// Reads the identity, or says what is wrong with it and what can be done.
+/// Parses an identity file of the format `expected`. An error holds a description and a remedy.
 pub(super) fn parse_identity(
     bytes: &[u8],
     expected: u32,
@@ -138,7 +138,7 @@ pub(super) fn parse_identity(
     })
 }
 
-/// Says whose a directory is.
+/// Writes the identity file atomically.
 pub(in crate::storage) fn write_identity(
     disk: &dyn Disk,
     directory: &Path,

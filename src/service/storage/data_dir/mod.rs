@@ -8,9 +8,9 @@
 //! without its raft log is refused, because it has lost votes.
 //!
 //! A directory without any vote, entry or snapshot belongs to no cluster yet, and adopts the
-//! configured one at each start. Otherwise one start with a wrong member list would bind it to that
-//! list's cluster, and a shortened list would bootstrap a second cluster under the first one's id.
-//! For the same reason it may adopt the raft id of its instance's replacement.
+//! configured cluster at each start. Otherwise one start with a wrong member list would bind it to
+//! that list's cluster, and a shortened list would bootstrap a second cluster under the first
+//! cluster's id. For the same reason it may adopt the raft id of its instance's replacement.
 //!
 //! A directory that was found unusable gets a marker file with the reason, so later starts refuse
 //! it too.
@@ -64,8 +64,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks the directory, creates it if need be, and makes sure that it belongs to `node`. One
-    /// that holds nothing becomes that of the given cluster, or of a new one.
+    /// Locks the directory, creates it if need be, and makes sure that it belongs to `node`. A
+    /// blank directory adopts `cluster`, or a random cluster id if that is `None`.
     ///
     /// # Errors
     /// [`StorageError::Locked`] while another process holds it, [`StorageError::Foreign`] if it
@@ -79,7 +79,7 @@ impl DataDir {
         Self::open_on(Arc::new(RealDisk), path, node, cluster)
     }
 
-    /// Does the same on another disk.
+    /// Like `open`, but on the given disk, which may be simulated.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -119,9 +119,9 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Returns the raft id under which the instance `node` runs on this directory: that of a
-    /// replacement, if the directory records one. An unreadable identity is for
-    /// [`DataDir::open`] to report.
+    /// Returns the raft id to use for the instance `node`. This is `node` itself, unless the
+    /// directory records the id of a replacement. An unreadable identity is ignored here, because
+    /// [`DataDir::open`] reports it.
     pub(crate) fn raft_id(path: &Path, node: InstanceId) -> InstanceId {
         let recorded = read_identity(&RealDisk, path).ok().flatten().map(|identity| identity.node);
         recorded.filter(|recorded| recorded.replaces(node)).unwrap_or(node)
@@ -137,17 +137,17 @@ impl DataDir {
         &self.path
     }
 
-    /// Returns the disk that it is on.
+    /// Returns the disk that holds the directory.
     pub(super) fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    /// Returns the pulses of the threads that work in the directory.
+    /// Returns the stall monitors of the threads that write to the directory.
     pub fn pulses(&self) -> &StallMonitors {
         &self.pulses
     }
 
-    /// Returns the disk that it is on, for snapshots.
+    /// Returns the disk, wrapped so that its operations report to the stall monitor for snapshots.
     pub(super) fn snapshot_disk(&self) -> Arc<dyn Disk> {
         Arc::new(WatchedDisk::new(Arc::clone(&self.disk), self.pulses.snapshot.clone()))
     }
@@ -157,7 +157,7 @@ impl DataDir {
         self.disk.image_store(&self.registry_dir(), self.seal())
     }
 
-    /// Whose the directory is.
+    /// Returns the identity of the directory's owner.
     pub(super) fn identity(&self) -> Identity {
         self.identity
     }
@@ -167,7 +167,7 @@ impl DataDir {
         self.identity.cluster
     }
 
-    /// Returns the seal of raft log and image; see [`Identity::seal`].
+    /// Returns the id that is written into the raft log and the image; see [`Identity::seal`].
     pub(super) fn seal(&self) -> ClusterId {
         self.identity.seal
     }
@@ -177,7 +177,7 @@ impl DataDir {
         self.identity.node
     }
 
-    /// Returns whether nothing was ever stored here: the first start, or one that was cut short.
+    /// Returns whether the directory is uninitialised, because no start has completed yet.
     pub fn is_new(&self) -> bool {
         !self.identity.initialised
     }
@@ -197,13 +197,13 @@ impl DataDir {
         snapshot_dir(&self.path)
     }
 
-    /// Returns a share of the lock for a thread that may outlive this value.
+    /// Returns a clone of the lock for a thread that may outlive this value.
     pub(super) fn lock(&self) -> DiskLock {
         Arc::clone(&self.lock)
     }
 
-    /// Notes that log and image exist, and which store the log is: from now on their absence is a
-    /// loss, and another log is refused.
+    /// Records the log's store id, and that the log and the image were opened. Later starts refuse
+    /// a missing log, or a log with another store id.
     pub(super) fn mark_initialised(&mut self, store: Option<StoreId>) -> Result<(), StorageError> {
         let store = self.identity.store.or(store);
         let initialised = Identity { initialised: true, store, ..self.identity };
@@ -220,7 +220,7 @@ pub(super) fn lock(disk: &dyn Disk, directory: &Path) -> Result<DiskLock, Storag
     locked(disk.lock(&directory.join(LOCK_FILE), Access::Write)?, directory)
 }
 
-/// Locks a directory without making anything in it; `None` if it was never locked.
+/// Locks a directory without creating any file. Returns `None` if there is no lock file.
 pub(super) fn lock_existing(
     disk: &dyn Disk,
     directory: &Path,
@@ -273,7 +273,7 @@ fn found_identity(
     Ok(identity)
 }
 
-/// Has a directory in which nothing was ever stored follow the present settings.
+/// Assigns a blank directory to the configured cluster. A used directory keeps its identity.
 fn adopt(
     disk: &dyn Disk,
     path: &Path,
@@ -299,8 +299,8 @@ fn chosen(cluster: Option<ClusterId>, path: &Path) -> Result<ClusterId, StorageE
     }
 }
 
-/// Returns whether nothing was ever stored in a directory: no vote, no entry, no image of one, no
-/// snapshot.
+/// Returns whether a directory has no vote, no entry, no snapshot, and no applied entry in its
+/// image.
 fn is_blank(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<bool, StorageError> {
     let raft = raft_dir(path);
     // A damaged log or image is reported when it is opened for writing.
@@ -314,8 +314,8 @@ fn is_blank(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<bool, St
     Ok(match disk.image_store(&registry_dir(path), identity.seal).open() {
         Ok(FoundImage::Absent) => true,
         Ok(FoundImage::Intact(image)) => image.at.last_log_id.is_none(),
-        // What is in an image was in the log before. So an image beside this directory's own log,
-        // in which there is nothing, was never finished.
+        // Entries reach the log before the image. So if the blank log is this directory's own, the
+        // damaged image is only unfinished, and held no data.
         Ok(FoundImage::Damaged(_)) => {
             let log = LogStore::open_offline(disk, &raft, identity.log_id());
             log.is_ok_and(|log| identity.store == Some(log.store()))

@@ -11,7 +11,8 @@ use crate::storage::{
     real_disk::RealDisk,
 };
 
-/// Its name in the data directory. That it is there counts, also if a power cut took its text.
+/// The name of the marker file. Even an empty file blocks startup, because a power cut may have
+/// lost its text.
 const REFUSAL_FILE: &str = "REFUSED";
 
 /// Makes every later start refuse a data directory, with this reason and remedy.
@@ -22,7 +23,7 @@ pub fn refuse(directory: &Path, why: &str) -> Result<(), DiskFault> {
     refuse_on(&RealDisk, directory, why)
 }
 
-/// Does the same on another disk.
+/// Like `refuse`, but on the given disk.
 pub(in crate::storage) fn refuse_on(
     disk: &dyn Disk,
     directory: &Path,
@@ -37,13 +38,13 @@ pub(in crate::storage) fn refuse_on(
     disk.sync_dir(directory)
 }
 
-/// Takes the refusal back.
+/// Removes the marker file, so that the directory can be used.
 pub(in crate::storage) fn accept(disk: &dyn Disk, directory: &Path) -> Result<(), DiskFault> {
     disk.remove(&directory.join(REFUSAL_FILE))?;
     disk.sync_dir(directory)
 }
 
-/// Makes sure that a data directory was not refused.
+/// Fails with the recorded reason if the directory has the marker file.
 pub(in crate::storage) fn check_refusal(
     disk: &dyn Disk,
     directory: &Path,

@@ -28,7 +28,7 @@ pub(in crate::storage) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Ve
     Ok(Some(bytes))
 }
 
-/// Opens a file that the user named; `missing` says what to do if there is none.
+/// Opens a file that the user named. `missing` is the error message if the file does not exist.
 pub(in crate::storage) fn open_named(
     disk: &dyn Disk,
     path: &Path,
@@ -42,7 +42,7 @@ pub(in crate::storage) fn open_named(
     })
 }
 
-/// Makes an empty file, in place of one that may be left from an interrupted try.
+/// Creates an empty file, replacing any leftover of an interrupted attempt.
 pub(in crate::storage) fn create_draft(
     disk: &dyn Disk,
     path: &Path,
@@ -51,7 +51,7 @@ pub(in crate::storage) fn create_draft(
     disk.create(path)
 }
 
-/// Makes a file for the user; one that is there is left alone.
+/// Creates an output file, and fails instead of overwriting an existing file.
 pub(in crate::storage) fn create_new(
     disk: &dyn Disk,
     path: &Path,
@@ -62,13 +62,13 @@ pub(in crate::storage) fn create_new(
     })
 }
 
-/// Returns the refusal of a name that is taken.
+/// Returns the error for an output file that already exists.
 pub(in crate::storage) fn is_there(path: &Path) -> StorageError {
     let what = "exists already, and nothing is overwritten; name another file";
     StorageError::Unfit { path: path.to_path_buf(), what }
 }
 
-/// Writes a whole file so that after a crash it holds either the old bytes or the new ones.
+/// Writes a whole file so that after a crash it holds either the old or the new contents.
 pub(in crate::storage) fn write_atomically(
     disk: &dyn Disk,
     path: &Path,
@@ -87,7 +87,7 @@ pub(in crate::storage) fn rename(disk: &dyn Disk, from: &Path, to: &Path) -> Res
     disk.sync_dir(parent(to))
 }
 
-/// Returns the name under which a file is written before it is whole.
+/// Returns the temporary name that a file has until it is complete.
 pub(in crate::storage) fn draft_of(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".new");
@@ -102,7 +102,7 @@ pub(in crate::storage) fn parent(path: &Path) -> &Path {
     }
 }
 
-/// Returns the paths of what a directory holds, sorted; none if it does not exist.
+/// Returns the sorted paths in a directory, or an empty list if the directory is missing.
 pub(in crate::storage) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, DiskFault> {
     Ok(disk.names(dir)?.iter().map(|name| dir.join(name)).collect())
 }
@@ -113,35 +113,36 @@ pub(in crate::storage) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBu
 pub(in crate::storage) struct WritePace {
     /// Bytes between two syncs.
     pub(in crate::storage) bytes: u64,
-    /// The pause behind each sync.
+    /// The pause after each sync.
     rest: Duration,
 }
 
 impl WritePace {
-    /// For an instance that answers no clients meanwhile.
+    /// Full speed, for writes during which the instance serves no clients.
     pub(in crate::storage) const FULL: Self = Self { bytes: 2 * 1024 * 1024, rest: Duration::ZERO };
 
-    /// Beside clients: a step takes disk and processor for about as long as a link does, and then
-    /// leaves them to the links. A million clients take 160 steps.
+    /// Throttled, for writes while clients are served. Each step uses the disk and the CPU for
+    /// about as long as linking two clients takes, and then pauses for client requests. A snapshot
+    /// of a million clients takes 160 steps.
     pub(in crate::storage) const GENTLE: Self =
         Self { bytes: 256 * 1024, rest: Duration::from_millis(8) };
 
-    /// Returns the bytes of the step behind a sync that took this time. On a slow disk links are
-    /// slow too, and small steps would take minutes.
+    /// Returns the size of the next step, which grows with the duration of the last sync. On a slow
+    /// disk client requests are slow anyway, and small steps would take minutes.
     fn step_after(self, sync: Duration) -> u64 {
         let more = u128::from(self.bytes) * sync.as_millis() / Self::GENTLE.rest.as_millis();
         self.bytes.saturating_add(more.try_into().unwrap_or(u64::MAX)).min(Self::FULL.bytes)
     }
 }
 
-/// Reads a file from its beginning to its end, or writes one from its beginning on. Its errors do
-/// not name the file, because the caller knows more of what it does with it.
+/// Reads or writes a file sequentially from its start. Errors omit the path, because the caller
+/// adds it with more context.
 #[derive(Debug)]
 pub(in crate::storage) struct Cursor<'a> {
     file: &'a dyn DiskFile,
     at: u64,
     size: u64,
-    /// The offset from which on the next sync is due.
+    /// The offset at which the next sync is due.
     sync_at: u64,
     pace: WritePace,
 }
@@ -153,7 +154,7 @@ impl<'a> Cursor<'a> {
         Ok(Self { file, at: 0, size: file.size()?, sync_at: pace.bytes, pace })
     }
 
-    /// Has it write at this pace.
+    /// Sets how often writes sync and pause.
     pub(in crate::storage) fn paced(self, pace: WritePace) -> Self {
         Self { sync_at: pace.bytes, pace, ..self }
     }

@@ -16,10 +16,10 @@ use futures_util::future::BoxFuture;
 use super::{fault::DiskFault, image_store::ImageStore};
 use crate::base::ids::ClusterId;
 
-/// The use that a file is opened for.
+/// The mode in which a file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Looking only.
+    /// Reading only.
     Read,
     /// Reading and writing.
     Write,
@@ -28,65 +28,65 @@ pub enum Access {
 /// Holds the lock on a file until all clones are dropped.
 pub type DiskLock = Arc<dyn Any + Send + Sync>;
 
-/// A directory tree that may lose its unsynced part.
+/// A file system, in which a power cut may lose unsynced changes.
 pub trait Disk: Send + Sync + fmt::Debug {
     /// Lists the names in a directory, sorted; none if it does not exist.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn names(&self, dir: &Path) -> Result<Vec<String>, DiskFault>;
 
-    /// Makes a directory and its parents, for their owner only, and makes the name durable. A
-    /// directory that exists is left as it is.
+    /// Creates a directory and its parents with owner-only permissions, and makes the name durable.
+    /// An existing directory is left unchanged.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn create_dir(&self, dir: &Path) -> Result<(), DiskFault>;
 
-    /// Makes a file that must not exist yet, for its owner only.
+    /// Creates a new file with owner-only permissions.
     ///
     /// # Errors
-    /// If the file exists ([`std::io::ErrorKind::AlreadyExists`]), or the system refuses it.
+    /// If the file exists ([`std::io::ErrorKind::AlreadyExists`]), or the system call fails.
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskFault>;
 
     /// Opens a file.
     ///
     /// # Errors
-    /// If there is none ([`std::io::ErrorKind::NotFound`]), or the system refuses it.
+    /// If the file is missing ([`std::io::ErrorKind::NotFound`]), or the system call fails.
     fn open(&self, path: &Path, access: Access) -> Result<Arc<dyn DiskFile>, DiskFault>;
 
     /// Renames a file within its directory, replacing any file of that name.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskFault>;
 
-    /// Removes a file; one that is gone already is fine.
+    /// Removes a file. A missing file is not an error.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn remove(&self, path: &Path) -> Result<(), DiskFault>;
 
     /// Makes the names in a directory durable.
     ///
     /// # Errors
-    /// If the system refuses it. It must not be tried again.
+    /// If the disk fails. The caller must not retry, because the data may already be lost.
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskFault>;
 
-    /// Locks a file against all other processes; `None` while another one holds it. With
-    /// [`Access::Write`] a missing file is made first.
+    /// Locks a file against all other processes; `None` while another process holds it. With
+    /// [`Access::Write`] a missing file is created first.
     ///
     /// # Errors
-    /// If there is no file, or the system refuses it.
+    /// If there is no file, or the system call fails.
     fn lock(&self, path: &Path, access: Access) -> Result<Option<DiskLock>, DiskFault>;
 
     /// Returns the store of a registry's image. sled writes only to the real file system, so a
     /// simulated disk supplies a fake.
     fn image_store(&self, path: &Path, cluster: ClusterId) -> Arc<dyn ImageStore>;
 
-    /// Returns the time that a simulated disk takes before the next batch of writes below `dir`,
-    /// as something to wait for: in a simulation nothing may block the only thread. A real disk
-    /// takes its time within each call.
+    /// Returns a future that simulates the disk's latency before the next batch of writes under
+    /// `dir`, because a simulation must not block its only thread. A real disk blocks in each call
+    /// instead, and returns `None`.
     fn pause(&self, _dir: &Path) -> Option<BoxFuture<'static, ()>> {
         None
     }
@@ -94,25 +94,25 @@ pub trait Disk: Send + Sync + fmt::Debug {
 
 /// One open file; it stays readable after its name is removed.
 pub trait DiskFile: Send + Sync + fmt::Debug {
-    /// Returns the name that it was opened by.
+    /// Returns the path with which the file was opened.
     fn path(&self) -> &Path;
 
-    /// Returns its length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn size(&self) -> Result<u64, DiskFault>;
 
-    /// Returns when it was last written, in seconds since 1970.
+    /// Returns when the file was last written, in seconds since 1970.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn modified(&self) -> Result<u64, DiskFault>;
 
     /// Fills the buffer from an offset.
     ///
     /// # Errors
-    /// If the file ends before, or the system refuses it.
+    /// If the file is too short, or the read fails.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<(), DiskFault>;
 
     /// Writes all bytes at an offset; they are durable after [`DiskFile::sync`].
@@ -121,24 +121,24 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// If the disk is full or fails. Some of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), DiskFault>;
 
-    /// Cuts the file.
+    /// Truncates the file to `size` bytes.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the system call fails.
     fn set_size(&self, size: u64) -> Result<(), DiskFault>;
 
     /// Returns once everything written is durable, the file's length included.
     ///
     /// # Errors
-    /// If the disk fails. It must not be tried again: the kernel may have dropped what it could
-    /// not write.
+    /// If the disk fails. The caller must not retry, because the kernel may have dropped the pages
+    /// that it could not write.
     fn sync(&self) -> Result<(), DiskFault>;
 
-    /// Makes sure that its name still leads to it: what is written to a file that was removed or
-    /// moved away is on the disk, and lost to the next start. Simulated files stay where they are.
+    /// Checks that the path still refers to this file. Writes to a removed or moved file succeed,
+    /// but the next start would not find them. Simulated files always pass.
     ///
     /// # Errors
-    /// If there is no file of that name, or another one.
+    /// If the path is missing, or refers to another file.
     fn in_place(&self) -> Result<(), DiskFault> {
         Ok(())
     }

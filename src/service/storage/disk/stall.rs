@@ -1,5 +1,5 @@
-//! Detects stalled disk operations: records how long the current one has been pending and how long
-//! slow ones take. A hung disk returns no error, so this is the only symptom.
+//! Detects stalled disk operations: records how long the current operation has been pending and how
+//! long slow operations take. A hung disk returns no error, so this is the only symptom.
 //!
 //! A thread marks the start and end of each operation. The lock is held for a few instructions and
 //! never across an operation, so readers do not block. Pending client requests are monitored the
@@ -12,29 +12,30 @@ use std::{
 
 use crate::base::{clock, mutex};
 
-/// Operations of this length are compared with each other: the slowest of this stretch of time and
-/// of the one before it counts.
+/// The length of a measurement window. `StallMonitor::slowest` covers the current window and the
+/// previous window.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// How long a slow operation counts as recent.
 const RECENT: Duration = Duration::from_secs(3);
 
-/// An operation that takes longer than this is stuck, unless all of them are so slow.
+/// An operation that takes longer than this is stuck, unless the disk is consistently slow.
 const STUCK_AFTER: Duration = Duration::from_millis(1250);
 
 /// The cap on the measured duration of slow operations, which other timeouts scale with.
 const SLOWEST_MAX: Duration = Duration::from_secs(4);
 
-/// Marks what a thread is doing; clones share it.
+/// Tracks pending operations and their latency. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct StallMonitor(Arc<Mutex<Operations>>);
 
 #[derive(Debug, Default)]
 struct Operations {
-    /// The operations under way, by when they began.
+    /// The number and the start time of each pending operation.
     under_way: Vec<(u64, Instant)>,
     next: u64,
-    /// When the present stretch of time began, its slowest operation, and that of the one before.
+    /// The start of the current window. The next two fields hold the highest latency in this window
+    /// and in the previous window.
     window: Option<Instant>,
     slowest: Duration,
     slowest_before: Duration,
@@ -42,7 +43,7 @@ struct Operations {
     recent: Option<(Duration, Instant)>,
 }
 
-/// An operation under way; its drop is the end of the operation.
+/// Marks an operation as pending until the guard is dropped.
 #[derive(Debug)]
 pub struct StallGuard {
     pulse: StallMonitor,
@@ -61,7 +62,7 @@ impl StallMonitor {
         StallGuard { pulse: self.clone(), number, began }
     }
 
-    /// Notes that an operation took this time, for [`Self::slowest`].
+    /// Records the latency of an operation, for [`Self::slowest`].
     pub fn took(&self, time: Duration) {
         let now = clock::now();
         let mut state = self.state();
@@ -76,27 +77,29 @@ impl StallMonitor {
         }
     }
 
-    /// Like [`Self::slowest`], but forgets a slow operation after a few seconds of faster ones.
+    /// Like [`Self::slowest`], but forgets a slow operation after a few seconds of faster
+    /// operations.
     pub(crate) fn recent(&self) -> Duration {
         self.state().recent.map(|(time, _)| time).unwrap_or_default()
     }
 
-    /// Returns the time of the slowest of the last operations. An idle thread keeps its last
-    /// figure: the disk has not become faster by that.
+    /// Returns the highest latency in the last two windows. The value does not expire while the
+    /// thread is idle, because idleness does not show that the disk has become faster.
     pub fn slowest(&self) -> Duration {
         let state = self.state();
         state.slowest.max(state.slowest_before)
     }
 
-    /// For how long the oldest operation has been under way; `None` while there is none.
+    /// Returns the age of the oldest pending operation, or `None` if no operation is pending.
     pub fn pending(&self) -> Option<Duration> {
         let now = clock::now();
         let oldest = self.state().under_way.iter().map(|(_, began)| *began).min();
         oldest.map(|began| now.saturating_duration_since(began))
     }
 
-    /// For how long an operation has been stuck: longer than an operation may take, and twice as
-    /// long as slow ones of this disk do. A disk that is slow all the time is not stuck.
+    /// Returns the age of the oldest pending operation, if it exceeds both `STUCK_AFTER` and twice
+    /// the highest recent latency (capped at `SLOWEST_MAX`). So a consistently slow disk is not
+    /// stuck.
     pub fn stuck(&self) -> Option<Duration> {
         let patience = STUCK_AFTER.max(2 * self.slowest().min(SLOWEST_MAX));
         self.pending().filter(|pending| *pending > patience)
@@ -108,7 +111,7 @@ impl StallMonitor {
 }
 
 impl StallGuard {
-    /// For how long the operation has been under way.
+    /// Returns how long the operation has been pending.
     pub fn elapsed(&self) -> Duration {
         clock::now().saturating_duration_since(self.began)
     }
@@ -120,7 +123,7 @@ impl Drop for StallGuard {
     }
 }
 
-/// The pulses of everything that works with the disk of one instance.
+/// The stall monitors of the log, the image and the snapshots.
 #[derive(Clone, Debug, Default)]
 pub struct StallMonitors {
     /// The raft log and the vote. Without them this instance acknowledges nothing.

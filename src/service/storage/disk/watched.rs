@@ -10,7 +10,7 @@ use crate::{
     storage::{fault::DiskFault, image_store::ImageStore},
 };
 
-/// Another disk, watched.
+/// A disk whose operations are reported to a stall monitor.
 #[derive(Debug)]
 pub(in crate::storage) struct WatchedDisk {
     disk: Arc<dyn Disk>,
@@ -18,7 +18,7 @@ pub(in crate::storage) struct WatchedDisk {
 }
 
 impl WatchedDisk {
-    /// Watches what is done with a disk through this one.
+    /// Wraps `disk`, and reports its operations to `pulse`.
     pub(in crate::storage) fn new(disk: Arc<dyn Disk>, pulse: StallMonitor) -> Self {
         Self { disk, pulse }
     }

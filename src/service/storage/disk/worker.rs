@@ -25,7 +25,7 @@ use crate::{
     storage::fault::DiskFault,
 };
 
-/// Carries out jobs. It is dropped when the last sender of its queue is gone.
+/// Executes jobs from a queue. The worker is dropped after the queue's last sender.
 pub(in crate::storage) trait Worker: Send + 'static {
     /// The kind of its jobs.
     type Job: Send + 'static;
@@ -33,32 +33,34 @@ pub(in crate::storage) trait Worker: Send + 'static {
     /// The name of its thread.
     const NAME: &str;
 
-    /// Carries out a job, and as many of those behind it as are to share its sync. A break ends the
-    /// worker.
+    /// Executes `job`, and may take more jobs from the queue to share its sync. Returning `Break`
+    /// stops the worker.
     fn work(&mut self, job: Self::Job, behind: &Receiver<Self::Job>) -> ControlFlow<()>;
 
-    /// Returns when [`Self::idle`] is to be called though no job comes.
+    /// Returns when to call [`Self::idle`] if no job arrives.
     fn due(&self) -> Option<Instant> {
         None
     }
 
-    /// Does what is due, or what is left to do when no job can come any more. A break ends the
-    /// worker.
+    /// Runs when the `due` time passes without a job, and once more when the queue closes.
+    /// Returning `Break` stops the worker.
     fn idle(&mut self) -> ControlFlow<()> {
         ControlFlow::Continue(())
     }
 
-    /// Returns where it marks what it is doing. On a thread it does so itself.
+    /// Returns the worker's stall monitor, so that the task loop can report simulated latency. The
+    /// worker reports real disk operations itself.
     fn pulse(&self) -> &StallMonitor;
 
-    /// Returns the pause that a simulated disk wants before anything is written.
+    /// Returns the simulated disk latency to wait for before the next write.
     fn pause(&self) -> Option<BoxFuture<'static, ()>>;
 }
 
-/// The sending side of a worker's queue. Its drop ends the worker, once all that was sent is done.
+/// The sending side of a worker's queue. Dropping it stops the worker after the queued jobs are
+/// done.
 #[derive(Debug)]
 pub(in crate::storage) struct JobQueue<J> {
-    // The order matters: a task that is woken must find the sender dropped.
+    // The field order matters: `sender` must be dropped before the notifier wakes the task.
     sender: Sender<J>,
     bell: Option<JobNotifier>,
 }
@@ -77,7 +79,8 @@ impl<J> JobQueue<J> {
     }
 }
 
-/// Wakes a task, because a blocking queue cannot; rung for the last time when it is dropped.
+/// Wakes a worker that runs as a task, which a blocking channel cannot do. Dropping the notifier
+/// wakes the task once more, so that it sees the closed queue.
 #[derive(Debug)]
 struct JobNotifier(Arc<Notify>);
 
@@ -87,13 +90,13 @@ impl Drop for JobNotifier {
     }
 }
 
-/// A worker's thread; nothing where it is a task.
+/// A worker's thread, or `None` if the worker runs as a task.
 pub(in crate::storage) type WorkerThread = Option<JoinHandle<()>>;
 
 /// Starts a worker.
 ///
 /// # Errors
-/// If the thread cannot be spawned; `fault` names what was to be started.
+/// If the thread cannot be spawned. `fault` adds context to that error.
 pub(in crate::storage) fn start<W: Worker>(
     worker: W,
     fault: impl FnOnce(io::Error) -> DiskFault,

@@ -24,12 +24,12 @@ use crate::{
 /// The layout of keys and values that [`super`] describes.
 pub(super) const FORMAT: u32 = 5;
 
-/// The size of the pieces into which all that is longer is cut. sled would move a leaf of 128 KiB
-/// into `blobs/`, and one may have 19 values for a moment.
+/// Longer values are split into pieces of this size. sled moves a leaf of 128 KiB into `blobs/`,
+/// which it never syncs, and a leaf may briefly hold 19 values.
 const PIECE_BYTES_MAX: usize = 6 * 1024;
 
-/// Memory for sled's page cache. The image is read once, at open, and most of what is written later
-/// is beside what was written last.
+/// The size of sled's page cache. It can be small, because the image is read only once, and most
+/// writes go to keys near the previous write.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(super) const RECORD_PREFIX: u8 = b'R';
@@ -46,7 +46,7 @@ pub(in crate::storage) type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send 
 /// Options that tests change.
 #[derive(Clone)]
 pub(in crate::storage) struct Options {
-    /// The longest time for `open`; 5 million records take some 30 seconds on a slow disk.
+    /// The timeout for `open`; 5 million records take about 30 seconds on a slow disk.
     pub(in crate::storage) open_deadline: Duration,
     /// The function that syncs the data file.
     pub(in crate::storage) sync: SyncFn,
@@ -90,9 +90,9 @@ impl OpenImage for Database {
         self.db.apply_batch(batch).map_err(into_io).map_err(failed("write", &self.path))
     }
 
-    /// sled hands its buffers to the kernel, and our own sync sends them through the disk's cache.
-    /// Without it a power cut loses everything since the file system's last commit, and sled does
-    /// not notice.
+    /// Flushes sled's buffers to the kernel, and then syncs the file, which also flushes the
+    /// drive's cache. Without that sync a power cut loses everything since the file system's last
+    /// commit, and sled does not notice.
     fn flush(&mut self) -> Result<(), DiskFault> {
         self.db.flush().map_err(into_io).map_err(failed("flush", &self.path))?;
         (self.sync)(&self.data).map_err(failed("sync", &self.path))
@@ -104,7 +104,8 @@ impl OpenImage for Database {
 }
 
 impl Database {
-    /// Takes an opened sled over: private modes, durable names, our own handle.
+    /// Wraps an open sled database. Restricts its files to their owner, syncs its directories, and
+    /// opens a separate handle for syncing the data file.
     pub(super) fn around(
         db: sled::Db,
         path: &Path,
@@ -159,14 +160,14 @@ pub(in crate::storage) fn record_key(page: u64) -> [u8; 9] {
     key
 }
 
-/// Returns the key of one piece of what stands under `key`: the first has the key itself, and the
-/// others follow it.
+/// Returns the key of a piece of the value at `key`. Piece 0 uses `key` itself, and later pieces
+/// append their number, so that they sort directly after it.
 pub(super) fn piece_key(key: &[u8], piece: u8) -> Vec<u8> {
     let number = (piece > 0).then_some(piece);
     key.iter().copied().chain(number).collect()
 }
 
-/// No timer thread: we flush, and we sync.
+/// Returns sled's configuration. Background flushing is off, because the writer flushes and syncs.
 pub(super) fn sled_config(path: &Path) -> sled::Config {
     sled::Config::new().path(path).flush_every_ms(None).cache_capacity(CACHE_BYTES)
 }

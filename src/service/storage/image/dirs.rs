@@ -11,7 +11,7 @@ use crate::{
     storage::fault::{DiskFault, failed},
 };
 
-/// Returns the paths of what a directory holds; none if it does not exist.
+/// Returns the paths in a directory, or an empty list if the directory is missing.
 pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>, DiskFault> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -30,7 +30,7 @@ pub(in crate::storage) fn remove(path: &Path) -> Result<(), DiskFault> {
     }
 }
 
-/// Takes the rights of all other users away, from a directory and everything in it.
+/// Restricts a directory and its contents to their owner.
 pub(super) fn make_private(path: &Path) -> Result<(), DiskFault> {
     platform::files::make_private(path).map_err(failed("protect", path))?;
     if path.is_dir() {
@@ -41,7 +41,7 @@ pub(super) fn make_private(path: &Path) -> Result<(), DiskFault> {
     Ok(())
 }
 
-/// Copies a directory and what is in it. The directory above the copy must be there.
+/// Copies a directory recursively. The parent of `to` must exist.
 pub(in crate::storage) fn copy(from: &Path, to: &Path) -> Result<(), DiskFault> {
     if !to.is_dir() {
         fs::create_dir(to).map_err(failed("create", to))?;

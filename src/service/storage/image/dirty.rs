@@ -14,60 +14,61 @@ use crate::{
     },
 };
 
-/// Pages in a batch; the writer is called before it has rested when this many wait. sled frees
-/// nothing during a batch, and so takes ten times its size in memory.
+/// The target number of pages in a batch. This many dirty pages wake the writer early, because sled
+/// frees nothing during a batch, and so needs ten times the batch's size in memory.
 pub(super) const BATCH_PAGES: usize = 64;
 
-/// Pages that may wait while the disk does not answer, some 3 MB of numbers. With more the image
-/// is given up, and written again as a whole, which takes seconds, and more changes meanwhile.
+/// The maximum number of dirty pages while the disk stalls, about 3 MB of page numbers. Beyond it
+/// the whole image is rewritten. That takes seconds, during which more pages change.
 const PAGES_MAX: usize = 1 << 16;
 
-/// More pages than these are encoded from a copy of the registry, without its lock. A copy costs
-/// about as much: up to a millisecond with a million records.
+/// Up to this many pages are encoded under the registry's lock. Larger sets are encoded from a copy
+/// of the registry, without the lock. Making the copy costs about as much as encoding this many
+/// pages: up to a millisecond with a million records.
 const ENCODED_AT_ONCE_MAX: usize = 256;
 
-/// The pages that changed since the writer came last.
+/// The pages that have changed since the writer last collected them.
 #[derive(Debug)]
 pub(in crate::storage) struct DirtyPages {
     pages: BTreeSet<u64>,
-    /// Nothing that the image holds counts any more.
+    /// Whether the whole image must be rewritten.
     is_whole: bool,
-    /// An entry was applied, though it may have changed no record.
+    /// Whether an entry was applied since the last collection, even if it changed no record.
     is_dirty: bool,
     writer: WriterState,
     given_up: IntCounter,
 }
 
-/// Where the writer is.
+/// The state of the image writer, which decides whether a change must wake it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriterState {
-    /// It was called, and has not come yet.
+    /// The writer was woken, and has not collected the changes yet.
     Called,
-    /// It comes by itself when it has rested.
+    /// The writer will collect the changes when its flush interval ends.
     Resting,
-    /// It found nothing, and comes when it is called.
+    /// The writer found no changes, and sleeps until it is woken.
     Away,
 }
 
 /// The changes that the image lacks, as of one entry.
 #[derive(Debug)]
 pub(in crate::storage) enum ImageChanges {
-    /// Pages that overwrite those of the image.
+    /// The changed pages, already encoded.
     Pages(Vec<ImagePage>, Stamp),
-    /// The same, still to be encoded from this registry.
+    /// The numbers of the changed pages, and a copy of the registry to encode them from.
     Numbers(BTreeSet<u64>, Image, Stamp),
     /// The whole registry, which replaces the image.
     Whole(Image, Stamp),
 }
 
 impl DirtyPages {
-    /// Begins behind an image that holds all of the registry, or without one.
+    /// Starts with no dirty pages if `has_image`, and otherwise schedules a full write.
     pub(in crate::storage) fn new(has_image: bool, given_up: IntCounter) -> Self {
         let (pages, writer) = (BTreeSet::new(), WriterState::Resting);
         Self { pages, is_whole: !has_image, is_dirty: !has_image, writer, given_up }
     }
 
-    /// Notes the records that an entry changed; returns whether the writer must be called.
+    /// Marks the pages of the changed records as dirty. Returns whether the writer must be woken.
     #[must_use]
     pub(in crate::storage) fn note(&mut self, changed: impl IntoIterator<Item = Serial>) -> bool {
         self.is_dirty = true;
@@ -103,8 +104,8 @@ impl DirtyPages {
         is_awaited
     }
 
-    /// Hands everything over to the writer; `None` if nothing has changed. The registry is given as
-    /// it is now, between two entries.
+    /// Takes all changes for the writer, or returns `None` if there are none. The arguments must
+    /// describe the current registry, with no entry partly applied.
     pub(in crate::storage) fn take(
         &mut self,
         image: &Image,

@@ -1,10 +1,10 @@
 //! The *image*: a write-behind copy of the registry in sled, which only speeds up startup.
 //!
-//! Durability does not depend on it. Every entry is in the raft log before it is applied, and the
-//! log is purged only behind a snapshot file that does not use sled, so losing the image costs only
-//! a slower start. That matters because sled 0.34 *silently* opens a truncated file as an older or
-//! empty database, its `flush` does not flush the drive's cache, and it panics on some corrupt
-//! bytes. Therefore:
+//! Durability does not depend on the image. Every entry is in the raft log before it is applied,
+//! and the log is purged only up to a snapshot file that does not use sled, so losing the image
+//! costs only a slower start. That matters because sled 0.34 *silently* opens a truncated file as
+//! an older or empty database, its `flush` does not flush the drive's cache, and it panics on some
+//! corrupt bytes. Therefore:
 //!
 //! - Everything is in one tree, and each batch includes a *stamp*: the log position, the record
 //!   count and a digest of all records. Opening recomputes both, and discards an image that does
@@ -18,13 +18,13 @@
 //! |---|---|
 //! | `R`, number as u64 big-endian | an [`ImagePage`](super::ImagePage) of up to 16 records |
 //! | `S` | the [`Stamp`](super::Stamp) |
-//! | one of these, and the number of the piece as u8 | what follows the first 6 KiB |
+//! | either key, then the piece number as u8 | a later piece of a value over 6 KiB |
 //!
 //! A stamp is its crc32 (little-endian), its format (u32, little-endian), and the cluster id and
 //! the stamp encoded by [`crate::base::codec`]. The checksum covers the rest.
 //!
 //! Applying an entry marks pages as dirty ([`dirty`]), and the [`writer`] collects them
-//! periodically. No entry waits for it.
+//! periodically. No entry waits for the writer.
 
 mod database;
 pub(super) mod dirs;

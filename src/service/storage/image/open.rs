@@ -40,7 +40,7 @@ use crate::{
 
 const THREAD_NAME: &str = "image-open";
 
-/// Parts of an image that are read at once; more than these wait for each other in sled.
+/// The maximum number of threads that read the image. More threads only contend inside sled.
 const SCANS_MAX: usize = 8;
 
 /// Opens an image, reads all of it and compares it with its stamp.
@@ -59,7 +59,7 @@ pub(super) fn open(
         .name(THREAD_NAME.into())
         .spawn(move || {
             let load = || load(&owned_path, cluster, &owned_options);
-            // The receiver may have given up; then the answer is not needed.
+            // The receiver may have timed out, and then nobody needs the result.
             let _ = sender.send(panic::catch_unwind(AssertUnwindSafe(load)));
         })
         .map_err(failed("start a thread to open", path))?;
@@ -99,8 +99,9 @@ fn load(path: &Path, cluster: ClusterId, options: &Options) -> Result<Intact, Un
     Ok(Intact { image, at: stamp.at, registry, tally: scan.tally })
 }
 
-/// sled's threads may hold its data file a moment longer than its owner did, and sled takes a held
-/// file for an error. The directory is ours, so no other process can hold it.
+/// Waits until sled's data file is unlocked. sled's threads may hold the lock briefly after the
+/// database is dropped, and opening would then fail. No other process can hold that lock, because
+/// this process has locked the data directory.
 fn await_release(path: &Path) -> io::Result<()> {
     match File::open(path.join("db")) {
         Ok(data) => FileLock::acquire(data).map(drop),
@@ -109,7 +110,7 @@ fn await_release(path: &Path) -> io::Result<()> {
     }
 }
 
-/// All that the tree holds.
+/// The contents of the sled tree, or of a key range in it.
 #[derive(Default)]
 struct Scan {
     records: Table<Record>,
@@ -118,7 +119,7 @@ struct Scan {
     long: LongValues,
 }
 
-/// Everything that stands under one key.
+/// A value that was reassembled from its pieces.
 struct TreeValue {
     key: sled::IVec,
     bytes: sled::IVec,
@@ -156,7 +157,7 @@ impl Iterator for TreeValues {
 /// A range of keys.
 type Range = (Bound<[u8; 9]>, Bound<[u8; 9]>);
 
-/// Reads the whole tree, in as many parts at once as there are processors.
+/// Reads the whole tree in parallel, with one thread per CPU, up to `SCANS_MAX`.
 fn scan(db: &sled::Db) -> Result<Scan, Unusable> {
     let parts = thread::available_parallelism().map_or(1, NonZero::get).min(SCANS_MAX);
     let ranges = ranges(db, parts as u64)?;
@@ -178,8 +179,8 @@ fn scan(db: &sled::Db) -> Result<Scan, Unusable> {
     })
 }
 
-/// Cuts the keys into ranges with about as many pages each. The stamp sorts behind all records,
-/// so all of it is in the last.
+/// Splits the keys into ranges with about equal spans of page numbers. The stamp sorts after all
+/// records, so all its pieces are in the last range.
 fn ranges(db: &sled::Db, parts: u64) -> Result<Vec<Range>, Unusable> {
     let number = |pair: sled::Result<Option<(sled::IVec, sled::IVec)>>| -> Result<u64, Unusable> {
         let pair = pair.map_err(unusable)?;
@@ -208,7 +209,8 @@ fn scan_range(db: &sled::Db, range: Range) -> Result<Scan, Unusable> {
 }
 
 impl Scan {
-    /// Counts a value, and gives back the records in it; the stamp has none.
+    /// Decodes a page, adds its records to the tally, and returns them. If the value is the stamp,
+    /// stores it and returns no records.
     fn take(&mut self, value: sled::Result<TreeValue>) -> Result<Vec<(Serial, Record)>, Unusable> {
         let TreeValue { key, bytes, pieces } = value.map_err(unusable)?;
         if pieces > 1 {
@@ -244,7 +246,7 @@ fn read_stamp(bytes: &[u8]) -> Result<(ClusterId, Stamp), Unusable> {
     Ok(codec::decode(body)?)
 }
 
-/// Parts a disk that fails or is full from bytes that are wrong.
+/// Classifies a sled error as either an IO failure, such as a full disk, or corrupt data.
 fn unusable(error: sled::Error) -> Unusable {
     use io::ErrorKind::{
         FileTooLarge, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull,
@@ -270,8 +272,8 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
     }
 }
 
-/// A panic while opening is an answer like any other; the operator reads of it in the log line
-/// that says what was done about it, not as a stack trace.
+/// Suppresses the panic output of the threads that open the image. Such a panic only means that the
+/// image is damaged, which is logged together with the action taken.
 fn silence_panics() {
     static INSTALLED: Once = Once::new();
     INSTALLED.call_once(|| {

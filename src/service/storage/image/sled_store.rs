@@ -32,8 +32,8 @@ pub(in crate::storage) struct SledStore {
 }
 
 impl SledStore {
-    /// Returns the image of a cluster's registry in a directory. The disk is the machine's own,
-    /// because sled writes to no other.
+    /// Creates a store for the image in `path`. `disk` must be the real file system, because sled
+    /// cannot write to a simulated disk.
     pub(in crate::storage) fn new(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -43,7 +43,7 @@ impl SledStore {
         Self { disk, path: path.to_path_buf(), cluster, options }
     }
 
-    /// Returns where the old image lies while a new one is written.
+    /// Returns the path at which the old image is kept while its replacement is written.
     fn superseded(&self) -> PathBuf {
         self.path.with_extension("old")
     }

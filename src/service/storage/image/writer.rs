@@ -38,22 +38,22 @@ use crate::{
 /// of joins fill up, and are written once.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Fetches what the image lacks; `None` if nothing has changed.
+/// Collects the changes that the image lacks, or returns `None` if nothing has changed.
 pub(in crate::storage) type ChangeSource = Box<dyn FnMut() -> Option<ImageChanges> + Send>;
 
-/// Calls the writer. Its drop ends the writer, once everything is durable.
+/// Wakes the writer. Dropping the notifier stops the writer after a final write and sync.
 #[derive(Debug)]
 pub(in crate::storage) struct ImageNotifier(JobQueue<()>);
 
 impl ImageNotifier {
     /// Wakes the writer when [`super::DirtyPages`] requires it.
     pub(in crate::storage) fn ring(&self) {
-        // A writer that has ended has reported why, and the instance ends.
+        // Sending fails only if the writer has reported a fault, which stops the instance.
         let _ = self.0.send(());
     }
 }
 
-/// The progress of the image on disk.
+/// Reports the last entry that is durable in the image.
 #[derive(Clone, Debug)]
 pub struct ImageProgress(watch::Receiver<Option<LogId>>);
 
@@ -69,7 +69,7 @@ impl ImageProgress {
         self.0.wait_for(|durable| durable.is_some_and(|at| at.index >= index)).await.is_ok()
     }
 
-    /// Waits until the writer has ended, and with it every write into the image.
+    /// Waits until the writer has stopped, after which nothing writes to the image.
     pub async fn ended(&mut self) {
         while self.0.changed().await.is_ok() {}
     }
@@ -83,22 +83,22 @@ pub(in crate::storage) struct Start {
     pub(in crate::storage) disk: Arc<dyn Disk>,
     /// Keeps other processes away from the directory until the last write is done.
     pub(in crate::storage) lock: DiskLock,
-    /// Where the writer marks what it is doing.
+    /// The writer's stall monitor.
     pub(in crate::storage) pulse: StallMonitor,
-    /// Where the image is.
+    /// The store that holds the image.
     pub(in crate::storage) store: Arc<dyn ImageStore>,
-    /// The image; without one, [`ImageChanges::Whole`] must come first.
+    /// The open image. If `None`, the first change must be [`ImageChanges::Whole`].
     pub(in crate::storage) image: Option<Box<dyn OpenImage>>,
     /// The last entry that the image holds.
     pub(in crate::storage) at: Option<LogId>,
-    /// The registry.
+    /// Collects the changes from the registry.
     pub(in crate::storage) source: ChangeSource,
 }
 
 /// Starts the writer.
 ///
 /// # Errors
-/// If the system has no thread to give.
+/// If the thread cannot be spawned.
 pub(in crate::storage) fn spawn(
     start: Start,
     metrics: &Metrics,
@@ -139,9 +139,9 @@ struct ImageWriter {
     /// The last entry that was written, and whether it is durable.
     at: Option<LogId>,
     is_synced: bool,
-    /// When the writer comes by itself; `None` if it waits to be called.
+    /// When the next periodic flush is due, or `None` if the writer sleeps until it is woken.
     rests_until: Option<Instant>,
-    /// No other process may open the directory while this one writes into it.
+    /// Keeps other processes out of the directory while the writer runs.
     _lock: DiskLock,
     progress: watch::Sender<Option<LogId>>,
 }
@@ -150,7 +150,8 @@ impl Worker for ImageWriter {
     type Job = ();
     const NAME: &str = "image-writer";
 
-    /// It was called: many changes wait already, or the first one after a pause.
+    /// Handles a wakeup, either for a full batch of dirty pages or for the first change after an
+    /// idle period. Syncs only if the flush interval has passed.
     fn work(&mut self, (): (), _: &Receiver<()>) -> ControlFlow<()> {
         let is_rested = self.rests_until.is_none_or(|until| clock::now() >= until);
         self.attempt(|writer| writer.save(is_rested))
@@ -160,7 +161,7 @@ impl Worker for ImageWriter {
         self.rests_until
     }
 
-    /// It has rested, or the registry has come to its end.
+    /// Writes and syncs, because the flush interval has passed or the instance is shutting down.
     fn idle(&mut self) -> ControlFlow<()> {
         self.attempt(|writer| writer.save(true))
     }
@@ -175,7 +176,7 @@ impl Worker for ImageWriter {
 }
 
 impl ImageWriter {
-    /// Does something with the image; the first failure is the end. sled may panic.
+    /// Runs `job`. An error, or a panic in sled, is reported as a disk fault and stops the writer.
     fn attempt(&mut self, job: impl FnOnce(&mut Self) -> Result<(), DiskFault>) -> ControlFlow<()> {
         let done = panic::catch_unwind(AssertUnwindSafe(|| job(self)));
         let fault = match done {
@@ -188,12 +189,12 @@ impl ImageWriter {
         };
         log::error!(%fault, "the image cannot be written");
         self.faults.report(fault);
-        // sled would sync once more in its drop, and panic if that fails as well.
+        // Leak the database: on drop sled would sync again, and panic if that failed too.
         mem::forget(self.image.take());
         ControlFlow::Break(())
     }
 
-    /// Writes what has changed; with `sync` it is durable on return.
+    /// Writes the pending changes. If `sync` is set, they are durable on return.
     fn save(&mut self, sync: bool) -> Result<(), DiskFault> {
         match (self.source)() {
             Some(ImageChanges::Pages(pages, stamp)) => self.write(&pages, &stamp)?,
@@ -201,7 +202,7 @@ impl ImageWriter {
                 self.write(&pages_of(numbers, &image), &stamp)?;
             }
             Some(ImageChanges::Whole(image, stamp)) => return self.replace(&image, &stamp),
-            // Nothing has changed while the writer rested. The next change calls it.
+            // Nothing changed during the flush interval, so sleep until the next change.
             None if self.is_synced => self.rests_until = None,
             None => {}
         }
@@ -217,7 +218,7 @@ impl ImageWriter {
         Ok(())
     }
 
-    /// Makes durable what was written, and begins to rest.
+    /// Syncs the image, and starts the next flush interval.
     fn sync(&mut self) -> Result<(), DiskFault> {
         let image = self.image.as_mut().expect("written before it is synced");
         let beat = self.pulse.begin();
@@ -244,7 +245,7 @@ impl ImageWriter {
         for numbers in numbers_in(image).chunks(BATCH_PAGES) {
             let _beat = self.pulse.begin();
             new.write(&pages_of(numbers.iter().copied(), image), None)?;
-            // sled cannot cope with much that is not flushed.
+            // Flush periodically, because sled copes badly with a large amount of unflushed data.
             if clock::now() - synced >= FLUSH_INTERVAL {
                 new.flush()?;
                 synced = clock::now();

@@ -9,22 +9,23 @@ use crate::{
     registry::{Image, Meta, Record, Serial},
 };
 
-/// The number of records and a digest over all of them, in no order: the sum of a hash of each.
+/// The count and the digest of a set of records. The digest is the sum of the records' hashes, so
+/// it does not depend on their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// The number.
+    /// The number of records.
     pub records: u64,
     digest: u64,
 }
 
 impl Tally {
-    /// Counts a record in, by its encoding.
+    /// Adds an encoded record.
     pub(in crate::storage) fn add(&mut self, serial: Serial, record: &[u8]) {
         self.records += 1;
         self.digest = self.digest.wrapping_add(hash(&key_of(serial), record));
     }
 
-    /// Counts in what another part of the tree holds.
+    /// Adds the tally of a disjoint set of records.
     pub(in crate::storage) fn append(&mut self, other: Self) {
         self.records += other.records;
         self.digest = self.digest.wrapping_add(other.digest);
@@ -43,8 +44,8 @@ fn key_of(serial: Serial) -> [u8; 9] {
     key
 }
 
-/// The digest of a registry, kept up to date: what changed is taken out as it was and counted in as
-/// it is, so that no entry costs a look at the whole registry.
+/// An incremental digest of the registry. For each changed record it subtracts the old hash and
+/// adds the new hash, so applying an entry never scans the whole registry.
 #[derive(Clone, Debug, Default)]
 pub struct RunningDigest {
     tally: Tally,
@@ -53,8 +54,8 @@ pub struct RunningDigest {
 }
 
 impl RunningDigest {
-    /// That of a registry at rest. It encodes every record: a second or more of work for millions
-    /// of them.
+    /// Computes the digest from scratch. This encodes every record, which takes a second or more
+    /// for millions of records.
     pub fn of(image: &Image) -> Self {
         let mut running = Self::default();
         for (serial, record) in image.records.iter() {
@@ -64,8 +65,8 @@ impl RunningDigest {
         running
     }
 
-    /// Follows a registry through changes: `before` has the changed records as they were, as
-    /// [`crate::registry::Registry::take_changed`] gives them.
+    /// Updates the digest after a change. `before` holds the old values of the changed records, as
+    /// returned by [`crate::registry::Registry::take_changed`].
     pub fn follow(&mut self, before: &BTreeMap<Serial, Option<Box<Record>>>, image: &Image) {
         for (serial, old) in before {
             if let Some(old) = old {
@@ -79,12 +80,12 @@ impl RunningDigest {
         }
     }
 
-    /// Returns the number of the records, and the digest over them alone.
+    /// Returns the count and the digest of the records, without the registry's metadata.
     pub fn tally(&self) -> Tally {
         self.tally
     }
 
-    /// Returns the digest over the records and these values beside them.
+    /// Returns the combined digest of the records and `meta`.
     pub fn digest(&mut self, meta: &Meta) -> u64 {
         self.encode(meta);
         self.tally.digest.wrapping_add(hash(&[], &self.bytes))
@@ -98,23 +99,23 @@ impl RunningDigest {
 }
 
 impl From<Tally> for RunningDigest {
-    /// Follows a registry whose records were counted already.
+    /// Continues from an existing tally, without hashing the records again.
     fn from(tally: Tally) -> Self {
         Self { tally, bytes: Vec::new() }
     }
 }
 
 /// Returns a digest over all of a registry, from scratch. Replicas that have applied the same
-/// entries have the same one; a replica knows its own without this
+/// entries have the same digest. A running replica maintains its digest incrementally instead
 /// ([`crate::storage::RegistryView::digest`]).
 pub fn digest(image: &Image) -> u64 {
     RunningDigest::of(image).digest(&image.meta)
 }
 
-/// Returns a hash over key and value, eight bytes at a time: each step multiplies by a number of
-/// Steele and Vigna's for congruential generators (arXiv 2001.05304), and folds the upper half,
-/// which alone depends on all bits, into the lower one. It finds damage; it is no defence against a
-/// forger.
+/// Hashes a key and a value, eight bytes at a time. Each step multiplies by a constant from Steele
+/// and Vigna's multipliers for congruential generators (arXiv 2001.05304). It then XORs the upper
+/// half into the lower half, because only the upper half depends on all input bits. The hash
+/// detects corruption, but is not cryptographic.
 fn hash(key: &[u8], value: &[u8]) -> u64 {
     let length = (key.len() + value.len()) as u64;
     let state = absorb(absorb(length, key), value);

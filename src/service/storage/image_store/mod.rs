@@ -20,34 +20,33 @@ use crate::{
 
 /// The storage for one image.
 pub trait ImageStore: Send + Sync + fmt::Debug {
-    /// Opens the image and reads all of it. What contradicts itself is not believed.
+    /// Opens and reads the whole image. An inconsistent image is reported as damaged.
     ///
     /// # Errors
-    /// If it is another cluster's, or the system refused to open it.
+    /// If the image belongs to another cluster, has a newer rules version, or cannot be read.
     fn open(&self) -> Result<FoundImage, StorageError>;
 
-    /// Begins an empty image. The one before is kept beside it until
-    /// [`Self::remove_superseded`].
+    /// Creates an empty image. The previous image is kept until [`Self::remove_superseded`].
     ///
     /// # Errors
     /// If the disk fails.
     fn replace(&self) -> Result<Box<dyn OpenImage>, DiskFault>;
 
-    /// Removes what a replacement, finished or not, has superseded.
+    /// Removes the previous image that `replace` kept, even if the replacement was interrupted.
     ///
     /// # Errors
     /// If the disk fails.
     fn remove_superseded(&self) -> Result<(), DiskFault>;
 
-    /// Moves a damaged image out of the way, for an operator to look into; returns where it is
-    /// now. One is kept.
+    /// Moves a damaged image aside for inspection, and returns its new path. Only the latest
+    /// damaged image is kept.
     ///
     /// # Errors
     /// If the disk fails.
     fn set_aside(&self) -> Result<PathBuf, DiskFault>;
 }
 
-/// An image that is written. Only its writer has it.
+/// An image that is open for writing. Only the image writer uses it.
 pub trait OpenImage: Send {
     /// Overwrites pages, and in the same batch writes the stamp of the resulting registry. An image
     /// without a stamp is ignored.
@@ -58,13 +57,13 @@ pub trait OpenImage: Send {
     /// If the disk fails.
     fn write(&mut self, pages: &[ImagePage], stamp: Option<&Stamp>) -> Result<(), DiskFault>;
 
-    /// Makes durable all that was written.
+    /// Makes all earlier writes durable.
     ///
     /// # Errors
-    /// If the disk fails. It must not be tried again.
+    /// If the disk fails. The caller must not retry, because the data may already be lost.
     fn flush(&mut self) -> Result<(), DiskFault>;
 
-    /// Returns how many bytes it takes on disk.
+    /// Returns the image's size on disk, in bytes.
     fn bytes(&self) -> u64;
 }
 
@@ -74,27 +73,27 @@ impl fmt::Debug for dyn OpenImage {
     }
 }
 
-/// The summary in a batch of all that the image holds from then on.
+/// A summary of the whole image. It is written with each batch, and verified when the image opens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     /// The log position of the registry.
     pub at: SnapshotMeta,
-    /// The values beside its records.
+    /// The registry's metadata, which is all its state outside the records.
     pub meta: Meta,
-    /// The number of its records, and the digest over them.
+    /// The count and the digest of the records.
     pub tally: Tally,
 }
 
 /// The result of opening an image.
 #[derive(Debug)]
 pub enum FoundImage {
-    /// Nothing.
+    /// There is no image.
     Absent,
     /// An image that agrees with its stamp.
     Intact(Box<Intact>),
-    /// Something else; the text says what.
+    /// The image is corrupt, for the given reason.
     Damaged(String),
-    /// It could not be opened in time. A thread still holds the files.
+    /// Opening timed out. A thread still holds the files.
     Hung,
 }
 
@@ -103,10 +102,10 @@ pub enum FoundImage {
 pub struct Intact {
     /// The image, for its writer.
     pub image: Box<dyn OpenImage>,
-    /// The log position that it reflects.
+    /// The log position that the image reflects.
     pub at: SnapshotMeta,
     /// The registry at that position.
     pub registry: Registry,
-    /// The number of its records, and the digest over them.
+    /// The count and the digest of the records.
     pub tally: Tally,
 }

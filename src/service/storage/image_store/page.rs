@@ -9,21 +9,21 @@ use crate::{
     registry::{Image, Record, Serial},
 };
 
-/// A page has the serials that are equal but for this number of low bits. With 4 instead of 2, sled
-/// takes a fifth of the processor's time for newcomers, and for one changed record writes 0.7 kB.
+/// The serials of a page differ only in this many low bits. With 4 bits instead of 2, sled needs a
+/// fifth of the CPU time for joins, and writes 0.7 kB when one record changes.
 const PAGE_BITS: u32 = 4;
 
-/// A few neighbouring records, as they are kept.
+/// Up to 16 records with consecutive serials, in their stored encoding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImagePage {
     /// The number of the page.
     pub(in crate::storage) number: u64,
-    /// For each record the low bits of its serial, in a byte, and then the record, coded.
+    /// For each record, one byte with the low bits of its serial, followed by the encoded record.
     pub(in crate::storage) bytes: Vec<u8>,
 }
 
 impl ImagePage {
-    /// Encodes the records of a page; nothing is left of a page without any.
+    /// Encodes the records of a page. A page without records has no bytes.
     pub(in crate::storage) fn of(number: u64, image: &Image) -> Self {
         let mut bytes = Vec::with_capacity(1024);
         for serial in serials(number) {
@@ -38,12 +38,12 @@ impl ImagePage {
     /// Returns the records.
     ///
     /// # Errors
-    /// If they cannot be read.
+    /// If the page cannot be decoded.
     pub fn records(&self) -> Result<Vec<(Serial, Record)>, Undecodable> {
         read_page(self.number, &self.bytes, &mut Tally::default())
     }
 
-    /// Returns all serials that belong here.
+    /// Returns all serials in the page's range, whether or not they have a record.
     pub fn serials(&self) -> impl Iterator<Item = Serial> + use<> {
         serials(self.number).map(Serial)
     }
@@ -61,7 +61,7 @@ pub(in crate::storage) fn numbers_in(image: &Image) -> Vec<u64> {
     numbers
 }
 
-/// Reads the records of a page, and counts them in.
+/// Decodes the records of a page, and adds them to `tally`.
 pub(in crate::storage) fn read_page(
     number: u64,
     mut bytes: &[u8],

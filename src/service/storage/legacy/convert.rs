@@ -1,4 +1,4 @@
-//! Converts a registry of version 0.2.0 into one of the first numbered rules version.
+//! Converts a registry of version 0.2.0 to the first numbered rules version.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     registry::{self, Past, Registry, Request, Rules, Violation},
 };
 
-/// Converts a registry, and verifies it as every loaded one is.
+/// Converts a registry, with the same validation as for any loaded registry.
 pub(super) fn registry(old: Image) -> Result<Registry, Violation> {
     let records = old.records.into_iter().filter_map(|(serial, old)| Some((serial, record(old)?)));
     Registry::from_image(registry::Image { meta: meta(old.meta), records: records.collect() })
@@ -46,7 +46,8 @@ fn policy(old: Policy) -> registry::Policy {
     }
 }
 
-/// A client that was taken out has no link and no record: as then, it joins at the tip if it asks.
+/// Converts a record. A client that was removed from the chain has no link, and is dropped. If it
+/// connects again, it joins at the tip, as it did in 0.2.0.
 pub(super) fn record(old: Record) -> Option<registry::Record> {
     Some(match old {
         Record::Client(old) if old.is_out => return None,
@@ -73,7 +74,7 @@ pub(super) fn record(old: Record) -> Option<registry::Record> {
         }
         Record::Peer { id, address, until } => registry::Record::Peer(registry::Peer {
             id,
-            source: Source::of(Ipv4Addr::UNSPECIFIED.into()), // it was not kept
+            source: Source::of(Ipv4Addr::UNSPECIFIED.into()), // 0.2.0 stored no source
             address,
             until,
             #[cfg(feature = "rules-3")]

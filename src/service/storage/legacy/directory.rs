@@ -26,24 +26,24 @@ const REMEDY: &str = "nothing was changed. If a file was moved, put it back. Ver
                        rebuild a snapshot from its image; otherwise restore a backup, or in a \
                        cluster export from the other members";
 
-/// A data directory with every entry of its log applied, whether known to be committed or not: a
-/// client may have an answer from any of them.
+/// A data directory with every entry of its log applied, whether known to be committed or not: any
+/// entry may have been acknowledged to a client.
 #[derive(Debug)]
 pub(in crate::storage) struct OldDirectory {
     pub(in crate::storage) path: PathBuf,
     pub(in crate::storage) identity: Identity,
-    /// `None` if the first start ended before it made one.
+    /// `None` if the first start was interrupted before it initialised the directory.
     pub(in crate::storage) log: Option<LogSummary>,
     /// The snapshot that the replay began with, its last entry, and its number of records.
     pub(in crate::storage) snapshot: Option<(PathBuf, Option<LogId>, u64)>,
-    /// Newer snapshots that are damaged, and how.
+    /// Newer snapshots that are damaged, each with a description of the damage.
     pub(in crate::storage) damaged: Vec<(PathBuf, String)>,
     pub(super) at: Position,
     pub(super) image: Image,
 }
 
 impl OldDirectory {
-    /// Reads a directory that the caller has locked; `None` if it is not one of version 0.2.0.
+    /// Reads a directory that the caller has locked; `None` if it is not from version 0.2.0.
     pub(in crate::storage) fn read(
         disk: &dyn Disk,
         path: &Path,
@@ -63,7 +63,7 @@ impl OldDirectory {
         self.at.last_log_id
     }
 
-    /// Returns whether it is the only member of its cluster.
+    /// Returns whether this instance is the only member of its cluster.
     pub(in crate::storage) fn is_alone(&self) -> bool {
         self.at.last_membership.nodes().map(|(id, _)| *id).eq([self.identity.node.0])
     }
@@ -97,7 +97,8 @@ impl OldDirectory {
         if let Some(what) = self.last().and_then(|at| contradiction(at, log.id_at(at.index))) {
             return Err(self.refusal(&format!("the snapshot does not fit: {what}")));
         }
-        // A member of a cluster may have been sent a snapshot beyond its log.
+        // A cluster member may have received a snapshot that is ahead of its log. For a single
+        // instance, a log that ends before the snapshot has lost entries.
         if self.next() > end && self.is_alone() {
             return Err(
                 self.refusal(&"the raft log ends before the snapshot, so it has lost entries")

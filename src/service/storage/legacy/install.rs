@@ -1,10 +1,10 @@
 //! Replaces the files of version 0.2.0 so that a power cut at any step loses nothing.
 //!
 //! 1. The new snapshot is written beside the old files under a name that 0.2.0 ignores, synced and
-//!    read back. Until the next step the directory is one of 0.2.0 in every respect.
+//!    read back. Until the next step version 0.2.0 can still use the directory.
 //! 2. `identity.json` is replaced atomically. This is the commit.
-//! 3. The old files are removed, an empty log is made, and the snapshot gets its name. While it has
-//!    none, every start repeats this step.
+//! 3. The old files are removed, an empty log is created, and the snapshot gets its final name.
+//!    Until that rename, every start repeats this step.
 
 use std::path::{Path, PathBuf};
 
@@ -30,12 +30,12 @@ pub(super) fn is_staged(disk: &dyn Disk, dir: &Path) -> bool {
     disk.open(&staged(dir), Access::Read).is_ok()
 }
 
-/// Returns the store that the migration gives a member.
+/// Returns the store id that the migration gives a member.
 pub(super) fn store_of(header: &Header, node: InstanceId) -> Option<StoreId> {
     header.at.last_membership.membership().get_node(&node.0)?.store
 }
 
-/// Steps 1 and 2.
+/// Writes the new snapshot, and commits the migration by replacing the identity (steps 1 and 2).
 pub(super) fn stage(
     disk: &dyn Disk,
     dir: &Path,
@@ -54,7 +54,7 @@ pub(super) fn stage(
     data_dir::write_identity(disk, dir, Identity { initialised: true, store, ..old })
 }
 
-/// Step 3, if it is still to be done.
+/// Replaces the old files if a committed migration is still unfinished (step 3).
 pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let identity = data_dir::read_identity(disk, dir)?;
     let Some(identity) = identity.filter(|_| is_staged(disk, dir)) else { return Ok(()) };
@@ -65,7 +65,8 @@ pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let vote = purged.map(|it| Vote::new(it.leader_id.term, it.leader_id.node_id));
     let beginning = Beginning { vote, purged, store: identity.store };
     wal::replace_unversioned(disk, &data_dir::raft_dir(dir), identity.log_id(), beginning)?;
-    // sled's directories exist on the machine's own disk only, and no other disk lists them.
+    // `dirs::remove` uses the real file system. A simulated disk never lists sled's directory, so
+    // this check skips the removal in a simulation.
     let image = data_dir::registry_dir(dir);
     if files::list(disk, dir)?.contains(&image) {
         dirs::remove(&image)?;
@@ -84,7 +85,8 @@ fn read_staged(disk: &dyn Disk, dir: &Path, way_out: &'static str) -> Result<Hea
     Ok(snapshot::verify(&*file, drop).map_err(|bad| bad.refusal(file.path(), way_out))?.header)
 }
 
-/// Keeps commands that only read from taking a directory in step 3 for a damaged one.
+/// Fails with a specific message if step 3 is unfinished, so that read-only commands do not report
+/// the half-replaced files as corrupt.
 pub(in crate::storage) fn refuse_unfinished(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,5 +1,5 @@
 //! Builds the initial state of a migrated cluster: the registry from a log that holds every
-//! acknowledged entry, plus one entry that records the same members with new stores.
+//! acknowledged entry, plus one entry that records the same members with new store ids.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,10 +53,10 @@ pub(in crate::storage) fn migrate_at_start(
     install::finish(disk, dir)
 }
 
-/// Returns the beginning of a migrated cluster, and the directory that it comes from.
+/// Returns the first snapshot of a migrated cluster, and the directory that it was built from.
 ///
-/// Raft would elect the most up-to-date log of a quorum, and that one holds every committed entry
-/// (Raft, section 5.4.1). Its own last membership says what a quorum is.
+/// This chooses the most up-to-date log of a quorum, as a Raft election would, because that log
+/// holds every committed entry (Raft, section 5.4.1). Its last membership defines the quorum.
 pub(in crate::storage) fn export(
     disk: &dyn Disk,
     dirs: &[PathBuf],
@@ -140,7 +140,8 @@ fn read_export(disk: &dyn Disk, path: &Path) -> Result<(Header, Image), StorageE
     Ok((header, Image { meta, records }))
 }
 
-/// Returns the entry that stands for the migration. The order of logs is that of these entries.
+/// Returns the id of the entry that represents the migration. The mapping preserves order, so
+/// comparing two results shows which old log was more up to date.
 fn entry_after(last: LogId) -> LogId {
     let LeaderId { term, node_id } = *last.committed_leader_id();
     LogId::new(LeaderId { term: term + 1, node_id }, last.index + 1)
@@ -148,7 +149,8 @@ fn entry_after(last: LogId) -> LogId {
 
 fn begin_history(old: OldDirectory) -> Result<(Header, Image), StorageError> {
     let (cluster, members) = (old.identity.cluster, old.at.last_membership.membership());
-    // An unfinished change of the members counts as done: `export` saw a quorum on both sides.
+    // Treat an unfinished membership change as complete. That is safe because `export` required a
+    // quorum of both the old and the new voters.
     let (Some(entry), Some(voters)) =
         (old.last().map(entry_after), members.get_joint_config().last())
     else {

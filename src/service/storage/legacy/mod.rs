@@ -1,10 +1,10 @@
 //! The data of version 0.2.0: its formats, its rules, and the migration to the current format.
 //!
 //! A directory is read from its newest intact snapshot and every later entry of its raft log
-//! ([`directory`]), replayed by the rules that clients were answered by ([`rules`]). The sled image
-//! is not read: the log was purged only behind a snapshot. The result becomes the first snapshot of
-//! a new history with the same cluster id and members ([`migrate`]), which then replaces the old
-//! files ([`install`]).
+//! ([`directory`]), replayed with the rules of 0.2.0, which produced the responses that clients saw
+//! ([`rules`]). The sled image is not read: the log was purged only up to a snapshot. The result
+//! becomes the first snapshot of a new history with the same cluster id and members ([`migrate`]),
+//! which then replaces the old files ([`install`]).
 
 mod convert;
 mod directory;

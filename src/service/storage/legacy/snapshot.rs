@@ -1,4 +1,5 @@
-//! Snapshots of version 0.2.0, and so its backups: today's frames, with plain postcard in them.
+//! Reads snapshots and backups of version 0.2.0. They have the current framing, with plain postcard
+//! in the frame bodies.
 
 use std::{collections::BTreeMap, io::Read};
 
@@ -17,10 +18,11 @@ use crate::{
     },
 };
 
-/// The number in the head of the file.
+/// The format number at the start of the file.
 const FORMAT: u32 = 2;
 
-/// Reads a snapshot of this cluster, or of any; also returns its checksum.
+/// Reads a snapshot, and also returns its checksum. If `expected` is `None`, any cluster is
+/// accepted.
 pub(super) fn read(
     input: impl Read,
     expected: Option<ClusterId>,
@@ -40,7 +42,7 @@ pub(super) fn read(
     Ok((Image { meta, records }, at, end.check))
 }
 
-/// Reads and converts a backup; `None` if it is not one of version 0.2.0.
+/// Reads and converts a backup; `None` if it is not from version 0.2.0.
 pub(in crate::storage) fn load_backup(
     file: &dyn DiskFile,
 ) -> Result<Option<LoadedSnapshot>, Unusable> {
@@ -50,7 +52,7 @@ pub(in crate::storage) fn load_backup(
     let (image, at, check) = read(snapshot::in_sequence(file)?, None)?;
     let registry =
         convert::registry(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
-    // A restore has members of its own.
+    // Drop the old membership, because a restore sets a new membership.
     let at = SnapshotMeta { last_log_id: at.last_log_id, ..SnapshotMeta::default() };
     Ok(Some(LoadedSnapshot { registry, at, check }))
 }

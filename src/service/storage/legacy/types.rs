@@ -1,6 +1,6 @@
 //! Everything that version 0.2.0 stored, field by field. Its encoding is plain postcard, which
-//! cannot skip what it does not know, so no type here may change. Only ids and addresses are shared
-//! with the current version.
+//! cannot skip unknown fields, so no type here may change. Only ids and addresses are shared with
+//! the current version.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -78,7 +78,7 @@ pub(super) enum Command {
 }
 
 /// The name of a chain in a command. The servers of 0.2.0 put every client into the unnamed chain,
-/// so the replay knows no other, and a name does not decode.
+/// so the replay supports only that chain, and any other name fails to decode.
 #[derive(Debug, Deserialize)]
 pub(super) enum Unnamed {
     /// Variant 0 has the bytes of an empty string.
@@ -115,7 +115,7 @@ pub(super) struct Policy {
     pub(super) peers_max: u64,
 }
 
-/// In force until the log sets another one.
+/// The policy that applies until a `SetPolicy` command replaces it.
 impl Default for Policy {
     fn default() -> Self {
         Self {
@@ -150,7 +150,8 @@ pub(super) struct Client {
     pub(super) joined: Timestamp,
     pub(super) refreshed: Timestamp,
     pub(super) session: SessionId,
-    /// Taken out of the path, and remembered so that it can come back at the tip.
+    /// Whether the client was removed from the chain. Its record stays, so that it can rejoin at
+    /// the tip.
     pub(super) is_out: bool,
     pub(super) head_side: Side,
     pub(super) tail_side: Side,

@@ -1,10 +1,10 @@
 //! Writes the registry to a backup file, from which a new cluster can be bootstrapped. The format
-//! is that of a snapshot. A running instance streams one ([`BackupDraft`] receives it); for a
-//! stopped instance this module builds it from the data directory.
+//! is that of a snapshot. A running instance streams a snapshot ([`BackupDraft`] receives it); for
+//! a stopped instance this module builds it from the data directory.
 //!
-//! An offline backup includes *every* entry of the raft log, even those not known to be committed.
-//! One of them may have been acknowledged to a client, and after the loss of a quorum nobody can
-//! tell. If it was not, raft would have been free to commit it anyway.
+//! An offline backup includes *every* entry of the raft log, even entries not known to be
+//! committed. Such an entry may have been acknowledged to a client, and after the loss of a quorum
+//! nobody can tell. If it was not, raft would have been free to commit it anyway.
 
 use std::{
     fmt, fs, io,
@@ -39,13 +39,13 @@ use crate::{
 /// The contents of a backup. [`fmt::Display`] prints them on one line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backup {
-    /// The last entry that it covers.
+    /// The index of the last entry in the backup.
     pub applied: Option<u64>,
-    /// The number of clients, including those that are cut off.
+    /// The number of clients, including clients that are cut off from their chain.
     pub clients: u64,
-    /// The number of links, including those between clients that are cut off.
+    /// The number of links, including links between clients that are cut off.
     pub links: u64,
-    /// The checksum over all of it.
+    /// The checksum of the whole file.
     pub check: u32,
 }
 
@@ -58,10 +58,10 @@ impl Backup {
         Self { applied: at.last_log_id.map(|last| last.index), clients, links, check }
     }
 
-    /// Reads a whole file, checks its checksums, and counts what it holds, record by record: it may
-    /// be larger than memory.
+    /// Verifies a backup, and counts its clients and links. The records are streamed, because the
+    /// file may be larger than memory.
     fn survey(file: &dyn DiskFile) -> Result<Self, Unusable> {
-        // An instance of version 0.2.0 may have sent it.
+        // An instance of version 0.2.0 may have sent the backup.
         if let Some(old) = legacy::load_backup(file)? {
             return Ok(Self::new(&old.registry, &old.at, old.check));
         }
@@ -84,8 +84,8 @@ impl fmt::Display for Backup {
     }
 }
 
-/// A backup that is arriving. It gets its name when all of it is there, checked and on the disk;
-/// until then, and if that never comes, there is a file under another name, which goes with this.
+/// A backup that is being written to a temporary file. The file gets its final name once it is
+/// complete, synced and verified. Dropping an unfinished draft removes the file.
 #[derive(Debug)]
 pub struct BackupDraft {
     to: PathBuf,
@@ -95,7 +95,7 @@ pub struct BackupDraft {
 }
 
 impl BackupDraft {
-    /// Begins a file that becomes `to`.
+    /// Creates the temporary file, which `finish` renames to `to`.
     ///
     /// # Errors
     /// If `to` is there already, or the disk fails.
@@ -108,7 +108,7 @@ impl BackupDraft {
         Ok(Self { to: to.to_path_buf(), draft, file, bytes: 0 })
     }
 
-    /// Takes the next bytes.
+    /// Appends bytes to the file.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -118,10 +118,10 @@ impl BackupDraft {
         Ok(())
     }
 
-    /// Makes the file durable, checks all of it as it is read back, and gives it its name.
+    /// Syncs the file, verifies it by reading it back, and gives it its final name.
     ///
     /// # Errors
-    /// If it is not whole, a file of that name was made meanwhile, or the disk fails.
+    /// If the backup is damaged, the target was created meanwhile, or the disk fails.
     pub fn finish(self) -> Result<Backup, StorageError> {
         self.file.sync()?;
         let file = RealDisk.open(self.draft.path(), Access::Read)?;
@@ -132,7 +132,7 @@ impl BackupDraft {
     }
 }
 
-/// Refuses a name that is taken.
+/// Fails if `path` exists.
 fn refuse_existing(path: &Path) -> Result<(), StorageError> {
     match fs::symlink_metadata(path) {
         Ok(_) => Err(files::is_there(path)),
@@ -141,11 +141,11 @@ fn refuse_existing(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-/// Renames to a name that is free, and makes it durable.
+/// Renames a file without overwriting `to`, and syncs the directory.
 fn rename_new(from: &Path, to: &Path) -> Result<(), StorageError> {
     match platform::files::rename_new(from, to) {
         Ok(true) => {}
-        // Some file systems, those of a network above all, cannot do both in one.
+        // Some file systems, especially network file systems, cannot check and rename atomically.
         Ok(false) => {
             refuse_existing(to)?;
             RealDisk.rename(from, to)?;
@@ -179,8 +179,8 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
     draft.finish()
 }
 
-/// Writes what a cluster of version 0.2.0 is migrated with into a new file, and changes nothing in
-/// the data directories. Also returns the one whose log was chosen.
+/// Writes the export file for migrating a cluster of version 0.2.0, without changing the data
+/// directories. Also returns the directory whose log was chosen.
 pub fn export_legacy(data_dirs: &[PathBuf], to: &Path) -> Result<(Backup, PathBuf), StorageError> {
     let draft = BackupDraft::create(to)?;
     let (header, image, from) = legacy::export(&RealDisk, data_dirs)?;
@@ -188,7 +188,7 @@ pub fn export_legacy(data_dirs: &[PathBuf], to: &Path) -> Result<(Backup, PathBu
     Ok((draft.finish()?, from))
 }
 
-/// Returns the registry as image or snapshot have it, whichever is newer, and then the log.
+/// Loads the image or the snapshot, whichever is newer, and applies the rest of the log.
 fn gather(data_dir: &Path, identity: Identity) -> Result<(Registry, SnapshotMeta), StorageError> {
     let log_dir = data_dir::raft_dir(data_dir);
     let log = LogStore::open_offline(&RealDisk, &log_dir, identity.log_id())?;

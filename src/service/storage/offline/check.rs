@@ -26,47 +26,47 @@ use crate::{
 /// The contents of a data directory. [`fmt::Display`] prints a line for each part.
 #[derive(Debug)]
 pub struct CheckReport {
-    /// Whose it is.
+    /// The cluster and the instance that own the directory.
     pub identity: Identity,
-    /// The raft log, or why it is refused; `None` before the first start has made one.
+    /// A summary of the raft log, or why it is unusable. `None` if no start has created a log yet.
     pub log: Result<Option<LogSummary>, LogError>,
     /// The image of the registry.
     pub image: Finding,
-    /// The newest snapshot that is whole; or what is wrong with the newest, if none is.
+    /// The result of checking the newest snapshot.
     pub snapshot: Finding,
     /// Why the directory must not be started, if it was refused; it can still be backed up.
     pub refusal: Option<StorageError>,
-    /// The store that the raft log makes of the directory.
+    /// The store id of the raft log.
     log_store: Option<StoreId>,
-    /// For a directory of version 0.2.0: what it holds, and how it is migrated.
+    /// For a directory of version 0.2.0, a summary of its contents and of how to migrate it.
     migration: Option<String>,
 }
 
 /// The result of checking one part.
 #[derive(Debug)]
 pub enum Finding {
-    /// Nothing.
+    /// The part does not exist.
     Absent,
-    /// Something that is whole.
+    /// The part is intact.
     Intact {
         /// The file or directory.
         path: PathBuf,
-        /// The entries that it covers.
+        /// The last entry that the part covers, and the membership at that entry.
         at: SnapshotMeta,
         /// The number of records.
         records: u64,
     },
-    /// Something that is not.
+    /// The part is corrupt, or contradicts the log.
     Damaged {
         /// The file or directory.
         path: PathBuf,
-        /// The fault.
+        /// A description of the damage.
         what: String,
     },
 }
 
 impl CheckReport {
-    /// Returns whether anything is damaged. It may still be healed at the next start.
+    /// Returns whether anything is damaged. The next start may still be able to repair the damage.
     pub fn is_damaged(&self) -> bool {
         let damaged = |finding: &Finding| matches!(finding, Finding::Damaged { .. });
         let apart = self.gap().is_some() || self.older_vote().is_some();
@@ -74,16 +74,17 @@ impl CheckReport {
         self.log.is_err() || damaged(&self.image) || damaged(&self.snapshot) || apart
     }
 
-    /// Returns the fault of the raft log, if identity, image or snapshot know of another store.
+    /// Returns an error message if the identity, image or snapshot has another store id than the
+    /// log.
     fn foreign_log(&self) -> Option<String> {
         let known = [&self.image, &self.snapshot].into_iter().filter_map(Finding::at);
         other_store(self.identity, known, self.log_store)
     }
 
-    /// Returns the fault of the last vote, if it is older than an entry that is here.
+    /// Returns an error message if a stored entry has a later term than the last vote.
     fn older_vote(&self) -> Option<String> {
         if self.foreign_log().is_some() {
-            return None; // it says nothing of this instance
+            return None; // a foreign log's vote is irrelevant
         }
         let log = self.log.as_ref().ok()?.as_ref()?;
         let vote = log.vote.map_or(0, |vote| vote.leader_id.term);
@@ -101,7 +102,7 @@ impl CheckReport {
         (!self.covers(purged.index)).then_some(purged.index)
     }
 
-    /// Returns whether image or snapshot reach to this entry.
+    /// Returns whether the image or the snapshot covers the entry at `index`.
     pub(in crate::storage) fn covers(&self, index: u64) -> bool {
         let covered = self.image.applied().max(self.snapshot.applied());
         covered.is_some_and(|entry| entry.index >= index)
@@ -109,8 +110,8 @@ impl CheckReport {
 }
 
 impl Finding {
-    /// Refuses a part of another history than the log. A log of another instance proves nothing
-    /// about it.
+    /// Marks the part as damaged if its last entry contradicts the log. The check is skipped if the
+    /// log belongs to another instance, because such a log proves nothing about the part.
     fn against(self, identity: Identity, log: Option<&OfflineLog>) -> Self {
         let (Self::Intact { path, at, .. }, Some(log)) = (&self, log) else { return self };
         if other_store(identity, [at], Some(log.store())).is_some() {
@@ -123,7 +124,7 @@ impl Finding {
         }
     }
 
-    /// Returns the entries that it covers, if it is whole.
+    /// Returns the part's log position, if the part is intact.
     fn at(&self) -> Option<&SnapshotMeta> {
         match self {
             Self::Intact { at, .. } => Some(at),
@@ -131,7 +132,7 @@ impl Finding {
         }
     }
 
-    /// Returns the last entry that it covers.
+    /// Returns the last entry that the part covers.
     fn applied(&self) -> Option<LogId> {
         self.at()?.last_log_id
     }
@@ -199,8 +200,8 @@ impl fmt::Display for Finding {
 /// Checks identity, raft log, image and snapshots of a data directory.
 ///
 /// The directory is locked meanwhile, so no process writes into it. sled cannot open files without
-/// writing to them (it repairs what it takes for a torn tail), so a copy of the image is opened, in
-/// the system's directory for temporary files.
+/// writing to them (it repairs any apparently torn write), so a copy of the image is opened, in the
+/// system's directory for temporary files.
 ///
 /// # Errors
 /// If a process uses the directory, it has no identity, is another cluster's, or cannot be read.
@@ -246,10 +247,10 @@ fn check_legacy(mut old: OldDirectory) -> Result<CheckReport, StorageError> {
     Ok(CheckReport { identity, log, image, snapshot, refusal, log_store, migration })
 }
 
-/// What a locked data directory is.
+/// A locked data directory, in the current format or in the format of 0.2.0.
 pub(in crate::storage) enum Held {
     Current(Identity),
-    /// One of version 0.2.0, read.
+    /// The loaded contents of a directory of version 0.2.0.
     Legacy(Box<OldDirectory>),
 }
 
@@ -263,7 +264,7 @@ pub(in crate::storage) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Hel
         legacy::refuse_unfinished(&RealDisk, data_dir)?;
         return Ok((lock, Held::Current(identity)));
     }
-    // A restore that was interrupted says so.
+    // An interrupted restore also leaves no identity, and its marker file gives a better message.
     data_dir::check_refusal(&RealDisk, data_dir)?;
     Err(StorageError::Damaged {
         path: data_dir.to_path_buf(),
@@ -300,9 +301,10 @@ fn check_image(data_dir: &Path, cluster: ClusterId) -> Result<Finding, StorageEr
     })
 }
 
-/// A copy of the image, opened; it is gone when this is dropped.
+/// An opened temporary copy of the image, which is deleted on drop.
 pub(in crate::storage) struct ImageCopy {
-    /// The result of the check. Before the directory, because sled must let go of its files first.
+    /// The result of opening the copy. This field comes first, so that sled closes its files before
+    /// the directory is deleted.
     pub(in crate::storage) found: FoundImage,
     _scratch: ScratchDir,
 }
@@ -323,7 +325,7 @@ impl ImageCopy {
     }
 }
 
-/// Names the original where an error names the copy.
+/// Replaces the temporary copy's path with `original` in an error about another cluster's image.
 fn in_place(error: StorageError, original: &Path) -> StorageError {
     match error {
         StorageError::Foreign { found, expected, .. } => {

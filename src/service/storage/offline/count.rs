@@ -1,8 +1,8 @@
-//! Counts a registry in the same way for every tool, so that an operator can compare their lines.
+//! Counts clients and links identically for every tool, so that an operator can compare the output.
 
 use crate::registry::{Record, Registry};
 
-/// The clients and links that are stored, also those that are cut off.
+/// The numbers of stored clients and links, including runs that are cut off from their chain.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RecordCount {
     pub(super) clients: u64,
@@ -19,7 +19,7 @@ impl RecordCount {
     pub(super) fn add(&mut self, record: &Record) {
         if let Some(client) = record.client() {
             self.clients += 1;
-            // A link belongs to the earlier of the two.
+            // Count each link once, at the head of its older client.
             self.links += u64::from(client.head_side.is_linked());
         }
     }

@@ -37,7 +37,7 @@ use crate::{
     },
 };
 
-/// The refusal of a directory until all is there.
+/// The text of the marker file that blocks startup until the restore is complete.
 const INTERRUPTED: &str = "a restore into this directory was interrupted, and it holds no service; \
                            remove the directory, and repeat the restore";
 
@@ -46,7 +46,7 @@ const INTERRUPTED: &str = "a restore into this directory was interrupted, and it
 pub struct Restoration {
     /// The new data directory.
     pub data_dir: PathBuf,
-    /// Whose it is.
+    /// The cluster and the instance that own the directory.
     pub identity: Identity,
     /// The contents of the backup.
     pub backup: Backup,
@@ -95,7 +95,7 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSnapshot, StorageError> {
     old.unwrap_or_else(|| snapshot::load(&*file, None)).map_err(|bad| bad.refusal(path, way_out))
 }
 
-/// Returns the entry that stands for the restoration, and the vote of the term that it begins.
+/// Returns the id of the entry that represents the restore, and the vote for its new term.
 fn next_entry(last: Option<LogId>, node: InstanceId) -> (LogId, Vote) {
     let term = last.map_or(0, |last| last.committed_leader_id().term) + 1;
     let index = last.map_or(0, |last| last.index + 1);
@@ -103,7 +103,7 @@ fn next_entry(last: Option<LogId>, node: InstanceId) -> (LogId, Vote) {
     (LogId::new(leader, index), Vote::new(term, node.0))
 }
 
-/// Returns the members that the entry makes: one voter.
+/// Returns the snapshot metadata at `entry`, with `node` as the only voter.
 fn founding(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
     let entry = Some(entry);
     let voters = vec![BTreeSet::from([node.0])];
@@ -113,8 +113,9 @@ fn founding(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
     SnapshotMeta { last_log_id: entry, last_membership }
 }
 
-/// Makes a data directory whose raft log begins behind an entry after `last`, which makes this
-/// member the only one, and that holds the registry of that entry. Returns whose it is.
+/// Creates the data directory of a new single-voter cluster, and returns its identity. The entry
+/// after `last` sets the membership. The snapshot holds the result of `registry` at that entry, and
+/// the empty log begins after it.
 pub(in crate::storage) fn found(
     disk: &dyn Disk,
     dir: &Path,
@@ -128,7 +129,7 @@ pub(in crate::storage) fn found(
         StorageError::Unfit { path: dir.to_path_buf(), what }
     };
     match disk.names(dir) {
-        // A new file system has a directory of its own in its root.
+        // The root of a new file system contains `lost+found`, but counts as empty.
         Ok(names) if names.iter().all(|name| name == "lost+found") => disk.create_dir(dir)?,
         Err(fault) if fault.source.kind() != io::ErrorKind::NotADirectory => {
             return Err(fault.into());

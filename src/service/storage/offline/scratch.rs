@@ -1,6 +1,6 @@
 //! Temporary files and directories of offline commands. They are removed when the command finishes
-//! or receives a signal ([`remove_scratch`]). What a killed command leaves in the system's
-//! temporary directory is removed by the next command that needs one.
+//! or receives a signal ([`remove_scratch`]). If a killed command leaves a temporary directory
+//! behind, the next command that creates such a directory removes it.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ const PREFIX: &str = "emnetchain-check-";
 /// The file in a temporary directory that its process has locked.
 const LOCK: &str = "lock";
 
-/// Tries to remove a directory into which another thread still copies a handful of files.
+/// How many times to try removing a directory, while another thread may still copy files into it.
 const TRIES_MAX: usize = 10;
 
 /// The paths that this process has to remove.
@@ -38,17 +38,18 @@ fn paths() -> MutexGuard<'static, BTreeSet<PathBuf>> {
     mutex::lock(&PATHS)
 }
 
-/// A file or directory that is gone when this is dropped, unless it has another name by then.
+/// A file or directory that is removed on drop, unless it was renamed.
 #[derive(Debug)]
 pub(in crate::storage) struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Makes something at a path.
+    /// Calls `make` to create a file or directory at `path`, and registers the path for removal.
     pub(in crate::storage) fn make<T, E>(
         path: PathBuf,
         make: impl FnOnce(&Path) -> Result<T, E>,
     ) -> Result<(Self, T), E> {
-        // With the lock held: a signal finds what was made, or it is not made any more.
+        // Hold the lock while creating, so that the cleanup after a signal either sees the new path
+        // or prevents its creation.
         let mut paths = paths();
         let made = make(&path)?;
         paths.insert(path.clone());
@@ -76,13 +77,14 @@ pub(in crate::storage) struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Makes a directory, and removes those that killed commands of this user have left.
+    /// Creates a temporary directory, and removes directories left by this user's killed commands.
     pub(in crate::storage) fn new() -> Result<Self, StorageError> {
         let base = env::temp_dir();
         let random = runtime::random().map_err(files::failed("generate a name in", &base))?;
         let path = base.join(format!("{PREFIX}{random:032x}"));
         let (dir, ()) = Scratch::make(path, |path| RealDisk.create_dir(path))?;
-        // The lock gets its name when it is held, so a lock that is free belongs to no process.
+        // Lock the file before giving it its final name, so that an unlocked `lock` file always
+        // means that its process has ended.
         let draft = files::draft_of(&dir.path().join(LOCK));
         let lock = RealDisk.lock(&draft, Access::Write)?;
         RealDisk.rename(&draft, &dir.path().join(LOCK))?;
@@ -103,7 +105,7 @@ fn sweep(base: &Path, own: &Path) -> Result<(), StorageError> {
     };
     for name in RealDisk.names(base)?.iter().filter(|name| name.starts_with(PREFIX)) {
         let dir = base.join(name);
-        // A directory of another user may lead anywhere.
+        // Skip the directories of other users, who could redirect the path with a symbolic link.
         if owner(&dir) == owner(own)
             && let Ok(Some(_free)) = RealDisk.lock(&dir.join(LOCK), Access::Read)
         {
@@ -119,7 +121,8 @@ fn remove(path: &Path) {
     }
 }
 
-/// Removes all of it, because a signal ends the process. No work that needs such a file goes on.
+/// Removes all temporary files before the process exits on a signal. Afterwards, any thread that
+/// creates or drops a temporary file blocks for ever.
 pub fn remove_scratch() {
     let paths = paths();
     for path in &*paths {
@@ -127,6 +130,7 @@ pub fn remove_scratch() {
             remove(path);
         }
     }
-    // The work that is given up has lost its files. It waits here instead of complaining of that.
+    // Keep the mutex locked, so that the interrupted command blocks instead of reporting its
+    // missing files.
     mem::forget(paths);
 }

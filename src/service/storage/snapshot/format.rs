@@ -3,12 +3,12 @@
 //! ```text
 //! "EMNETSNP" | format u32 | frame...
 //! frame: length u32 | crc32 u32 | kind u8 | body          length and crc32 cover kind and body
-//!   H    coded: cluster id, log position and members, values beside the records
+//!   H    coded: cluster id, log position and members, the registry's metadata
 //!   R    (serial, record) after (serial, record), each coded, by rising serial, at most 1 MiB
 //!   E    coded: number of records, crc32 of every byte before this frame
 //! ```
 //!
-//! One `H`, any number of `R`, one `E`, and nothing after it. *Coded* is the encoding of
+//! A file has one `H`, any number of `R`, one `E`, and nothing after it. *Coded* is the encoding of
 //! [`crate::base::codec`]. Format 2, that of version 0.2.0, has the same frames with other bodies.
 
 use std::io::{self, Read, Write};
@@ -25,13 +25,13 @@ use crate::{
 
 const MAGIC: &[u8; 8] = b"EMNETSNP";
 
-/// The form of the frames; what is in them grows by versions of the rules.
+/// The version of the framing. The frames' contents are versioned separately, by the rules version.
 const FORMAT: u32 = 3;
 
 /// A frame of records is closed once it has this size, so that reading and sending go in steps.
 const FRAME_BYTES_TARGET: usize = 256 * 1024;
 
-/// A longer frame is damage, found before memory is taken for it.
+/// A longer frame is rejected as corrupt before memory is allocated for it.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
 
 const HEADER: u8 = b'H';
@@ -74,14 +74,14 @@ fn write_frame(out: &mut impl Write, kind: u8, body: &[u8]) -> io::Result<()> {
     out.write_all(body)
 }
 
-/// The contents of a whole snapshot, beside its records.
+/// A summary of a verified snapshot, without its records.
 #[derive(Debug)]
 pub(in crate::storage) struct Contents {
     /// The header.
     pub(in crate::storage) header: Header,
     /// The number of records.
     pub(in crate::storage) records: u64,
-    /// The checksum over all of it.
+    /// The checksum of the whole file.
     pub(in crate::storage) check: u32,
 }
 
@@ -134,7 +134,8 @@ impl<R: Read> SnapshotFrames<R> {
         if magic != *MAGIC {
             return Err(damaged("it does not begin like a snapshot"));
         }
-        // Like every number before the checksum, it may be damage as well as a later make.
+        // No checksum has been verified yet, so an unknown number may mean corruption or a newer
+        // format.
         if u32::from_le_bytes([a, b, c, d]) != format {
             return Err(damaged(
                 "its format is not known here: it is damaged, or a newer EMNetChain wrote it",

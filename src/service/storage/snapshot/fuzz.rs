@@ -27,7 +27,7 @@ fn read(mut bytes: &[u8]) -> Result<(Contents, Table<Record>), Unusable> {
     Ok((contents, records))
 }
 
-/// Makes the checksums right, as far as the frames can be told apart.
+/// Recomputes the checksums of all frames that can be delimited, so that mutated input is decoded.
 fn sealed(input: &[u8]) -> Vec<u8> {
     let mut bytes = input.to_vec();
     let (mut at, mut records) = (12, 0);
@@ -58,7 +58,7 @@ fn sealed(input: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Checks that decoded bytes have one encoding of their own, which decodes to the same.
+/// Returns whether `bytes` decode. If so, asserts that the value's encoding survives a round trip.
 fn decodes<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
     let Ok(value) = codec::decode::<T>(bytes) else { return false };
     let encoded = codec::encode(&value);
@@ -69,7 +69,7 @@ fn decodes<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> bool {
 
 #[test]
 fn coded() {
-    // A list is made with room for 1 MiB at most before its items are seen (serde).
+    // The memory limit allows for serde, which preallocates up to 1 MiB for a list.
     let corpus = crate::golden::all_of("storage.txt");
     Target::new("coded", 2 << 20).with(corpus).run(20_000, |input, _| {
         let is_log = decodes::<Entry>(input) | decodes::<SnapshotMeta>(input);
@@ -81,7 +81,7 @@ fn coded() {
 fn snapshot() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures");
     let corpus = [fs::read(fixtures.join("rules-2/chain.backup")).expect("a fixture")];
-    // A list is made with room for 1 MiB at most before its items are seen (serde).
+    // The memory limit allows for serde, which preallocates up to 1 MiB for a list.
     Target::new("snapshot", 3 << 20).with(corpus).run(5000, |input, chance| {
         let is_sealed = chance.percent(70);
         let bytes = if is_sealed { sealed(input) } else { input.to_vec() };
@@ -99,7 +99,7 @@ fn snapshot() {
     });
 }
 
-/// Checksums say that the bytes are as they were written, and not that they were written rightly.
+/// A valid checksum shows only that the bytes are unchanged, so opening must also decode them.
 #[test]
 fn a_record_that_cannot_be_read_spoils_a_snapshot_with_right_checksums() {
     let fixture =

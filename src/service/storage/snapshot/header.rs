@@ -9,13 +9,13 @@ use crate::{base::ids::ClusterId, registry::Meta, storage::raft_types::SnapshotM
 pub(in crate::storage) struct Header {
     /// The cluster.
     pub(in crate::storage) cluster: ClusterId,
-    /// The last entry that it covers, and the members at that entry.
+    /// The last entry that the snapshot covers, and the members at that entry.
     pub(in crate::storage) at: SnapshotMeta,
-    /// The registry's values beside its records.
+    /// The registry's metadata, which is all its state outside the records.
     pub(in crate::storage) meta: Meta,
 }
 
-/// The end of a snapshot, which a file that was cut lacks.
+/// The last frame of a snapshot. Its absence shows that the file was truncated.
 #[derive(Serialize, Deserialize)]
 pub(in crate::storage) struct End {
     /// The number of records.

@@ -37,7 +37,7 @@ pub struct SnapshotInbox {
 }
 
 impl SnapshotInbox {
-    /// Returns that of a data directory.
+    /// Returns the inbox of a data directory.
     pub(in crate::storage) fn of(dir: &DataDir) -> Self {
         let (disk, cluster) = (dir.snapshot_disk(), dir.cluster_id());
         Self { disk, dir: dir.snapshot_dir(), cluster, count: Arc::default() }
@@ -48,8 +48,8 @@ impl SnapshotInbox {
         &self.dir
     }
 
-    /// Begins a draft for a snapshot that `peer` sends. It lies where it can be renamed into
-    /// place.
+    /// Creates a temporary file for a snapshot from `peer`. The file is in the snapshot directory,
+    /// so that it can be renamed into place.
     ///
     /// # Errors
     /// If the disk fails.
@@ -74,7 +74,7 @@ impl SnapshotInbox {
     }
 }
 
-/// A snapshot that is arriving. The file is removed with it, unless it was renamed meanwhile.
+/// A snapshot that is being received. Dropping the draft removes its file, unless it was renamed.
 pub struct SnapshotDraft {
     inbox: SnapshotInbox,
     path: PathBuf,
@@ -84,7 +84,7 @@ pub struct SnapshotDraft {
 }
 
 impl SnapshotDraft {
-    /// Takes the next bytes.
+    /// Appends bytes to the file.
     ///
     /// # Errors
     /// If the disk fails or is full.
@@ -102,11 +102,11 @@ impl SnapshotDraft {
         written.await
     }
 
-    /// Checks all of it; what is damaged must not reach openraft. The draft must be kept until
-    /// openraft has done with the file.
+    /// Verifies the whole file, so that a damaged snapshot never reaches openraft. Keep the draft
+    /// until openraft has finished with the file.
     ///
     /// # Errors
-    /// If it is damaged, another cluster's, or cannot be read.
+    /// If the snapshot is damaged, belongs to another cluster, or cannot be read.
     pub async fn check(&self) -> Result<SnapshotFile, StorageError> {
         let (inbox, path) = (self.inbox.clone(), self.path.clone());
         let checked = spawn_blocking(move || {
@@ -119,8 +119,8 @@ impl SnapshotDraft {
 
 impl Drop for SnapshotDraft {
     fn drop(&mut self) {
-        // It is gone already if it became the snapshot; what cannot be removed now is removed at
-        // the next start.
+        // An installed snapshot was already renamed. If the removal fails, the next start removes
+        // the file.
         let _ = self.inbox.disk.remove(&self.path);
     }
 }
@@ -131,7 +131,7 @@ impl fmt::Debug for SnapshotDraft {
     }
 }
 
-/// Waits for as long as a simulated disk wants to be waited for before it is written.
+/// Waits for a simulated disk's write latency. Returns at once on a real disk.
 pub(in crate::storage) async fn wait_for(disk: &dyn Disk, dir: &Path) {
     if let Some(pause) = disk.pause(dir) {
         pause.await;

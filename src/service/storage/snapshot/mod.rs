@@ -1,10 +1,10 @@
 //! Manages snapshot files, each a checksummed copy of the whole registry that does not depend on
 //! sled.
 //!
-//! The raft log is purged only behind a durable snapshot, so the two together always hold
+//! The raft log is purged only up to a durable snapshot, so the two together always hold
 //! everything. A snapshot is written under a temporary name, synced, and renamed to
-//! `snapshot/<index of its last entry>.snap`; only then are older ones removed. A corrupt one is
-//! renamed to `.bad` (at most one is kept), and a new one is written.
+//! `snapshot/<index of its last entry>.snap`; only then are older snapshots removed. A corrupt
+//! snapshot is renamed to `.bad` (at most one is kept), and a replacement is written.
 
 mod format;
 #[cfg(test)]
@@ -39,7 +39,7 @@ use crate::{
     storage::raft_types::SnapshotMeta,
 };
 
-/// Bytes that are gathered for one write.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 64 * 1024;
 
 /// A snapshot on disk. The handle stays readable after a newer snapshot has replaced the file.
@@ -54,8 +54,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens a file that holds a snapshot, be it one of ours or one just received, and checks all
-    /// of it.
+    /// Opens and verifies a snapshot file, whether it was written locally or received.
     pub(super) fn open(disk: &dyn Disk, path: &Path, cluster: ClusterId) -> Result<Self, Unusable> {
         let file = disk.open(path, Access::Read)?;
         let bytes = file.size()?;
@@ -64,21 +63,21 @@ impl SnapshotFile {
         Ok(Self { path, file, cluster, meta: found.header.at, records: found.records, bytes })
     }
 
-    /// Reads the registry. A caller that only wants to know that the snapshot is whole is spared
-    /// the memory for it.
+    /// Loads the registry. This is separate from `open`, so that verifying a snapshot does not need
+    /// the memory for a registry.
     pub(super) fn load(&self) -> Result<Registry, Unusable> {
         load(&*self.file, Some(self.cluster)).map(|loaded| loaded.registry)
     }
 
-    /// Reads the registry, which was found whole before.
+    /// Loads the registry from a snapshot that `open` has verified.
     ///
     /// # Errors
-    /// If it is not whole any more, or cannot be read.
+    /// If the file was damaged since it was opened, or cannot be read.
     pub(super) fn restore(&self) -> Result<Registry, StorageError> {
         self.load().map_err(|unusable| unusable.refusal(&self.path, data_dir::REMEDY))
     }
 
-    /// Returns where it lay when it was opened.
+    /// Returns the path that the file had when it was opened.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -86,17 +85,17 @@ impl SnapshotFile {
     /// Fills a buffer with its bytes from an offset.
     ///
     /// # Errors
-    /// If the file ends before, or the disk fails.
+    /// If the file is too short, or the read fails.
     pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.file.read_at(buffer, offset).map_err(io::Error::other)
     }
 
-    /// Returns when it was written, in seconds since 1970; 0 if the disk does not say.
+    /// Returns when the file was written, in seconds since 1970; 0 if the disk does not say.
     pub(super) fn written_at(&self) -> u64 {
         self.file.modified().unwrap_or(0)
     }
 
-    /// Returns the entries that it covers.
+    /// Returns the last entry that the snapshot covers, and the membership at that entry.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
@@ -106,24 +105,24 @@ impl SnapshotFile {
         self.records
     }
 
-    /// Returns its length in bytes.
+    /// Returns the file's length in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 }
 
-/// A registry out of a file.
+/// A registry that was loaded from a snapshot file.
 #[derive(Debug)]
 pub(super) struct LoadedSnapshot {
     /// The registry.
     pub(super) registry: Registry,
-    /// The last entry that it covers, and the members at that entry.
+    /// The last entry that the snapshot covers, and the members at that entry.
     pub(super) at: SnapshotMeta,
     /// The checksum over the whole file.
     pub(super) check: u32,
 }
 
-/// Reads a registry, from a file of this cluster or of any.
+/// Loads a registry from a snapshot file. If `cluster` is `None`, any cluster is accepted.
 pub(super) fn load(
     file: &dyn DiskFile,
     cluster: Option<ClusterId>,
@@ -152,7 +151,7 @@ pub(super) fn in_sequence(file: &dyn DiskFile) -> Result<BufReader<Cursor<'_>>, 
     Ok(BufReader::new(Cursor::new(file)?))
 }
 
-/// Writes a registry into an empty file, which is not synced yet; returns the checksum over it.
+/// Writes a snapshot into an empty file, and returns its checksum. The caller must sync the file.
 pub(super) fn fill(
     file: &dyn DiskFile,
     header: &Header,
@@ -174,13 +173,13 @@ pub(super) fn path_of(directory: &Path, at: &SnapshotMeta) -> PathBuf {
 /// The contents of the snapshot directory.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotSurvey {
-    /// The newest snapshot that is whole.
+    /// The newest intact snapshot.
     pub(super) intact: Option<SnapshotFile>,
-    /// Newer ones that are not, and why.
+    /// Newer snapshots that are damaged, each with a description of the damage.
     pub(super) damaged: Vec<(PathBuf, String)>,
 }
 
-/// Reads the snapshots of a data directory, the newest first, until one is whole.
+/// Verifies the snapshots of a data directory, newest first, until it finds an intact snapshot.
 pub(super) fn survey(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -204,7 +203,7 @@ pub(super) fn survey(
     Ok(survey)
 }
 
-/// The directory of snapshots; clones share what they know of it.
+/// The snapshot directory. Clones share the handle of the current snapshot.
 #[derive(Clone, Debug)]
 pub(super) struct SnapshotDir {
     disk: Arc<dyn Disk>,
@@ -215,8 +214,8 @@ pub(super) struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Takes the directory into use, with the snapshot to offer. Drafts that a crash left behind
-    /// are removed.
+    /// Opens the directory with `current` as its current snapshot, and removes temporary files that
+    /// a crash left behind.
     pub(super) fn open(dir: &DataDir, current: Option<SnapshotFile>) -> Result<Self, DiskFault> {
         let (disk, path) = (dir.snapshot_disk(), dir.snapshot_dir());
         disk.create_dir(&path)?;
@@ -229,7 +228,7 @@ impl SnapshotDir {
         Ok(Self { disk, path, cluster: dir.cluster_id(), current: Arc::new(Mutex::new(current)) })
     }
 
-    /// Waits for as long as a simulated disk wants to be waited for before it is written.
+    /// Waits for a simulated disk's write latency. Returns at once on a real disk.
     pub(super) async fn wait(&self) {
         wait_for(&*self.disk, &self.path).await;
     }
@@ -239,8 +238,8 @@ impl SnapshotDir {
         self.guard().clone()
     }
 
-    /// Writes a snapshot of a registry and makes it durable. If a newer one was installed
-    /// meanwhile, that one is given back instead.
+    /// Writes a snapshot of a registry and makes it durable. If a newer snapshot was installed
+    /// meanwhile, that snapshot is returned instead.
     pub(super) fn write(
         &self,
         at: &SnapshotMeta,
@@ -256,7 +255,7 @@ impl SnapshotDir {
         self.publish(SnapshotFile { path: draft, file, cluster, meta, records, bytes })
     }
 
-    /// Makes a snapshot that was received (or is one of ours) the current one.
+    /// Loads the registry from a received or local snapshot, and makes that snapshot current.
     pub(super) fn adopt(&self, received: &SnapshotFile) -> Result<Registry, StorageError> {
         let path = &received.path;
         let registry = received.load().map_err(|unusable| unusable.refusal(path, SENT_AGAIN))?;
@@ -264,7 +263,8 @@ impl SnapshotDir {
         Ok(registry)
     }
 
-    /// Gives a finished draft its name, makes that durable, and removes what it supersedes.
+    /// Syncs a finished draft, gives it its final name, and removes older snapshots. If the current
+    /// snapshot is newer, the draft is discarded, because the log may already be purged beyond it.
     fn publish(&self, draft: SnapshotFile) -> Result<SnapshotFile, DiskFault> {
         let mut current = self.guard();
         let covered = draft.meta.last_log_id;
@@ -273,7 +273,8 @@ impl SnapshotDir {
             return Ok(newer.clone());
         }
         let path = path_of(&self.path, &draft.meta);
-        // The contents first: the log is purged behind a file of this name, even a damaged one.
+        // Sync before renaming. The log is purged up to a published snapshot, so a power cut must
+        // not leave an incomplete file under the final name.
         draft.file.sync()?;
         if draft.path != path {
             files::rename(&*self.disk, &draft.path, &path)?;
@@ -294,7 +295,7 @@ impl SnapshotDir {
     }
 }
 
-/// Moves a damaged snapshot out of the way, for a person to look into; one is kept.
+/// Moves a damaged snapshot aside for inspection. Only the latest damaged snapshot is kept.
 pub(super) fn set_aside(disk: &dyn Disk, path: &Path) -> Result<PathBuf, DiskFault> {
     for old in files::list(disk, files::parent(path))? {
         if old.extension().is_some_and(|extension| extension == "bad") {

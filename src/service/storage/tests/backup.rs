@@ -1,4 +1,4 @@
-//! Backups, and what is founded with them.
+//! Tests backups, and the clusters that are restored from them.
 
 use openraft::{
     EntryPayload,
@@ -21,7 +21,8 @@ use crate::{
 const ENTRIES: u64 = 60;
 const NEW_NODE: InstanceId = InstanceId(9);
 
-/// A client joins, or a caller waits for a partner that never calls.
+/// Returns a test entry. Entries 0 to 2 start instances, entry 3 is a RECONNECT that never finds a
+/// partner, and each later entry is a join.
 pub(super) fn entry(index: u64) -> Entry {
     let instance = InstanceId(1 + index % 3);
     let session = SessionId { instance, incarnation: Incarnation(1), connection: index };
@@ -82,7 +83,7 @@ async fn directory_of(entry: fn(u64) -> Entry, applied: u64) -> TempDir {
     temp
 }
 
-/// Every file of a directory and its bytes.
+/// Returns the contents of every file under a directory.
 pub(super) fn contents(path: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     for path in files::list(&RealDisk, path).unwrap() {
@@ -169,7 +170,7 @@ async fn a_backup_that_arrives_is_counted_as_it_was_made_or_leaves_nothing() {
     assert_eq!(fs::read_dir(room.path()).unwrap().count(), 1, "nothing is left of those");
     assert_eq!(receive(&bytes).unwrap(), made);
     assert_eq!(fs::read(&taken).unwrap(), bytes);
-    // One that is there stays as it is, even if it came later.
+    // An existing file is never overwritten, even if it was created after the draft.
     assert!(matches!(receive(&bytes), Err(StorageError::Unfit { .. })));
     fs::remove_file(&taken).unwrap();
     let mut late = storage::BackupDraft::create(&taken).unwrap();
@@ -180,7 +181,8 @@ async fn a_backup_that_arrives_is_counted_as_it_was_made_or_leaves_nothing() {
     assert_eq!(fs::read_dir(room.path()).unwrap().count(), 2);
 }
 
-/// A start finds everything, no other member, and no old session that would be waited for.
+/// Asserts that a restored directory has all the data and a single voter, and that the requests of
+/// old sessions expire after the resume grace.
 async fn assert_founded(dir: &Path) {
     let (sender, _effects) = mpsc::channel(1000);
     let (faults, _) = fault::channel();
@@ -258,7 +260,7 @@ async fn a_refused_directory_is_never_started_and_can_still_be_backed_up() {
     let room = tempfile::tempdir().unwrap();
     let backup = storage::backup(dir.path(), &room.path().join("it.backup")).unwrap();
     assert_eq!(backup.applied, Some(ENTRIES - 1));
-    // A restore that is interrupted leaves the refusal, and no identity.
+    // A restore that is interrupted leaves the marker file, and no identity.
     fs::remove_file(dir.path().join("identity.json")).unwrap();
     let error = storage::check(dir.path()).unwrap_err();
     assert!(matches!(error, StorageError::Refused { .. }), "{error}");
@@ -292,7 +294,7 @@ async fn a_log_that_connects_with_nothing_makes_no_backup() {
     let error = storage::backup(dir.path(), &file).unwrap_err();
     assert!(matches!(error, StorageError::Locked { .. }), "{error}");
     drop(held);
-    // A log that was purged, and neither image nor snapshot.
+    // The backup fails if the log was purged, and there is neither an image nor a snapshot.
     storage::backup(dir.path(), &file).unwrap();
     storage::restore(&file, &new, NEW_NODE, member()).unwrap();
     fs::remove_dir_all(new.join("snapshot")).unwrap();

@@ -1,4 +1,4 @@
-//! A process that ends anywhere, and a disk that forgets what was not synced.
+//! Tests the image against kills at any moment, and against power cuts that lose unsynced data.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use crate::{
     storage::image::{Options, SyncFn, dirs},
 };
 
-/// Sees what a power cut would leave: the image's files as they were at the last sync.
+/// Simulates a power cut by keeping a copy of the image's files from the last sync.
 struct PowerCut {
     registry: PathBuf,
     synced: Arc<Mutex<Option<TempDir>>>,
@@ -24,7 +24,7 @@ impl PowerCut {
         Self { registry, synced: Arc::default() }
     }
 
-    /// Returns a sync that keeps its promise.
+    /// Returns a sync function that also saves the copy that survives the power cut.
     fn sync(&self) -> SyncFn {
         let (registry, synced) = (self.registry.clone(), Arc::clone(&self.synced));
         Arc::new(move |file: &File| {
@@ -34,7 +34,7 @@ impl PowerCut {
         })
     }
 
-    /// Cuts the power: what was not synced is gone.
+    /// Simulates the power cut by reverting the files to the last sync.
     fn cut(&self) {
         fs::remove_dir_all(&self.registry).unwrap();
         if let Some(synced) = self.synced.lock().unwrap().take() {
@@ -43,8 +43,7 @@ impl PowerCut {
     }
 }
 
-/// Writes, cuts the power at some time, and tells whether everything that was called durable was
-/// still there.
+/// Writes entries, cuts the power, and returns whether all entries reported as durable survived.
 async fn survives_power_cut(seed: u64, honest: bool) -> bool {
     let (_temp, dir) = new_dir();
     let mut model = Model::new(TestRng::from_seed(seed));
@@ -74,7 +73,7 @@ async fn what_is_called_durable_survives_a_power_cut() {
     }
 }
 
-/// The canary of the test above: a sync that does nothing must be found out.
+/// Checks that the test above can fail: a sync that does nothing must cause a detected loss.
 #[tokio::test]
 async fn a_sync_that_does_nothing_is_found_out() {
     let mut random = TestRng::new();
@@ -127,7 +126,7 @@ async fn a_kill_while_the_image_is_replaced_is_healed() {
     restored.image = None;
     Writing::begin(&dir, restored, Options { sync, ..Options::default() }).end().await;
     let mut kills = std::mem::take(&mut *kills.lock().unwrap());
-    // The old image moved away, and the new one not yet begun.
+    // Also simulate a kill after the old image was moved away, and before the new image exists.
     let between = copy_of(kills[0].path());
     fs::remove_dir_all(between.path().join("registry")).unwrap();
     kills.push(between);

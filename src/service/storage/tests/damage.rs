@@ -1,5 +1,5 @@
-//! Damaged files: each is healed from another source or refused, and nothing is silently older
-//! than the log can make up for.
+//! Tests that a damaged file is either rebuilt from another source or refused. A start must never
+//! load a registry that is too old for the log to bring up to date.
 
 use std::collections::BTreeSet;
 
@@ -56,13 +56,13 @@ fn snapshot_file(path: &Path) -> std::path::PathBuf {
     files::list(&RealDisk, &path.join("snapshot")).unwrap().remove(0)
 }
 
-/// A damaged image never stops a start: with the log whole from its beginning or from behind the
-/// snapshot, everything is restored, and the next start finds a whole image again.
+/// A damaged image never prevents startup, if the log is complete from its first entry or from the
+/// snapshot. The registry is restored, and the next start finds an intact image.
 #[tokio::test]
 async fn every_damage_of_the_image_is_healed() {
     let mut random = TestRng::new();
     let (base, model) = filled(TestRng::from_seed(random.next()), ENTRIES, COVERED).await;
-    // A second life, so that sled has written its own `snap.` file.
+    // Open the image a second time, so that sled writes its own `snap.` file.
     let dir = DataDir::open(base.path(), NODE, None).unwrap();
     drop(restore(&dir, ends(None, ENTRIES - 1)).unwrap());
     drop(dir);
@@ -118,8 +118,8 @@ async fn a_deleted_image_is_healed_and_a_damaged_one_is_kept_aside() {
     model.assert_was(&restored, "from the snapshot");
 }
 
-/// The faults of sled: a record lost, one that is older than it was, one that came back, and
-/// a stamp that is older than the records. None of it is damage in sled's own eyes.
+/// Simulates faults that sled itself does not detect: a lost page, a page with the wrong contents,
+/// an extra page, a missing stamp and an unknown key.
 #[tokio::test]
 async fn a_tree_that_does_not_agree_with_its_stamp_is_no_image() {
     let (base, _) = filled(TestRng::new(), ENTRIES, COVERED).await;
@@ -169,7 +169,7 @@ async fn every_damage_of_a_snapshot_is_seen() {
         assert!(!file.exists(), "{harm:?}: still in its place");
         assert_eq!(file.with_extension("snap.bad").exists(), harm != Harm::Delete);
 
-        // A new one is written, and carries the next start alone.
+        // A newly written snapshot is enough for the next start, even without the image.
         let (at, image) = (restored.at.clone(), restored.registry.image().clone());
         restored.snapshots.write(&at, &image).unwrap();
         drop(restored);
@@ -193,7 +193,7 @@ async fn damage_of_both_is_refused_unless_the_log_is_whole() {
         let dir = DataDir::open(copy.path(), NODE, None).unwrap();
         match restore(&dir, ends(Some(COVERED), ENTRIES - 1)) {
             Ok(restored) => {
-                // The harm to sled's file hit nothing that lives.
+                // The damage to sled's file missed the data that startup needs.
                 model.assert_was(&restored, "both damaged");
                 assert!(restored.at.last_log_id >= Some(log_id(COVERED)));
                 continue;
@@ -213,8 +213,8 @@ async fn damage_of_both_is_refused_unless_the_log_is_whole() {
     assert!(refused >= 8, "only {refused} of 24 were refused: the test is too weak");
 }
 
-/// The damaged files that were found before a refusal stay in their place, and so do an older image
-/// and a draft, which a start removes.
+/// A refused start leaves damaged files in place. It also keeps an old image and a snapshot draft,
+/// which a successful start removes.
 #[tokio::test]
 async fn a_refused_start_moves_and_removes_nothing() {
     let mut model = Model::new(TestRng::new());
@@ -226,7 +226,7 @@ async fn a_refused_start_moves_and_removes_nothing() {
     for (with_image, log, words) in [
         (true, ends(Some(COVERED), ENTRIES - 1), unconnected),
         (false, ends(Some(ENTRIES), ENTRIES + 9), unconnected),
-        // A voter alone has applied nothing that was not in its log.
+        // A sole voter's registry cannot be ahead of its log, unless the log has lost entries.
         (false, ends(None, COVERED), "the raft log ends at entry"),
     ] {
         let copy = copy_of(base.path());
@@ -245,7 +245,7 @@ async fn a_refused_start_moves_and_removes_nothing() {
         assert!(error.exit_code() == 78 && error.to_string().contains(words), "{error}");
         assert_eq!(seen(), before, "{error}");
 
-        // One that goes on does all of it.
+        // A successful start removes the leftovers, and moves the damaged files aside.
         drop(restore(&dir, ends(None, ENTRIES - 1)).unwrap());
         assert!(!older.exists() && !snapshots.join("7.new").exists());
         assert_eq!(copy.path().join("registry.bad-1").exists(), with_image);
@@ -270,7 +270,8 @@ async fn files_of_another_cluster_are_refused() {
 #[tokio::test]
 async fn a_file_in_blobs_makes_an_image_worthless() {
     let (temp, model) = filled(TestRng::new(), 40, 20).await;
-    // sled itself removes those whose number lies beyond its log.
+    // Use a low number, because sled itself removes blobs whose number is beyond the end of its
+    // log.
     fs::write(temp.path().join("registry/blobs/1"), "never synced").unwrap();
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     let restored = restore(&dir, ends(Some(20), 39)).unwrap();
@@ -278,7 +279,7 @@ async fn a_file_in_blobs_makes_an_image_worthless() {
     model.assert_was(&restored, "from the snapshot");
 }
 
-/// openraft takes a snapshot that ends before the log begins for a broken store.
+/// openraft treats the store as broken if its snapshot ends before the log begins.
 #[tokio::test]
 async fn a_snapshot_with_a_gap_to_the_log_is_not_offered() {
     let (temp, _) = filled(TestRng::new(), 60, 20).await;

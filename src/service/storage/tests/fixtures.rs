@@ -1,6 +1,6 @@
-//! Files of released versions are read for ever: `tests/fixtures/`. The files of version
-//! 0.2.0 were made by its own program; those of the first rules version with a number by
-//! `EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK=yes`, before it was released.
+//! Tests that the files of released versions, in `tests/fixtures/`, stay readable. Version 0.2.0
+//! wrote its fixtures itself. The fixtures of the first numbered rules version were generated
+//! before its release, with `EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK=yes`.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -27,7 +27,7 @@ const NEW_NODE: InstanceId = InstanceId(9);
 const CLUSTER: ClusterId = ClusterId(0x51);
 const HISTORY: HistoryId = HistoryId(0x1234);
 
-/// Entries in the fixture, and those of them in the snapshot and in the image.
+/// The numbers of entries in the fixture's log, snapshot and image.
 const ENTRIES: u64 = 40;
 const IN_SNAPSHOT: u64 = 20;
 const IN_IMAGE: u64 = 30;
@@ -86,7 +86,7 @@ async fn a_directory_of_version_0_2_0_is_checked_and_backed_up_and_left_alone() 
     let backup = storage::backup(dir.path(), &room.path().join("backup")).unwrap();
     assert_eq!((backup.clients, backup.links), (5, 4));
     assert!(backup::contents(dir.path()) == before);
-    // Not even its parts are taken for ours.
+    // Neither the old log nor the old image is mistaken for the current format.
     let identity = fs::read_to_string(dir.path().join("identity.json")).unwrap();
     let cluster = identity.split('"').skip_while(|word| *word != "cluster").nth(2).unwrap();
     let cluster = u128::from_str_radix(cluster, 16).unwrap();
@@ -152,7 +152,7 @@ async fn a_directory_and_a_backup_of_the_first_rules_version_are_read() {
         storage::backup(&data, &kept).unwrap();
     }
     let mut expected = Registry::default();
-    // Without the image, the snapshot is what the registry comes from.
+    // Without the image, the registry is loaded from the snapshot.
     for image in [true, false] {
         let dir = copy_of(&data);
         if !image {

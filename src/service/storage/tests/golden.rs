@@ -1,4 +1,4 @@
-//! One of each kind of command and record, for golden bytes.
+//! Samples of every command and record, whose encodings are compared with golden files.
 
 use super::*;
 use crate::{
@@ -26,7 +26,7 @@ fn source() -> Source {
     Source::of(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)))
 }
 
-/// Each command.
+/// Returns a sample of each command of the first rules version.
 pub(super) fn commands() -> Vec<(&'static str, Command)> {
     let (session, source) = (session(), source());
     let (head, tail) = (HeadAddr(socket("192.0.2.1:1024")), TailAddr(socket("[2001:db8::1]:7")));
@@ -161,7 +161,7 @@ fn account(session: Option<SessionId>) -> Record {
     }))
 }
 
-/// Each kind of record, and each state that one can be in.
+/// Returns samples of the records of the first rules version, in each of their states.
 pub(super) fn records() -> Vec<(&'static str, Record)> {
     let by_id = || Request::Reconnect(RepairId("4711".into()));
     let asking = |request, line| Side::Asking(Arc::new(ask(request, line)));

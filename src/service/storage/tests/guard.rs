@@ -1,5 +1,5 @@
-//! Applied entries are never revoked, never overwritten and never applied as something else, and a
-//! leader that says otherwise ends the instance.
+//! Tests that applied entries are never truncated, overwritten or replaced, and that the instance
+//! stops if a leader contradicts them.
 
 use openraft::{
     EntryPayload,
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Entries in the log; and those of them that are applied.
+/// The number of entries in the log, and the number of applied entries.
 const WRITTEN: u64 = 10;
 const APPLIED: u64 = 6;
 
@@ -61,7 +61,7 @@ async fn filled_stores() -> Opened {
     opened.stores.log.append(entries, IOFlushed::signal(flushed)).await.unwrap();
     soon(answer).await.unwrap().unwrap();
     opened.apply((0..APPLIED).map(own)).await.unwrap();
-    // From here on nothing writes of its own accord.
+    // Wait for the image writer, so that no background write changes the count of disk operations.
     let mut image = opened.stores.image.clone();
     assert!(soon(image.reaches(APPLIED - 1)).await);
     opened
@@ -94,7 +94,7 @@ async fn what_was_applied_is_never_cut_off_the_log() {
         opened.assert_refused(operations, [cut, own(APPLIED - 1)]);
         assert_eq!(opened.stores.log.last(), Some(own(WRITTEN - 1)));
     }
-    // What was not applied may be revoked.
+    // Unapplied entries may be truncated.
     let mut opened = filled_stores().await;
     soon(opened.stores.log.truncate_after(Some(own(APPLIED - 1)))).await.unwrap();
     assert!(opened.faults.current().is_none());
@@ -130,7 +130,7 @@ async fn nothing_is_forgotten_before_it_was_applied_or_under_another_id() {
 
 #[tokio::test]
 async fn entries_are_applied_in_their_order_and_as_themselves() {
-    // Those that were applied before change nothing.
+    // Entries that were already applied are skipped.
     let mut opened = filled_stores().await;
     opened.apply([own(0), own(4), own(5), own(6)]).await.unwrap();
     let (applied, _) = opened.stores.machine.applied_state().await.unwrap();
@@ -169,7 +169,7 @@ async fn a_leader_with_another_history_is_refused_before_raft_hears_it() {
     }
     let opened = filled_stores().await;
     let guard = &opened.stores.guard;
-    // What fits, once more and for the first time; what replaces entries that were not applied.
+    // The guard accepts repeated entries, new entries, and replacements of unapplied entries.
     let sent = [
         (None, vec![entry(own(0))]),
         (Some(own(3)), (4..WRITTEN).map(|index| entry(own(index))).collect()),
@@ -180,7 +180,8 @@ async fn a_leader_with_another_history_is_refused_before_raft_hears_it() {
     for (previous, entries) in sent {
         guard.check_leader(&leader, previous, &entries).unwrap();
     }
-    // A leader of the past may send what was revoked; its vote is too low for raft as well.
+    // A deposed leader may send truncated entries. The guard ignores them, because raft rejects
+    // that leader's older vote.
     guard.check_leader(&Vote::new_committed(1, 1), Some(id(1, 4)), &[]).unwrap();
     assert!(opened.faults.current().is_none());
 }
@@ -197,7 +198,7 @@ async fn a_restart_forgets_nothing_of_it() {
     opened.assert_refused(opened.disk.operations(), [id(3, 4), own(4)]);
 }
 
-/// Returns why a start on this directory is refused; the exit code says that it is for the data.
+/// Asserts that startup fails with exit code 78, and returns the error message.
 fn why_no_start(dir: &Path) -> String {
     let (sender, _effects) = mpsc::channel(1);
     let (reporter, _) = fault::channel();
@@ -258,7 +259,7 @@ async fn two_histories_in_one_directory_are_seen_by_start_check_and_backup() {
     assert!(ours.path().join("registry").exists(), "nothing is moved");
 }
 
-/// A file system that gave the file `state` back as it was before a vote, and nothing else.
+/// Simulates a file system that has rolled back only the file `state`, to before a vote.
 #[tokio::test]
 async fn a_vote_that_is_older_than_the_entries_is_seen_by_check_and_start() {
     let dir = directory_with(1, 2).await;
@@ -273,7 +274,7 @@ async fn a_vote_that_is_older_than_the_entries_is_seen_by_check_and_start() {
     names_both(&why_no_start(dir.path()));
 }
 
-/// Neither image nor snapshot need to know the members yet.
+/// A foreign log is detected even before the image or a snapshot holds a membership.
 #[tokio::test]
 async fn the_log_of_another_directory_is_seen_by_start_check_and_backup() {
     let (ours, theirs) = (directory_of_term(2).await, directory_of_term(2).await);
@@ -293,8 +294,8 @@ async fn the_log_of_another_directory_is_seen_by_start_check_and_backup() {
     assert!(error.contains(told), "{error}");
 }
 
-/// An instance was stopped before it had founded a cluster or found one, so it may be started for
-/// another one, even if its image was half made.
+/// An instance that stopped before it bootstrapped or joined a cluster may be started for another
+/// cluster, even if its image is half written.
 #[tokio::test]
 async fn a_directory_in_which_nothing_was_stored_takes_the_cluster_that_it_is_started_for() {
     let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -316,7 +317,8 @@ async fn a_directory_in_which_nothing_was_stored_takes_the_cluster_that_it_is_st
     fs::create_dir_all(&image).unwrap();
     fs::write(image.join("db"), "half an image").unwrap();
     assert_eq!(started_for(9), 9);
-    // Beside the log of another directory, the image may be all that is left.
+    // If the log is from another directory, the image may hold the only remaining data. So the
+    // directory keeps its cluster id.
     fs::remove_dir_all(ours.path().join("raft")).unwrap();
     image::dirs::copy(&theirs.path().join("raft"), &ours.path().join("raft")).unwrap();
     assert_eq!(started_for(10), 9);

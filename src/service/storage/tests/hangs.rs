@@ -1,5 +1,5 @@
-//! A disk that hangs: what waits for it, and what must not. All of it runs on one thread in virtual
-//! time, over the simulated disk.
+//! Tests which operations a hung disk blocks, and which must continue. The tests run on one thread,
+//! in virtual time, on the simulated disk.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// The entries that come while the image hangs.
+/// The number of entries that are applied while the image's disk hangs.
 const MANY: u64 = 20_000;
 
 /// An instance's stores on a simulated disk.
@@ -88,7 +88,7 @@ async fn entries_go_on_while_the_image_hangs_and_it_catches_up() {
     assert!(soon(site.stores.image.reaches(site.next - 1)).await, "the writer catches up");
     assert_eq!((pulse.pending(), pulse.stuck()), (None, None));
 
-    // What it holds now is the registry.
+    // The image now equals the registry.
     let all = site.stores.view.image();
     let Site { stores, .. } = site;
     drop(stores);

@@ -74,7 +74,7 @@ async fn position_and_members_survive_a_restart() {
     assert_eq!(machine.applied_state().await.unwrap(), (applied, membership));
 }
 
-/// A client joins the chain behind the one before.
+/// Returns a proposal with which client `number` joins the chain.
 fn join(number: u8) -> EntryPayload<Proposal, u64, Member> {
     let socket = |port| Socket::parse(&format!("10.0.0.{number}:{port}")).unwrap();
     let (instance, incarnation) = (NODE, Incarnation(0));
@@ -107,7 +107,7 @@ async fn what_the_log_had_at_the_start_is_not_counted_again() {
     assert_eq!(remembered, 5 + 4, "the history knows all of it");
 }
 
-/// With one voter an entry is applied only after it is in this very log.
+/// A sole voter applies an entry only after syncing it to its own log.
 #[tokio::test]
 async fn a_log_that_lost_applied_entries_is_refused_where_no_other_has_them() {
     for (voters, accepted) in [(&[NODE.0][..], false), (&[NODE.0, 2, 3][..], true)] {
@@ -163,9 +163,9 @@ async fn a_snapshot_is_built_while_entries_go_on_and_replaces_the_older_one() {
 
 #[tokio::test]
 async fn an_installed_snapshot_replaces_registry_and_image() {
-    // The giver: a directory restored from hand-made records.
+    // The sender is a directory with synthetic records.
     let (theirs, model) = filled(TestRng::new(), 80, 79).await;
-    // The taker: same cluster, another node in the test's eyes; a copy of the identity suffices.
+    // The receiver must be in the same cluster, for which a copy of the identity file is enough.
     let taken = tempfile::tempdir().unwrap();
     fs::copy(theirs.path().join("identity.json"), taken.path().join("identity.json")).unwrap();
     fs::create_dir(taken.path().join("raft")).unwrap();
@@ -194,7 +194,7 @@ async fn an_installed_snapshot_replaces_registry_and_image() {
     drop((machine, dir));
     soon(progress.ended()).await;
 
-    // openraft has cut its log back to the snapshot by now.
+    // By now openraft would have purged the log up to the snapshot.
     let mut dir = DataDir::open(taken.path(), NODE, None).unwrap();
     let ((mut machine, view, _), _effects) = open(&mut dir, ends(Some(79), 80));
     assert_eq!(machine.applied_state().await.unwrap().0, Some(log_id(80)));
@@ -218,7 +218,7 @@ async fn a_bad_snapshot_is_not_installed() {
     drop(temp);
 }
 
-/// The first rules that this program does not know.
+/// The lowest rules version that this binary does not support.
 const NEWER: Rules = Rules(Rules::NEWEST.0 + 1);
 
 #[track_caller]

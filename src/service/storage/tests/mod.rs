@@ -1,5 +1,5 @@
-//! The promises of the storage, tried with hand-made records: each test keeps the registry as it
-//! was after every entry, and all that comes back from disk must be one of these.
+//! Tests the storage guarantees with synthetic records. A model remembers the registry after every
+//! entry, and a registry that is loaded from disk must equal the model at the same entry.
 
 mod backup;
 mod crash;
@@ -48,7 +48,7 @@ use crate::{
 
 const NODE: InstanceId = InstanceId(1);
 
-/// A registry that is changed entry by entry, and all that it ever was.
+/// A registry that changes randomly with each entry, and all its past states.
 struct Model {
     random: TestRng,
     image: Image,
@@ -64,8 +64,8 @@ impl Model {
         Self { random, image, at: SnapshotMeta::default(), history }
     }
 
-    /// One more entry, that adds, changes and removes a few records; returns what the writer of the
-    /// image learns of it.
+    /// Simulates an entry that adds, changes and removes a few records. Returns the input for the
+    /// image writer.
     fn step(&mut self) -> Step {
         let index = self.at.last_log_id.map_or(0, |last| last.index + 1);
         let mut changed = Vec::new();
@@ -93,12 +93,12 @@ impl Model {
         Step { image: self.image.clone(), at: self.at.clone(), changed }
     }
 
-    /// The restored registry must be the one after that entry.
+    /// Asserts that the restored registry equals the model's state at the same entry.
     #[track_caller]
     fn assert_was(&self, restored: &Restored, context: &str) {
         let index = restored.at.last_log_id.map(|last| last.index);
         let was = self.history.get(&index);
-        // No assert_eq: two whole registries are too much to read.
+        // Avoid `assert_eq`, which would print two whole registries.
         assert!(was == Some(restored.registry.image()), "{context}: wrong at entry {index:?}");
     }
 }
@@ -118,7 +118,7 @@ fn ends(purged: Option<u64>, last: u64) -> LogEnds {
     LogEnds { purged: purged.map(log_id), last: Some(log_id(last)) }
 }
 
-/// Returns an EMNet entry with this number of bytes of address.
+/// Returns an EMNet entry whose address is `bytes` bytes long.
 fn peer(bytes: usize, until: Timestamp) -> Peer {
     Peer {
         id: PeerId(7),
@@ -130,7 +130,7 @@ fn peer(bytes: usize, until: Timestamp) -> Peer {
     }
 }
 
-/// Any record.
+/// Returns a random record.
 fn record(random: &mut TestRng) -> Record {
     let socket = |random: &mut TestRng| {
         let [a, b, c, ..] = random.next().to_be_bytes();
@@ -138,7 +138,7 @@ fn record(random: &mut TestRng) -> Record {
     };
     let source = Source::of(IpAddr::V4(Ipv4Addr::from(random.next() as u32)));
     let until = Timestamp(random.under(1 << 40));
-    // No two asks have one id, because they would be paired.
+    // Repair ids must be unique, because requests with the same id would be paired.
     let id = "r".repeat(1 + random.under(480) as usize) + &random.next().to_string();
     let id = RepairId(id.into());
     let session = SessionId {
@@ -192,7 +192,7 @@ fn new_dir() -> (TempDir, DataDir) {
     (temp, dir)
 }
 
-/// A writer at work, without a state machine above it.
+/// A running image writer, without a state machine.
 struct Writing {
     followed: Arc<Mutex<(Step, DirtyPages)>>,
     bell: ImageNotifier,
@@ -201,7 +201,7 @@ struct Writing {
 }
 
 impl Writing {
-    /// Begins where a start leaves off, as [`super::StateMachine::open`] does.
+    /// Starts the writer for a restored registry, as [`super::StateMachine::open`] does.
     fn begin(dir: &DataDir, restored: Restored, options: image::Options) -> Self {
         let (reporter, faults): (FaultReporter, FaultWatch) = fault::channel();
         let Restored { registry, at, image, .. } = restored;
@@ -248,7 +248,7 @@ impl Writing {
     }
 }
 
-/// Waits for what must come; a minute is for ever here, even on a busy machine.
+/// Awaits a future, and panics after a minute, which is ample even on a busy machine.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     let bound = std::time::Duration::from_secs(60);
     tokio::time::timeout(bound, what).await.expect("it came within a minute")
@@ -264,18 +264,18 @@ fn survey(dir: &DataDir) -> Result<SnapshotSurvey, StorageError> {
     snapshot::survey(&**dir.disk(), dir.path(), dir.cluster_id())
 }
 
-/// Starts from what the directory holds.
+/// Loads the registry from the directory, as startup does.
 fn restore(dir: &DataDir, log: LogEnds) -> Result<Restored, StorageError> {
     let store = Arc::new(sled_store(dir, image::Options::default()));
     start::restore(dir, log, survey(dir)?, store, &LogGuard::default())
 }
 
-/// Returns a directory with an image of `entries` entries, and a snapshot of the first `covered`.
+/// Returns a directory with an image of `entries` entries, and a snapshot through index `covered`.
 async fn filled(random: TestRng, entries: u64, covered: u64) -> (TempDir, Model) {
     filled_by(Model::new(random), entries, covered).await
 }
 
-/// As [`filled`], by a model of the test's own.
+/// Like [`filled`], but with the given model.
 async fn filled_by(mut model: Model, entries: u64, covered: u64) -> (TempDir, Model) {
     let (temp, mut dir) = new_dir();
     let writing =

@@ -1,6 +1,6 @@
-//! All of the storage on a disk in memory, on one thread whose chance follows a seed, as the
-//! simulator runs it: slow and hanging disks, power cuts at every operation, and images and whole
-//! directories that come back older.
+//! Tests the whole storage layer as the simulator runs it: on an in-memory disk, on one thread,
+//! with seeded randomness. The tests cover slow and hung disks, power cuts at every operation, and
+//! rollbacks of the image and of whole directories.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ fn entry(index: u64) -> Entry {
 impl Process {
     async fn append(&mut self, entries: Vec<Entry>) -> OneshotReceiverOf<TypeConfig, AppendDone> {
         let (flushed, answer) = TypeConfig::oneshot();
-        // An error is answered as well.
+        // A failed append also reports its error through the callback.
         let _ = self.stores.log.append(entries, IOFlushed::signal(flushed)).await;
         answer
     }
@@ -127,7 +127,7 @@ async fn a_hanging_image_lags_and_loses_its_end() {
     after(1000).await;
     assert_eq!(process.image(), Some(19));
 
-    // It may come back older, or damaged: the log makes up for it.
+    // A rolled-back or damaged image is acceptable, because the log still has the entries.
     let disk = disk.after_kill();
     disk.image_goes_back(1);
     let mut process = start(&disk).unwrap();
@@ -139,7 +139,7 @@ async fn a_hanging_image_lags_and_loses_its_end() {
     drop(process.stores);
 }
 
-/// Starts with the raft log of one disk, or a part of it, put in the place of another's.
+/// Copies `files` from the disk `others` to `disk`, and returns the error of the next start.
 fn start_with(disk: &SimDisk, others: &SimDisk, files: &str) -> StorageError {
     disk.take_files(others, files);
     match start(&disk.after_kill()) {
@@ -181,7 +181,8 @@ async fn a_log_that_went_back_behind_a_vote_is_refused() {
     write_more(&mut process, 2, 10..20).await;
     drop(process);
     after(1000).await;
-    // All of `raft/` is older than the image. Of `state` alone the log itself tells.
+    // Roll back all of `raft/`, which only the newer image reveals. If only `state` were rolled
+    // back, the log's own entries would reveal it.
     let error = start_with(&disk, &older, "/data/raft/");
     assert_eq!(error.exit_code(), 78, "{error}");
     let text = error.to_string();
@@ -207,7 +208,7 @@ struct Acknowledged {
     operations: u64,
 }
 
-/// Appends, votes, applies, builds a snapshot and purges behind it, twice, until something fails.
+/// Appends, votes, applies, builds a snapshot and purges the log, twice, until something fails.
 async fn script(disk: &SimDisk) -> Acknowledged {
     let mut done = Acknowledged::default();
     let Ok(mut process) = start(disk) else { return done };
@@ -241,7 +242,7 @@ async fn script(disk: &SimDisk) -> Acknowledged {
     done
 }
 
-/// Starts again and says what is missing.
+/// Restarts, and returns an error that describes any lost acknowledged data.
 async fn what_is_missing(disk: &SimDisk, acknowledged: &Acknowledged) -> Result<(), String> {
     let mut process = start(disk).map_err(|error| error.to_string())?;
     let vote = process.stores.log.get_log_reader().await.read_vote().await.unwrap();
@@ -283,7 +284,7 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
 }
 
 /// A snapshot that was renamed before it was synced may be empty after a power cut, and then the
-/// log was purged behind nothing.
+/// purged entries are lost.
 #[tokio::test(start_paused = true)]
 async fn canary_a_disk_whose_syncs_do_nothing_is_found_out() {
     runtime::follow_seed(4);
@@ -342,7 +343,7 @@ async fn a_disk_that_fails_from_some_operation_on_ends_the_process() {
     assert!(process.faults.current().is_some());
 }
 
-/// Founds a directory with clients in it, as a restore does.
+/// Creates a directory with clients in it, as a restore does.
 fn fill(disk: &SimDisk) -> Result<Identity, StorageError> {
     let mut registry = Registry::default();
     for index in 0..3 {

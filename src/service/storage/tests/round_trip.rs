@@ -1,4 +1,4 @@
-//! Written data come back.
+//! Tests that written data is read back unchanged.
 
 use std::collections::BTreeMap;
 
@@ -75,7 +75,7 @@ async fn a_page_may_grow_over_several_values_and_shrink_again() {
     let (_temp, dir) = new_dir();
     let mut model = Model::new(TestRng::new());
     let values = |dir: &DataDir| {
-        let copy = copy_of(&dir.registry_dir()); // the writer's sled may not have let go yet
+        let copy = copy_of(&dir.registry_dir()); // the writer's sled may still hold its lock
         let db = sled::open(copy.path()).unwrap();
         db.scan_prefix(image::record_key(1)).count()
     };
@@ -160,7 +160,7 @@ async fn a_start_that_the_log_refuses_changes_nothing() {
     assert_eq!(contents(dir.path()), before);
 }
 
-/// Puts a real raft log, in which a vote was given, in the place of the stand-in.
+/// Replaces the placeholder file in `raft/` with a real log that holds a vote.
 async fn make_log(path: &Path) {
     fs::remove_file(path.join("raft/log")).unwrap();
     let identity = data_dir::read_identity(&RealDisk, path).unwrap().unwrap();
@@ -175,7 +175,7 @@ async fn make_log(path: &Path) {
     log.save_vote(&Vote::new_committed(1, NODE.0)).await.unwrap();
 }
 
-/// Every file below a directory.
+/// Returns the contents of every file under a directory.
 fn contents(path: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for inner in files::list(&RealDisk, path).unwrap() {

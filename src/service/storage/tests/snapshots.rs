@@ -1,5 +1,5 @@
-//! Snapshots on a disk in memory: which of two becomes the current one, and what a power cut leaves
-//! of them.
+//! Tests on an in-memory disk which of two snapshots becomes current, and that snapshots survive
+//! power cuts.
 
 use std::io;
 
@@ -32,8 +32,8 @@ fn model_after(seed: u64, entries: u64) -> Model {
     model
 }
 
-/// An instance builds a snapshot while a newer one is installed; the log is purged behind the
-/// newer.
+/// An instance builds a snapshot while a newer snapshot is installed. The newer snapshot must stay,
+/// because the log is purged up to it.
 #[tokio::test]
 async fn an_older_snapshot_does_not_replace_a_newer_one() {
     let disk = SimDisk::new(1);
@@ -61,7 +61,8 @@ async fn an_older_snapshot_does_not_replace_a_newer_one() {
     assert_eq!(files.len(), 1, "{files:?}");
 }
 
-/// Writes a snapshot and cuts the power, at that operation or at its end. Says what is found of it.
+/// Writes a snapshot, and cuts the power at operation `cut_at` or after the write. Returns whether
+/// the write succeeded, and the last index of the surviving snapshot.
 fn write_and_cut(cut_at: Option<u64>, survives: Survives, lies: Faults) -> (bool, Option<u64>) {
     let disk = SimDisk::new(2);
     let dir = open_dir(&disk);
@@ -97,7 +98,7 @@ fn a_snapshot_is_durable_before_it_gets_its_name() {
     }
 }
 
-/// The canary of the test above.
+/// Checks that the test above can fail: a sync that does nothing must cause a detected loss.
 #[test]
 fn canary_a_snapshot_that_is_not_synced_is_found_out() {
     for lies in [
@@ -108,7 +109,7 @@ fn canary_a_snapshot_that_is_not_synced_is_found_out() {
     }
 }
 
-/// Returns where the frames of a snapshot begin.
+/// Returns the byte range of each frame in a snapshot.
 fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let (mut frames, mut at) = (Vec::new(), 12);
     while at < bytes.len() {
@@ -119,8 +120,8 @@ fn frames(bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     frames
 }
 
-/// Each frame is whole, and there are as many records as its end says: only the checksum over the
-/// whole file tells.
+/// Every frame is intact and the record count matches, so only the checksum of the whole file
+/// detects the foreign frame.
 #[test]
 fn frames_of_another_snapshot_are_not_taken() {
     let disk = SimDisk::new(3);

@@ -1,5 +1,5 @@
-//! What differs between the released formats of the log. They share segments, frames, checksums and
-//! the layout of the state file, so one recovery verifies them all.
+//! The differences between the released formats of the log. They share segments, frames, checksums
+//! and the layout of the state file, so one recovery verifies them all.
 
 use serde::de::DeserializeOwned;
 
@@ -11,7 +11,7 @@ use crate::{
 /// The format of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::storage) enum WalFormat {
-    /// Values are plain postcard. It is read, and never written.
+    /// Values are plain postcard. This format is read, and never written.
     Unversioned,
     /// Values are encoded by [`crate::base::codec`].
     Current,
@@ -45,7 +45,7 @@ impl WalFormat {
     /// Returns the id of an entry.
     pub(super) fn log_id(self, entry: &[u8]) -> Result<LogId, Undecodable> {
         match self {
-            // The id is the first field; the payload is for the caller that knows its commands.
+            // Decode only the id, which is the first field. The migration decodes the old payload.
             Self::Unversioned => self.decode(entry),
             Self::Current => self.decode(entry).map(|entry: Entry| entry.log_id),
         }

@@ -31,10 +31,10 @@ pub(super) const SEGMENT_HEADER_BYTES: usize = 64;
 /// Length of a frame's header.
 pub(super) const FRAME_HEADER_BYTES: usize = 40;
 
-/// An entry as it stands on disk.
+/// An entry in its on-disk encoding.
 pub(in crate::storage) type Encoded = Arc<[u8]>;
 
-/// 16 random bytes.
+/// A cluster id or a store id.
 pub(super) type Id = [u8; 16];
 
 /// CRC-32 that starts from the ids of the cluster and of the store.
@@ -63,7 +63,7 @@ pub(super) struct SegmentHeader {
     pub(super) store: Id,
     /// Index of the first entry.
     pub(super) first: u64,
-    /// CRC of the last frame header of the segment before; zero in the first one.
+    /// The CRC of the previous segment's last header, or zero in the first segment.
     pub(super) chain: u32,
 }
 
@@ -82,7 +82,7 @@ impl SegmentHeader {
         (bytes, sum)
     }
 
-    /// Returns the header and its CRC, or what is wrong with it.
+    /// Returns the header and its CRC, or a description of the damage.
     pub(super) fn decode(
         bytes: &[u8; SEGMENT_HEADER_BYTES],
         format: WalFormat,
@@ -113,14 +113,14 @@ impl SegmentHeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) body_bytes: u32,
-    /// Index of the first entry; in a restart the index at which the log goes on.
+    /// The index of the first entry. In a restart frame, the index at which the log continues.
     pub(super) first: u64,
     /// Entries in the body; zero for a restart.
     pub(super) count: u32,
     pub(super) body_sum: u32,
     /// The segment was durable up to this offset when the frame was written.
     pub(super) durable: u64,
-    /// CRC of the header before this one.
+    /// The CRC of the previous header.
     pub(super) chain: u32,
 }
 
@@ -193,8 +193,8 @@ impl<'a> FrameBuilder<'a> {
         self.count += 1;
     }
 
-    /// Makes it a restart: a frame without entries, after which the log goes on at `first`. `last`
-    /// is the encoded id of the entry before.
+    /// Makes this a restart frame, which has no entries and says that the log continues at `first`.
+    /// `last` is the encoded id of the entry before `first`.
     pub(super) fn restart(&mut self, last: &[u8]) {
         self.buffer.extend_from_slice(last);
     }
@@ -230,8 +230,8 @@ pub(super) fn entries_of(mut body: &[u8], count: u32) -> Option<Vec<&[u8]>> {
     body.is_empty().then_some(entries)
 }
 
-/// Returns whether an intact frame header lies anywhere in the bytes that says the segment was
-/// durable beyond `offset`: then what stands at `offset` was acknowledged.
+/// Returns whether `bytes` contain an intact frame header whose durable length exceeds `offset`. If
+/// so, the data at `offset` was acknowledged.
 pub(super) fn known_durable(bytes: &[u8], seal: &Seal, offset: u64) -> bool {
     bytes.windows(FRAME_HEADER_BYTES).filter(|window| window.starts_with(FRAME_MAGIC)).any(
         |window| {

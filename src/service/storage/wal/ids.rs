@@ -3,7 +3,7 @@
 
 use crate::storage::raft_types::LogId;
 
-/// The ids of entries without a gap, from some index on.
+/// The ids of a contiguous range of entries.
 #[derive(Clone, Debug, Default)]
 pub(in crate::storage) struct LogIds(Vec<LogId>);
 
@@ -26,7 +26,7 @@ impl LogIds {
         self.0.truncate(self.0.partition_point(|id| id.index < end));
     }
 
-    /// May forget the ids before an index.
+    /// Drops the runs that end before `first`. The run that contains `first` is kept whole.
     pub(super) fn purge(&mut self, first: u64) {
         let begun = self.0.partition_point(|id| id.index <= first);
         self.0.drain(..begun.saturating_sub(1));

@@ -23,15 +23,15 @@ pub(in crate::storage) type Done = oneshot::Sender<io::Result<()>>;
 /// A job of the thread.
 #[derive(Debug)]
 pub(in crate::storage) enum LogJob {
-    /// Write entries that memory has already.
+    /// Write entries that are already in the cache.
     Append(Append),
-    /// An empty log begins at this index.
+    /// Make an empty log begin at this index.
     Begin(u64, Done),
-    /// Forget the entries up to and including this one.
+    /// Purge the entries up to and including this id.
     Purge(LogId, Done),
-    /// Forget the entries behind this one.
+    /// Remove the entries after this id.
     Truncate(Option<LogId>, Done),
-    /// Keep this vote.
+    /// Save this vote.
     Vote(Vote, Done),
 }
 
@@ -43,7 +43,7 @@ pub(in crate::storage) struct Append {
     pub(in crate::storage) flushed: Flushed,
 }
 
-/// Completes openraft's callback exactly once: with an error if nothing else does.
+/// Completes openraft's callback exactly once. Dropping it before `complete` reports an error.
 pub(in crate::storage) struct Flushed(Option<IOFlushed<TypeConfig>>);
 
 impl Flushed {
@@ -82,7 +82,7 @@ pub(in crate::storage) fn thread_ended() -> io::Error {
 pub(in crate::storage) struct SharedLog {
     log: Mutex<Log>,
     pub(in crate::storage) seal: Seal,
-    /// Rung when unsynced entries became durable, or when they never will.
+    /// Notified when unsynced entries become durable, or when the writer fails or stops.
     pub(in crate::storage) room: Notify,
 }
 
@@ -96,7 +96,7 @@ impl SharedLog {
         mutex::lock(&self.log)
     }
 
-    /// Says that nothing more will become durable.
+    /// Marks the log as broken, and wakes an append that waits for a sync.
     pub(super) fn abort(&self) {
         self.lock().broken = true;
         self.room.notify_one();

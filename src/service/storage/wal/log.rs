@@ -1,6 +1,6 @@
 //! The in-memory view of the log: its bounds, a cache of recent entries, and the disk offsets of
-//! older ones. Readers and the writer thread share it behind one lock, which is never held across
-//! IO.
+//! older entries. Readers and the writer thread share it behind one lock, which is never held
+//! across IO.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -12,12 +12,12 @@ use super::{
 };
 use crate::storage::raft_types::{LogId, Vote};
 
-/// Frames of entries that are on disk now.
+/// Describes frames that were just written and synced.
 #[derive(Debug, Default)]
 pub(super) struct WrittenFrames {
     /// Where each frame starts.
     pub(super) marks: Vec<FrameMark>,
-    /// Bytes of all of them.
+    /// The total size of the frames.
     pub(super) bytes: u64,
     /// Bytes of the encoded entries alone.
     pub(super) entry_bytes: usize,
@@ -27,7 +27,8 @@ pub(super) struct WrittenFrames {
     pub(super) end: u64,
 }
 
-/// Positions and contents. The live entries are `first..end`; those below `durable` are synced.
+/// The log's bounds and cached entries. The live entries are `first..end`, and the entries below
+/// `durable` are synced.
 #[derive(Debug)]
 pub(in crate::storage) struct Log {
     pub(in crate::storage) vote: Option<Vote>,
@@ -68,7 +69,7 @@ impl Log {
         }
     }
 
-    /// Index of the first entry, if there is one.
+    /// Index of the first entry, unless the log is empty.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
@@ -83,7 +84,8 @@ impl Log {
         self.durable
     }
 
-    /// Returns the id of the entry at an index, if the log holds it or purged it last.
+    /// Returns the id of the entry at `index`, if that entry is in the log or is the last purged
+    /// entry.
     pub(in crate::storage) fn id_at(&self, index: u64) -> Option<LogId> {
         if (self.first..self.end).contains(&index) {
             return self.ids.at(index);
@@ -105,12 +107,13 @@ impl Log {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }
 
-    /// Returns whether a log that was never written may begin at any index.
+    /// Returns whether the log is empty and was never purged, and so may begin at any index.
     pub(in crate::storage) fn may_begin_anywhere(&self) -> bool {
         self.first == self.end && self.purged.is_none()
     }
 
-    /// Returns whether another entry may wait for its sync.
+    /// Returns whether an append can stop waiting: the unsynced entries are below their limits, or
+    /// the writer has failed.
     pub(in crate::storage) fn has_room(&self) -> bool {
         let unsynced = self.end - self.durable;
         let room = unsynced < self.sizes.tail_entries as u64
@@ -118,7 +121,7 @@ impl Log {
         room || self.broken
     }
 
-    /// Takes entries that go on where the log ends: they are readable from now on.
+    /// Appends entries to the cache, which makes them readable before they are synced.
     pub(in crate::storage) fn append(&mut self, entries: &[Encoded], ids: &LogIds, last: LogId) {
         self.ids.append(ids);
         for entry in entries {
@@ -131,7 +134,7 @@ impl Log {
         self.evict();
     }
 
-    /// Notes that frames were written behind the current segment and synced.
+    /// Records that frames were appended to the current segment and synced.
     pub(super) fn wrote(&mut self, written: &WrittenFrames) {
         let mark_bytes = self.sizes.mark_bytes;
         let segment = self.current_mut();
@@ -144,7 +147,7 @@ impl Log {
         self.evict();
     }
 
-    /// Notes that a restart was written and synced: the log goes on at `first`, behind `last`.
+    /// Records that a restart frame was synced. The log continues at index `first`, after `last`.
     pub(super) fn wrote_restart(
         &mut self,
         first: u64,
@@ -160,7 +163,7 @@ impl Log {
         segment.note_restart(mark);
     }
 
-    /// Forgets the last segments, from the `keep`th on, and their entries.
+    /// Keeps the first `keep` segments, and forgets the later segments and their entries.
     pub(super) fn drop_last_segments(&mut self, keep: usize) {
         if let Some(dropped) = self.segments.get(keep) {
             let first = dropped.first;
@@ -243,7 +246,7 @@ impl Log {
         self.unsynced_bytes = 0;
     }
 
-    /// Leaves old entries to the disk, as long as they are synced.
+    /// Evicts the oldest entries until the cache fits its limits. Unsynced entries always stay.
     fn evict(&mut self) {
         while (self.tail.len() > self.sizes.tail_entries || self.tail_bytes > self.sizes.tail_bytes)
             && self.tail_first() < self.durable
@@ -293,7 +296,7 @@ mod tests {
         check(log);
     }
 
-    /// Has the entries before `end` synced.
+    /// Marks the entries before `end` as synced.
     fn sync(log: &mut Log, end: u64) {
         let entry_bytes = bytes(log, log.durable) - bytes(log, end);
         log.wrote(&WrittenFrames { entry_bytes, end, ..WrittenFrames::default() });
@@ -306,7 +309,8 @@ mod tests {
         entries.filter(|(index, _)| *index >= from).map(|(_, entry)| entry.len()).sum()
     }
 
-    /// Checks the sums, and that memory holds what is not synced, and else no more than it may.
+    /// Checks the byte counters, and that the cache holds all unsynced entries and exceeds its
+    /// limits only for them.
     fn check(log: &Log) {
         assert_eq!((log.tail_bytes, log.unsynced_bytes), (bytes(log, 0), bytes(log, log.durable)));
         assert!(log.first <= log.durable && log.tail_first() <= log.durable);
@@ -350,7 +354,7 @@ mod tests {
         log.purge(id(10), 0);
         assert_eq!((log.first(), log.end(), log.last), (11, 11, Some(id(10))));
         assert!(!log.may_begin_anywhere());
-        // A snapshot may stand for entries that were never here.
+        // A snapshot may cover entries that this log never held.
         append(&mut log, &[10]);
         log.purge(id(20), 1);
         check(&log);

@@ -4,10 +4,10 @@
 //! Raft is safe only if neither the log nor the vote ever rolls back. So nothing is acknowledged
 //! before it is synced, and a log that may have lost acknowledged data is refused:
 //!
-//! - Every header and body has a checksum, and every header includes that of the previous one
+//! - Every header and body has a checksum, and every header includes the previous header's checksum
 //!   ([`frame`]). A corrupt length cannot pass for the end of the log.
 //! - The synced length is recorded twice: each frame holds the durable length at the time it was
-//!   written, and the state file holds the current one ([`state`]). Only data beyond both is
+//!   written, and the state file holds the current length ([`state`]). Only data beyond both is
 //!   treated as a torn write and truncated.
 //! - The state is stored in two slots, so a torn or corrupt copy loses neither vote nor list.
 //! - Segments are preallocated with zeros, because a sync that does not extend the file is faster.
@@ -77,14 +77,15 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Where a log is, and what it reports to.
+/// The settings for opening a log.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     /// The log's own directory.
     pub dir: PathBuf,
-    /// The cluster that the instance belongs to; a log of another one is refused.
+    /// The cluster that the instance belongs to; a log of another cluster is refused.
     pub cluster_id: [u8; 16],
-    /// The instance has had a log before: a missing one is not made again.
+    /// Whether the instance has had a log before. If so, a missing log is an error, because a new
+    /// log would forget acknowledged votes and entries.
     pub expect_existing: bool,
     /// Where syncs and bytes are counted.
     pub metrics: Metrics,
@@ -95,21 +96,23 @@ pub struct LogOptions {
 /// The contents of an intact log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogSummary {
-    /// The vote given last.
+    /// The last saved vote.
     pub vote: Option<Vote>,
     /// The last entry purged.
     pub purged: Option<LogId>,
-    /// Index of the first entry, if there is one.
+    /// Index of the first entry, unless the log is empty.
     pub first: Option<u64>,
-    /// The last entry, or the last purged one if there is none.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogId>,
     /// Segments in the log.
     pub segments: usize,
     /// Bytes in the log's segments.
     pub bytes: u64,
-    /// Bytes of an interrupted write at the end, never acknowledged; cut off at the next start.
+    /// The length of a torn, unacknowledged write at the end of the log. The next start truncates
+    /// it.
     pub torn_bytes: u64,
-    /// One of the two copies of the state must be written again, which the next start does.
+    /// Whether either slot of the state file is stale or damaged. The next start rewrites that
+    /// slot.
     pub one_state_copy_stale: bool,
 }
 
@@ -134,29 +137,30 @@ impl fmt::Display for LogSummary {
     }
 }
 
-/// Sizes that tests make small.
+/// The log's size limits, which tests reduce.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// A segment this long is followed by another: small enough to purge in steps.
+    /// The length at which a new segment begins. Purging frees disk space in steps of this size.
     pub(super) segment_bytes: u64,
-    /// Zeros that are written ahead at a time, once a segment is this long: a log that is hardly
-    /// used stays small. None with 0.
+    /// How many bytes of zeros are preallocated at a time; 0 disables preallocation. It starts only
+    /// once a segment has this length, so that a rarely used log stays small.
     pub(super) ahead_bytes: usize,
-    /// Segments at most, 16 GiB: the log is purged every few thousand entries, so this many mean
-    /// that purging has ceased. It bounds open files as well, and fits a slot of the state.
+    /// The maximum number of segments, 16 GiB by default. The log is purged every few thousand
+    /// entries, so reaching the limit means that purging has stopped. The limit also bounds the
+    /// open files, and makes the segment list fit into a slot of the state file.
     pub(super) segments: usize,
     /// A frame ends once its entries have this many bytes; it is read back in one piece.
     pub(super) frame_bytes: usize,
-    /// A write ends once it has this many bytes of entries.
+    /// A batch of appends is written once its entries have this many bytes.
     pub(super) drain_bytes: usize,
-    /// Entries kept in memory; also how many may wait for their sync.
+    /// The maximum number of entries that are cached in memory, and also of unsynced entries.
     pub(super) tail_entries: usize,
-    /// Bytes of entries kept in memory; also how many may wait for their sync. Seconds of a busy
-    /// cluster: a member that lags by more is served from the disk.
+    /// The maximum bytes of cached entries, and also of unsynced entries. The cache covers a few
+    /// seconds of a busy cluster. A follower that lags further is served from the disk.
     pub(super) tail_bytes: usize,
-    /// Bytes of a segment between two remembered frames: 16 KiB of memory for 64 MiB.
+    /// The spacing of the in-memory index of frame offsets. By default it takes 16 KiB per 64 MiB.
     pub(super) mark_bytes: u64,
-    /// Bytes of one entry, far above what a proposal can reach.
+    /// The maximum size of an entry, far above the size of any proposal.
     pub(super) entry_bytes: usize,
     /// Bytes of entries that one step of a bounded read returns.
     pub(super) read_bytes: usize,
@@ -179,11 +183,11 @@ impl Default for Sizes {
     }
 }
 
-/// An open log and its writer; dropping it writes what is queued and ends the writer.
+/// An open log and its writer. Dropping it finishes the queued jobs and stops the writer.
 #[derive(Debug)]
 pub(super) struct Wal {
     pub(super) shared: Arc<SharedLog>,
-    /// Drawn at random when the log was made.
+    /// The store id, chosen at random when the log was created.
     pub(super) store: StoreId,
     /// The writer's stall monitor.
     pub(super) pulse: StallMonitor,
@@ -192,7 +196,7 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// Opens the log, or makes it. Opening writes nothing, so it succeeds on a full disk.
+    /// Opens the log, or creates it. Opening writes nothing, so it succeeds on a full disk.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -209,8 +213,8 @@ impl Wal {
         let recovered =
             recover(&*disk, &dir, &cluster_id, Access::Write, sizes, WalFormat::Current)?;
         let Recovered { state, state_file, seal, log, repairs } = recovered;
-        // A killed process may have left in the kernel's cache what we have just read; from now
-        // on it counts as durable.
+        // A killed process may have left the recovered data unsynced in the page cache. Sync it
+        // now, because raft treats all recovered data as durable.
         log.current().file.sync()?;
         state_file.sync()?;
         disk.sync_dir(&dir)?;
@@ -220,7 +224,8 @@ impl Wal {
             metrics.log_torn_bytes.inc_by(bytes);
         }
         if repairs.one_slot_stale {
-            // A kill soon after a vote leaves this: the second copy is made a moment later.
+            // This is normal after a kill just after a vote, because the second copy is written
+            // later.
             debug!("one of the two copies of the raft log's state is damaged or stale");
         }
         metrics.log_bytes.set(i64::try_from(log.bytes()).unwrap_or(i64::MAX));
@@ -251,7 +256,7 @@ impl Wal {
     /// Queues a job. If the writer has ended, the job is dropped, which answers it with an error.
     pub(super) fn send(&self, job: LogJob) {
         if let Some(queue) = &self.queue {
-            // What cannot be sent is dropped here.
+            // A failed send drops the job, which gives its caller an error.
             let _ = queue.send(job);
         }
     }
@@ -268,19 +273,19 @@ impl Drop for Wal {
     }
 }
 
-/// Where a new log begins.
+/// The initial state of a new log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Beginning {
-    /// The vote that counts as given.
+    /// The initial vote.
     pub(super) vote: Option<Vote>,
-    /// The entry that counts as the last one purged.
+    /// The entry after which the log begins, which is recorded as purged.
     pub(super) purged: Option<LogId>,
-    /// The store that a membership names already; without one, a new one is drawn.
+    /// The store id, if a membership has already assigned it. Otherwise a random id is chosen.
     pub(super) store: Option<StoreId>,
 }
 
-/// Makes an empty log in the place of one of the unversioned format. A call that was interrupted
-/// can be repeated, and a log of the current format is never touched.
+/// Replaces a log of the unversioned format with an empty log. A call that was interrupted can be
+/// repeated, and a log of the current format is never touched.
 pub(super) fn replace_unversioned(
     disk: &dyn Disk,
     dir: &Path,
@@ -296,8 +301,8 @@ pub(super) fn replace_unversioned(
     Ok(disk.sync_dir(dir)?)
 }
 
-/// Makes an empty log and returns its store. The state gets its final name last: until then it is
-/// an interrupted creation, which the next start repeats.
+/// Creates an empty log, and returns its store id. The state file gets its final name last, so that
+/// the next start can recognise and repeat an interrupted creation.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,

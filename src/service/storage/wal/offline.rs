@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// An intact log, held against everything that a start would hold it against.
+/// A read-only log that has passed the same checks as at startup.
 #[derive(Debug)]
 pub(in crate::storage) struct OfflineLog {
     recovered: Recovered,
@@ -26,10 +26,10 @@ pub(in crate::storage) struct OfflineLog {
 }
 
 impl OfflineLog {
-    /// Reads a log.
+    /// Opens and verifies a log, read-only.
     ///
     /// # Errors
-    /// If a start would refuse it, or there is none.
+    /// If the log is missing, or would be refused at startup.
     pub(in crate::storage) fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -38,7 +38,8 @@ impl OfflineLog {
         Self::open_as(disk, dir, cluster_id, WalFormat::Current)
     }
 
-    /// Reads a log of the given format. Only [`Self::read_with`] reads the entries of an old one.
+    /// Reads a log of the given format. Only [`Self::read_with`] reads the entries of an old
+    /// format.
     pub(in crate::storage) fn open_as(
         disk: &dyn Disk,
         dir: &Path,
@@ -52,12 +53,12 @@ impl OfflineLog {
         Ok(Self { recovered: recover(disk, dir, &cluster_id, Access::Read, sizes, format)?, sizes })
     }
 
-    /// Returns the store that it makes of its directory.
+    /// Returns the store id, which was chosen at random when the log was created.
     pub(in crate::storage) fn store(&self) -> StoreId {
         StoreId(u128::from_be_bytes(self.recovered.state.store))
     }
 
-    /// Returns its contents.
+    /// Returns a summary of the log.
     pub(in crate::storage) fn summary(&self) -> LogSummary {
         let Recovered { log, repairs, .. } = &self.recovered;
         LogSummary {
@@ -72,7 +73,8 @@ impl OfflineLog {
         }
     }
 
-    /// Returns the id of the entry at an index, if the log holds it or purged it last.
+    /// Returns the id of the entry at `index`, if that entry is in the log or is the last purged
+    /// entry.
     pub(in crate::storage) fn id_at(&self, index: u64) -> Option<LogId> {
         self.recovered.log.id_at(index)
     }
@@ -87,10 +89,10 @@ impl OfflineLog {
         log.plan(from, u64::MAX).read_with(seal, self.sizes.read_bytes, decode)
     }
 
-    /// Hands over the entries from an index on, the oldest first.
+    /// Calls `take` for each entry from index `from` on, oldest first.
     ///
     /// # Errors
-    /// If the disk does not answer.
+    /// If a read fails.
     pub(in crate::storage) fn for_each(
         &self,
         mut from: u64,

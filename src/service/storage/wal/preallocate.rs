@@ -28,8 +28,8 @@ impl LogWriter {
         }
     }
 
-    /// Writes zeros behind the frames. A sync after which a file is longer costs the disk two
-    /// writes, because the file system notes the new length; a sync within the file costs one.
+    /// Extends the segment with zeros. A sync that extends a file costs two disk writes, because
+    /// the file system must also record the new length. A sync within the file costs one write.
     fn fill_ahead(&mut self) -> Result<(), DiskFault> {
         let (file, _) = self.current();
         let end = self.shared.lock().current().file_bytes;
@@ -47,13 +47,15 @@ impl LogWriter {
             let log = self.shared.lock();
             (log.current().file_bytes, log.durable())
         };
-        // Only the last segment may end with anything but a frame.
+        // Remove the preallocated zeros, because recovery accepts them only in the last segment.
         if file_bytes > bytes {
             file.set_size(bytes)?;
             file.sync()?;
             self.shared.lock().current_mut().file_bytes = bytes;
         }
-        // Listed only once it is durable, and written to only once it is listed.
+        // Make the segment durable, then list it in the state file, and only then write to it.
+        // Recovery refuses both a listed segment that is missing and an unlisted segment with
+        // entries.
         let segment = self.create_segment(next)?;
         self.state.segments.push(next);
         self.write_state(segment.bytes)?;
@@ -61,7 +63,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Makes an empty segment; it becomes part of the log with the next state written.
+    /// Creates an empty segment. It joins the log once the caller lists it in the state file.
     pub(super) fn create_segment(&mut self, first: u64) -> Result<Segment, DiskFault> {
         let path = segment_path(&self.dir, first);
         if self.state.segments.len() + self.state.dropped.len() >= self.sizes.segments {
@@ -73,15 +75,15 @@ impl LogWriter {
             self.disk.remove(&path)?;
             self.state.dropped.retain(|dropped| *dropped != first);
         }
-        // The chain goes on over the border of two segments.
+        // The checksum chain continues across segments.
         let chain = self.shared.lock().current().chain;
         let (cluster, store) = (self.state.cluster, self.state.store);
         let header = SegmentHeader { cluster, store, first, chain };
         Segment::create(&*self.disk, &self.dir, &header)
     }
 
-    /// Removes segments that are no longer part of the log; one that stays is tried again later.
-    /// Returns whether any is gone.
+    /// Deletes the segments that have left the log, and returns whether any was deleted. A failed
+    /// deletion is retried later.
     pub(super) fn remove_dropped(&mut self) -> Result<bool, DiskFault> {
         let before = self.state.dropped.len();
         self.state.dropped.retain(|first| {

@@ -11,14 +11,14 @@ use crate::{
     storage::{disk::DiskFile, fault::DiskFault, raft_types::Entry},
 };
 
-/// A place to read from.
+/// The sources for a range of entries: extents on disk, followed by cached entries.
 #[derive(Debug)]
 pub(in crate::storage) struct Plan {
     pub(super) extents: Vec<Extent>,
     pub(super) tail: Vec<Encoded>,
 }
 
-/// Entries `from..to` in the frames from a mark on.
+/// The entries `from..to` of a segment, which are found by scanning the frames from `mark`.
 #[derive(Debug)]
 pub(super) struct Extent {
     pub(super) file: Arc<dyn DiskFile>,
@@ -35,7 +35,8 @@ impl Plan {
         !self.extents.is_empty()
     }
 
-    /// Reads the entries; at least one, and no more once `bytes_max` bytes are reached.
+    /// Reads the planned entries, and stops after the entry that reaches `bytes_max` bytes in
+    /// total.
     pub(in crate::storage) fn read(
         &self,
         seal: &Seal,
@@ -45,7 +46,7 @@ impl Plan {
         self.read_with(seal, bytes_max, decode)
     }
 
-    /// Does the same with another decoder.
+    /// Like `read`, but with the given decoder.
     pub(super) fn read_with<T>(
         &self,
         seal: &Seal,

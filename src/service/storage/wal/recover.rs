@@ -20,7 +20,7 @@ use crate::storage::{
     raft_types::LogId,
 };
 
-/// A log that may be used.
+/// A log that has passed recovery.
 #[derive(Debug)]
 pub(super) struct Recovered {
     pub(super) state: SavedState,
@@ -30,26 +30,27 @@ pub(super) struct Recovered {
     pub(super) repairs: Repairs,
 }
 
-/// The remains of a crash; put right before the first write.
+/// The leftovers of a crash, which the writer repairs before its first write.
 #[derive(Debug, Default)]
 pub(super) struct Repairs {
-    /// Bytes behind the last intact frame, of a write that was never acknowledged.
+    /// The length of a torn, unacknowledged write after the last intact frame.
     pub(super) torn_bytes: u64,
     /// One copy of the state is damaged or older than the other.
     pub(super) one_slot_stale: bool,
 }
 
-/// Returns whether the directory has a log; `false` also for one whose creation was interrupted.
+/// Returns whether the directory has a log; `false` also for a log whose creation was interrupted.
 ///
 /// # Errors
-/// If there are segments and no state that names them.
+/// If there are segments, but no state file that lists them.
 pub(super) fn log_exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     let names = disk.names(dir)?;
     if names.iter().any(|name| name == STATE_NAME) {
         return Ok(true);
     }
     let interrupted = names.iter().any(|name| name == NEW_STATE_NAME);
-    // The first start gives `state` its name last, so entries without it were there before.
+    // Creation renames the state file before any entry is written. So entries without that file
+    // mean that it was lost.
     for name in names.iter().filter(|name| parse_segment_name(name).is_some()) {
         let path = dir.join(name);
         if !interrupted || !is_empty_segment(disk, &path)? {
@@ -63,7 +64,7 @@ pub(super) fn log_exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> 
 /// Reads the log.
 ///
 /// # Errors
-/// If anything that was acknowledged may be missing, or if the disk does not answer.
+/// If anything that was acknowledged may be missing, or if the disk fails.
 pub(super) fn recover(
     disk: &dyn Disk,
     dir: &Path,
@@ -91,13 +92,13 @@ pub(super) fn recover(
 /// not read.
 ///
 /// # Errors
-/// If there is no intact state, or the disk does not answer.
+/// If there is no intact state, or the disk fails.
 pub(in crate::storage) fn has_begun(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     let state = StateFile::open(disk, dir, Access::Read, WalFormat::Current)?.state;
     Ok(state.vote.is_some() || state.purged.is_some())
 }
 
-/// Segments that are no part of the log and hold nothing: their creation was interrupted.
+/// Returns the empty, unlisted segments that an interrupted creation has left behind.
 fn find_leftovers(disk: &dyn Disk, dir: &Path, state: &SavedState) -> Result<Vec<u64>, LogError> {
     let mut leftovers = Vec::new();
     for name in disk.names(dir)? {
@@ -109,8 +110,8 @@ fn find_leftovers(disk: &dyn Disk, dir: &Path, state: &SavedState) -> Result<Vec
         if state.segments.contains(&first) || state.dropped.contains(&first) {
             continue;
         }
-        // A segment is listed before entries are written to it. One that has some and is in no list
-        // was put here by hand, or the list is an older one.
+        // A segment is listed before entries are written to it. So an unlisted segment with entries
+        // was copied here by hand, or the state file was rolled back.
         if !is_empty_segment(disk, &path)? {
             return Err(LogError::damaged(&path, 0, "the segment is no part of this log"));
         }
@@ -130,14 +131,14 @@ struct Replay<'a> {
     access: Access,
     seal: &'a Seal,
     state: &'a SavedState,
-    /// The least length of the last segment.
+    /// How many bytes of the last segment are known to have been synced.
     durable: u64,
     sizes: Sizes,
     format: WalFormat,
 }
 
 impl Replay<'_> {
-    /// Returns the log, and how many torn bytes stand behind it.
+    /// Returns the log, and the length of the torn write at its end.
     fn run(&mut self) -> Result<(Log, u64), LogError> {
         let state_path = self.dir.join(STATE_NAME);
         let next = self.state.purged.as_ref().map_or(0, |purged| purged.index + 1);
@@ -146,7 +147,7 @@ impl Replay<'_> {
             return Err(LogError::damaged(&state_path, 0, what));
         };
         // The first segment may still hold purged entries. They are read, because each frame's
-        // checksum chains to the previous one, and then dropped.
+        // checksum chains to the previous frame, and then dropped.
         let mut log = Log::new(first, self.sizes);
         let mut torn_bytes = 0;
         for (number, &first) in self.state.segments.iter().enumerate() {
@@ -173,8 +174,8 @@ impl Replay<'_> {
         if !self.disk.names(self.dir)?.contains(&segment_name(first)) {
             return Err(LogError::damaged(&path, 0, "the segment is missing"));
         }
-        // The header names the last frame of the segment before: a segment that lost its end, or
-        // another one in its place, breaks the chain.
+        // The header holds the CRC of the previous segment's last frame header. That detects a
+        // previous segment that was truncated or replaced.
         let segment = Segment::open(self.disk, &path, self.access, &expected, chain, self.format)?;
         if log.end() != first {
             let what = format!("the segment starts at {first}, but the log is at {}", log.end());
@@ -199,11 +200,12 @@ impl Replay<'_> {
                 Err(LogFrameError::Bad(what)) => {
                     let mut rest = vec![0; usize::try_from(size - offset).expect("64-bit machine")];
                     file.read_at(&mut rest, offset)?;
-                    // A frame that was acknowledged once stood here.
+                    // This part of the log was acknowledged, so the bad frame is corruption and not
+                    // a torn write.
                     if !is_last || offset < self.durable {
                         return Err(LogError::damaged(&path, offset, what));
                     }
-                    // Nothing was written yet to the zeros that are written ahead.
+                    // Only preallocated zeros remain, so the log ends cleanly here.
                     if rest.iter().all(|byte| *byte == 0) {
                         log.current_mut().file_bytes = size;
                         return Ok(0);
@@ -229,8 +231,8 @@ fn replay_frame(
     if header.chain != log.current().chain {
         return Err("the frame does not follow the one before it".into());
     }
-    // Raft has revoked the entries from here on (Raft, section 5.3): they are void where they
-    // stand.
+    // This is a restart frame: raft has truncated the entries from `first` on (Raft, section 5.3).
+    // They stay in the file, but are ignored.
     if header.count == 0 {
         let first = header.first;
         if first > log.end() && !log.may_begin_anywhere() {
@@ -245,8 +247,8 @@ fn replay_frame(
         return Err(format!("the frame starts at {first}, but the log is at {end}").into());
     }
     let entries = entries_of(&frame.body, header.count).ok_or("the frame's entries do not fit")?;
-    // The checksum says that the bytes are ours. That they can still be read is another matter: a
-    // newer version may have written them, and then nothing may be cut.
+    // Entries with a valid checksum may still fail to decode, if a newer version wrote them. That
+    // is an error, and must not be truncated like a torn write.
     let (mut last, mut ids) = (None, LogIds::default());
     for (index, entry) in (header.first..).zip(&entries) {
         let id = log_id_of(entry, index, format)?;

@@ -12,24 +12,24 @@ use crate::storage::{
     fault::DiskFault,
 };
 
-/// A segment of the log, as memory knows it.
+/// The in-memory metadata of a segment, and its open file.
 #[derive(Clone, Debug)]
 pub(super) struct Segment {
     /// Index of the first entry, which is also the file's name.
     pub(super) first: u64,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Length of what is intact and durable; the next frame goes here.
+    /// The length of the intact, durable data, which is also the offset of the next frame.
     pub(super) bytes: u64,
-    /// Length of the file: from `bytes` on it has zeros, written before they are needed.
+    /// The length of the file. The part after `bytes` holds preallocated zeros.
     pub(super) file_bytes: u64,
-    /// CRC of the last header, to which the next one is chained.
+    /// CRC of the last header, to which the next header is chained.
     pub(super) chain: u32,
-    /// Where some of the frames start, in order of both fields.
+    /// A sparse index of frames, sorted by both entry index and offset.
     pub(super) marks: Vec<FrameMark>,
 }
 
-/// From `offset` on, frames follow each other without a restart from index `first` to that of the
-/// next mark.
+/// The file offset of the frame that begins with entry `first`. The entries up to the next mark's
+/// `first` follow in consecutive frames, with no restart frame between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameMark {
     pub(super) first: u64,
@@ -42,14 +42,14 @@ pub(super) fn segment_name(first: u64) -> String {
 }
 
 /// Returns the first index in a segment's name: `None` for another kind of file, `Some(None)` for a
-/// segment with a name that we never give.
+/// `.wal` file with a malformed name.
 pub(super) fn parse_segment_name(name: &str) -> Option<Option<u64>> {
     let first = name.strip_suffix(".wal")?.parse().ok();
     Some(first.filter(|first| segment_name(*first) == name))
 }
 
 impl Segment {
-    /// Makes an empty segment, durable on return with its name.
+    /// Creates an empty segment, and syncs the file and its directory.
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
@@ -63,8 +63,8 @@ impl Segment {
         Ok(Self::empty(header.first, file, sum))
     }
 
-    /// Opens a segment and verifies that its header is the one that belongs here. `chain` is what
-    /// the segment before ends with.
+    /// Opens a segment, and verifies its header against `expected`. `chain` is the CRC of the
+    /// previous segment's last header.
     pub(super) fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -101,21 +101,21 @@ impl Segment {
         Self { first, file, bytes, file_bytes: bytes, chain, marks }
     }
 
-    /// Notes that frames were written behind the others; `chain` is the CRC of the last header.
+    /// Records that frames were appended; `chain` is the CRC of the last header.
     pub(super) fn grew(&mut self, bytes: u64, chain: u32) {
         self.bytes += bytes;
         self.file_bytes = self.file_bytes.max(self.bytes);
         self.chain = chain;
     }
 
-    /// Notes where a frame of entries starts, unless a mark is near enough.
+    /// Adds a frame to the index, unless the previous mark is less than `mark_bytes` before it.
     pub(super) fn note_frame(&mut self, mark: FrameMark, mark_bytes: u64) {
         if self.marks.last().is_none_or(|last| mark.offset >= last.offset + mark_bytes) {
             self.marks.push(mark);
         }
     }
 
-    /// Notes that the log goes on at `mark`, and that entries from its index on are void.
+    /// Records that the log continues at `mark`, and drops the marks of the truncated entries.
     pub(super) fn note_restart(&mut self, mark: FrameMark) {
         self.marks.retain(|earlier| earlier.first < mark.first);
         self.marks.push(mark);
@@ -131,12 +131,12 @@ pub(super) struct LogFrame {
     pub(super) body: Vec<u8>,
 }
 
-/// Why the next frame cannot be had.
+/// Why the next frame cannot be read.
 #[derive(Debug)]
 pub(super) enum LogFrameError {
-    /// It is not intact.
+    /// The frame is truncated or corrupt.
     Bad(&'static str),
-    /// The disk does not give it.
+    /// The read failed.
     Disk(DiskFault),
 }
 
@@ -153,7 +153,7 @@ pub(super) struct LogFrameReader<'a> {
     pub(super) seal: &'a Seal,
     /// Where the next frame starts.
     pub(super) offset: u64,
-    /// Where the last one ends.
+    /// The offset at which reading stops.
     pub(super) end: u64,
 }
 

@@ -1,16 +1,15 @@
-//! The file `state`: the vote, what was purged, and which segments make up the log.
+//! The file `state`: the vote, the purge position, and the list of segments.
 //!
-//! It has two slots a page apart. A new state is written to the slot that does not hold the newest
-//! one, synced, and then acknowledged: one sync, because a vote must not take two. While a slot is
-//! being written, the other one holds everything acknowledged and is not touched, so a torn write
-//! loses nothing. A moment later the thread copies the state to the other slot as well: at rest
-//! both hold everything, and either may be damaged.
+//! The file has two slots, a page apart. A new state overwrites the older slot, and is acknowledged
+//! after a single sync, because votes must be fast. Meanwhile the other slot holds everything
+//! acknowledged, so a torn write loses nothing. Shortly afterwards the writer copies the state to
+//! the other slot too. From then on, damage to either slot loses nothing.
 //!
-//! A third page holds the *watermark*: the newest state, by its generation, and how much of the
-//! last segment is durable. It is rewritten after every sync of state or log without being synced
-//! itself, so it never runs ahead of them and costs no time. With it a log that lost its tail, or
-//! its newest state, is told from one that never had it; only after a power cut may it lag, by as
-//! long as the kernel keeps a dirty page.
+//! A third page holds the *watermark*: the generation of the newest state, and the durable length
+//! of the last segment. It is rewritten after every sync of the state or the log, so it is never
+//! ahead of them. That write is not synced, and so adds no latency. Recovery uses the watermark to
+//! detect that the log has lost its tail or its newest state. The watermark can lag only after a
+//! power cut, by as long as the kernel keeps a dirty page.
 //!
 //! ```text
 //! slot, at 0 and at 4096                       watermark, at 8192
@@ -45,9 +44,9 @@ use crate::{
     },
 };
 
-/// Its name in the log's directory.
+/// The name of the state file in the log's directory.
 pub(super) const STATE_NAME: &str = "state";
-/// Its name until the directory is complete.
+/// The temporary name of the state file while the log is being created.
 pub(super) const NEW_STATE_NAME: &str = "state.new";
 
 const SLOT_BYTES: usize = 4096;
@@ -55,23 +54,23 @@ const SLOT_HEADER_BYTES: usize = 16;
 const WATERMARK_AT: u64 = 2 * SLOT_BYTES as u64;
 const WATERMARK_BYTES: usize = 20;
 
-/// The delay of the second copy after the last new state. A campaign writes several states in
-/// a row, and a vote that waits behind a copy may come too late.
+/// How long after the last state change the second copy is written. An election writes several
+/// states in a row, and a vote that queued behind a copy's sync could come too late.
 const COPY_AFTER: Duration = Duration::from_secs(2);
 
-/// The longest time that the second copy may be behind.
+/// The maximum delay of the second copy, even if the state keeps changing.
 const COPY_WITHIN: Duration = Duration::from_secs(10);
 
-/// Everything that is not an entry.
+/// The log's persistent metadata, as stored in each slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedState {
     /// Rises with every state written.
     pub(super) generation: u64,
     /// The cluster that the log belongs to.
     pub(super) cluster: Id,
-    /// Random; made with the log.
+    /// The store id, chosen at random when the log was created.
     pub(super) store: Id,
-    /// The vote given last.
+    /// The last saved vote.
     pub(super) vote: Option<Vote>,
     /// The last entry purged.
     pub(super) purged: Option<LogId>,
@@ -87,7 +86,7 @@ pub(super) struct SavedState {
 #[derive(Debug)]
 pub(super) struct StateFile {
     file: Arc<dyn DiskFile>,
-    /// The slot to write next: the one that does not hold the newest state, if there is one.
+    /// The slot to write next. If the slots differ, this is the older or damaged slot.
     next_slot: usize,
     /// Set while only one slot holds the newest state.
     one_copy: Option<OneCopy>,
@@ -98,7 +97,7 @@ pub(super) struct StateFile {
 #[derive(Debug)]
 struct OneCopy {
     slot: Vec<u8>,
-    /// When it and the states before it began to be there once only.
+    /// When the two slots began to differ. Further state changes do not reset this time.
     since: Instant,
     written: Instant,
 }
@@ -110,7 +109,7 @@ pub(super) struct OpenedState {
     pub(super) state: SavedState,
     /// One slot is damaged, or a crash came before it was written.
     pub(super) one_slot_stale: bool,
-    /// The least length of the last segment, in bytes.
+    /// How many bytes of the last segment are known to have been synced.
     pub(super) durable: u64,
 }
 
@@ -153,7 +152,8 @@ impl StateFile {
         let seal = Seal::new(&state.cluster, &state.store);
         let noted = read_watermark(&*file, &seal)?;
         if noted.is_some_and(|noted| noted.generation > state.generation) {
-            // Both slots held less than what was acknowledged: going on would take a vote back.
+            // The watermark shows that a newer state was acknowledged. Using the older state could
+            // revoke a vote.
             let what = "the newest copy of the vote and the segment list is damaged";
             return Err(LogError::damaged(file.path(), 0, what));
         }
@@ -163,7 +163,7 @@ impl StateFile {
         Ok(OpenedState { file, state, one_slot_stale, durable })
     }
 
-    /// Writes a new state to the slot that holds an older one; it is durable on return.
+    /// Writes a new state to the older slot, and syncs it.
     pub(super) fn write(&mut self, state: &SavedState) -> Result<(), DiskFault> {
         let slot = encode_slot(state);
         self.write_slot(&slot)?;
@@ -174,13 +174,13 @@ impl StateFile {
         self.note_durable(state.generation, state.durable)
     }
 
-    /// Writes the newest state to the other slot as well, if that does not hold it.
+    /// Copies the newest state to the other slot, unless both slots already hold it.
     pub(super) fn copy(&mut self) -> Result<(), DiskFault> {
         let Some(one) = self.one_copy.take() else { return Ok(()) };
         self.write_slot(&one.slot)
     }
 
-    /// Returns when the second copy of the newest state is to be made; `None` if it is there.
+    /// Returns when the second copy is due, or `None` if no copy is pending.
     pub(super) fn copy_due(&self) -> Option<Instant> {
         let one = self.one_copy.as_ref()?;
         Some((one.written + COPY_AFTER).min(one.since + COPY_WITHIN))
@@ -203,12 +203,12 @@ impl StateFile {
         self.file.write_at(&bytes, WATERMARK_AT)
     }
 
-    /// Makes durable what was read from a file that a killed process may have left unsynced.
+    /// Syncs the file, which a killed process may have left unsynced.
     pub(super) fn sync(&self) -> Result<(), DiskFault> {
         self.file.sync()
     }
 
-    /// Makes sure that the next start will find this file.
+    /// Checks that the file was not moved or replaced, so that the next start will find it.
     pub(super) fn in_place(&self) -> Result<(), DiskFault> {
         self.file.in_place()
     }
@@ -262,7 +262,7 @@ fn read_watermark(file: &dyn DiskFile, seal: &Seal) -> Result<Option<Noted>, Dis
     Ok(intact.then(|| Noted { generation: number(0), durable: number(8) }))
 }
 
-/// Up to one page from an offset; less where the file ends.
+/// Reads the page at `offset`, or less if the file ends earlier.
 fn read_page(file: &dyn DiskFile, offset: u64) -> Result<Vec<u8>, DiskFault> {
     let there = file.size()?.saturating_sub(offset).min(SLOT_BYTES as u64);
     let mut bytes = vec![0; usize::try_from(there).expect("a page is small")];

@@ -42,11 +42,12 @@ use crate::{
 /// idle machine little.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 
-/// On a slow disk probes are rarer, by this factor of what its slow syncs take: a vote may have to
-/// wait behind one. No disk counts as slower than this.
+/// A factor and a cap. The probe interval grows by the factor times the slowest recent sync, whose
+/// duration is capped. So a slow disk is probed less often, because a vote may have to wait for a
+/// probe.
 const PROBE_REST: (u32, Duration) = (8, Duration::from_millis(500));
 
-/// The writer's belongings.
+/// The state of the writer thread.
 #[derive(Debug)]
 pub(super) struct LogWriter {
     pub(super) disk: Arc<dyn Disk>,
@@ -62,7 +63,7 @@ pub(super) struct LogWriter {
     pub(super) failed: Option<(io::ErrorKind, String)>,
     /// When the last job, or the last probe, was done.
     pub(super) idle_since: Instant,
-    /// When the files were last seen where they belong.
+    /// When the writer last checked that the state file is still at its path.
     pub(super) seen: Instant,
     pub(super) buffer: Vec<u8>,
 }
@@ -77,8 +78,7 @@ impl Worker for LogWriter {
     type Job = LogJob;
     const NAME: &str = "raft-log";
 
-    /// A failed disk does not end it: every job that waits, or still comes, must be
-    /// answered.
+    /// Keeps running after a disk failure, because every queued or later job must get its error.
     fn work(&mut self, job: LogJob, behind: &Receiver<LogJob>) -> ControlFlow<()> {
         // Queued appends share a sync. Every other job gets its own, in queue order, because raft
         // relies on a vote not being overtaken.
@@ -117,7 +117,7 @@ impl Worker for LogWriter {
         if self.idle_since - self.seen >= PROBE_AFTER {
             let _ = self.attempt(Self::look);
         }
-        // Under load the worker is never idle.
+        // Under load the queue never times out, so run overdue idle work here.
         if self.due().is_some_and(|due| clock::now() >= due) {
             return self.idle();
         }
@@ -132,9 +132,11 @@ impl Worker for LogWriter {
         Some(self.state_file.copy_due().map_or(probe, |copy| copy.min(probe)))
     }
 
-    /// Makes the second copy of the state, if it is missing; else sees whether the disk answers.
+    /// Writes the second copy of the state if it is pending. Otherwise probes the disk when that is
+    /// due.
     fn idle(&mut self) -> ControlFlow<()> {
-        // What is acknowledged is safe in the first copy; a failure is reported by `attempt`.
+        // The results can be ignored: `attempt` reports a failure, and the first copy already holds
+        // the acknowledged state.
         if self.state_file.copy_due().is_some() {
             let _ = self.attempt(|writer| writer.state_file.copy());
         } else if clock::now() >= self.probe_due() {
@@ -154,7 +156,7 @@ impl Worker for LogWriter {
 }
 
 impl LogWriter {
-    /// Does what cannot share a sync with appends, after those that came before it.
+    /// Flushes the earlier appends, and then runs a job that needs its own sync.
     fn alone(
         &mut self,
         batch: &mut Vec<Append>,
@@ -163,7 +165,7 @@ impl LogWriter {
     ) {
         self.flush(batch);
         let result = self.attempt(job);
-        // A caller that went away does not need to know.
+        // The caller may have stopped waiting for the result.
         let _ = done.send(result);
     }
 
@@ -200,13 +202,14 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Sees that the log is still where the next start will look for it.
+    /// Checks that the log was not moved or replaced, so that the next start will find it.
     fn look(&mut self) -> Result<(), DiskFault> {
         self.seen = clock::now();
         self.state_file.in_place()
     }
 
-    /// Does something with the disk, unless it has failed before.
+    /// Runs a disk operation, unless an earlier operation has failed. A failure is reported, and is
+    /// final.
     fn attempt(&mut self, job: impl FnOnce(&mut Self) -> Result<(), DiskFault>) -> io::Result<()> {
         if let Some((kind, text)) = &self.failed {
             return Err(io::Error::new(*kind, text.clone()));
@@ -221,13 +224,14 @@ impl LogWriter {
         })
     }
 
-    /// Puts right what a crash left behind; open itself writes nothing.
+    /// Repairs the leftovers of a crash. This happens here because opening the log writes nothing.
     fn repair(&mut self) -> Result<(), DiskFault> {
         let Some(repairs) = self.repairs.take() else { return Ok(()) };
         if repairs.torn_bytes > 0 {
             let (file, bytes) = self.current();
             file.set_size(bytes)?;
-            // Or a new frame might stand before old ones, if the power is cut while it is written.
+            // Sync the truncation. Otherwise a power cut during the next write could leave old
+            // frames after the new frame.
             file.sync()?;
         }
         let removed = self.remove_dropped()?;
@@ -274,7 +278,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes and syncs bytes behind the current segment.
+    /// Appends frames to the current segment, syncs it, and updates the watermark.
     fn write_frames(
         &self,
         file: &dyn DiskFile,
@@ -287,12 +291,12 @@ impl LogWriter {
         file.sync()?;
         self.note_sync(started);
         self.metrics.log_sync_entries.observe(entries as f64);
-        // Before any answer: ext4 may call a sync done whose journal was just aborted, but then it
-        // refuses this write.
+        // Write the watermark before acknowledging. ext4 may report a successful sync although its
+        // journal was just aborted, but then this write fails.
         self.state_file.note_durable(self.state.generation, offset + bytes.len() as u64)
     }
 
-    /// Writes that the log goes on at `first`, behind `last`.
+    /// Writes a restart frame, which says that the log continues at index `first`, after `last`.
     fn restart(&mut self, first: u64, last: Option<LogId>) -> Result<(), DiskFault> {
         let (file, offset) = self.current();
         let chain = self.shared.lock().current().chain;
@@ -313,8 +317,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Forgets the entries behind `after`. Segments that begin later leave the log first, which
-    /// shortens it from its end; then a restart makes the rest of the entries void.
+    /// Removes the entries after `after`. Later segments are unlisted first, so the log shrinks
+    /// from its end. A restart frame then invalidates the remaining entries after `after`.
     fn truncate(&mut self, after: Option<LogId>) -> Result<(), DiskFault> {
         let (first, keep, last) = {
             let log = self.shared.lock();
@@ -326,8 +330,8 @@ impl LogWriter {
             let keep = log.segments.iter().take_while(|segment| segment.first < first).count();
             (first, keep.max(1), last)
         };
-        // Later segments first: a restart in this one, with them still listed, would contradict
-        // them.
+        // Unlist the later segments first. Otherwise a crash after the restart frame would leave
+        // listed segments that do not follow it.
         if keep < self.state.segments.len() {
             let bytes = self.shared.lock().segments[keep - 1].bytes;
             self.state.dropped.extend(self.state.segments.drain(keep..));
@@ -338,8 +342,8 @@ impl LogWriter {
         self.remove_dropped().map(drop)
     }
 
-    /// Forgets the entries up to `upto`, and the segments that hold no others. Behind a snapshot
-    /// that is ahead of the log, the log begins again.
+    /// Purges the entries through `upto`, and deletes the segments that hold only purged entries.
+    /// If a snapshot has put `upto` beyond the end of the log, the log restarts in a new segment.
     fn purge(&mut self, upto: LogId) -> Result<(), DiskFault> {
         let (drop_count, next) = {
             let log = self.shared.lock();
@@ -352,8 +356,8 @@ impl LogWriter {
             let drop_count = later.take_while(|segment| segment.first <= next).count();
             (if begins_anew { log.segments.len() } else { drop_count }, next)
         };
-        // The list is durable before a file goes. The other way round, a power cut would leave a
-        // list with a segment that is missing, which is refused.
+        // Sync the new segment list before deleting any file. Otherwise a power cut could leave a
+        // listed segment missing, and the next start would refuse the log.
         let is_fresh = drop_count == self.state.segments.len();
         let new_segment = if is_fresh { Some(self.create_segment(next)?) } else { None };
         self.state.dropped.extend(self.state.segments.drain(..drop_count));
@@ -369,7 +373,7 @@ impl LogWriter {
         self.remove_dropped().map(drop)
     }
 
-    /// Writes the state; `durable` is the length of the last segment in it.
+    /// Writes and syncs the state. `durable` is the synced length of the last listed segment.
     pub(super) fn write_state(&mut self, durable: u64) -> Result<(), DiskFault> {
         self.state.generation += 1;
         self.state.durable = durable;
@@ -379,7 +383,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Counts a sync. Those of the vote count as well: what they take decides about elections.
+    /// Records the latency of a sync. Syncs of the vote count too, because elections depend on
+    /// them.
     pub(super) fn note_sync(&self, started: Instant) {
         let took = clock::now().duration_since(started);
         self.pulse.took(took);

@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Replay {
-    /// Returns an ask with its socket and the source that owns it.
+    /// Returns a pending request with its socket and the source that owns it.
     pub(super) fn party(&self, at: PendingRef) -> Option<(&PendingRequest, &Socket, IpAddr)> {
         match at {
             PendingRef::Side(serial, part) => {
@@ -57,7 +57,8 @@ impl Replay {
         Box::new(PendingRequest { session, number, since, until, id, line: ConnectionState::Open })
     }
 
-    /// Repeats an ask over a new connection. An offer may have been read, so it stands.
+    /// Moves a pending request to a new connection. If a partner was already offered, the match is
+    /// completed, because the client may have read the offer.
     pub(super) fn take_over(&mut self, at: PendingRef, session: SessionId, id: Option<RepairId>) {
         let offered = self.offered(at);
         let until = self.meta().now.plus_ms(self.meta().policy.ask_ms_max);
@@ -71,7 +72,7 @@ impl Replay {
         }
     }
 
-    /// Returns the partner whose address is on the way to a half-closed ask.
+    /// Returns the partner whose address is being sent to the half-closed request `to`.
     fn offered(&self, to: PendingRef) -> Option<PendingRef> {
         if let ConnectionState::Offered(partner) = self.ask(to)?.line {
             Some(partner)
@@ -90,7 +91,8 @@ impl Replay {
         self.index.offers.contains_key(&at) || self.ask(at).is_none() || self.offered(at).is_some()
     }
 
-    /// Two asks meet: they become partners, or a half-closed one is offered the other first.
+    /// Makes two pending requests partners. If either connection is half-closed, it is first
+    /// offered the other request's address, and the match completes later.
     pub(super) fn engage(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         if self.is_engaged(a) || self.is_engaged(b) {
             return;
@@ -105,7 +107,7 @@ impl Replay {
         }
     }
 
-    /// Makes two asks partners: linked if they are neighbours, else paired.
+    /// Makes two pending requests partners: linked if they are neighbours, else paired.
     pub(super) fn conclude(&mut self, a: PendingRef, b: PendingRef, by: LinkedBy) {
         let party =
             |at| self.party(at).map(|(ask, at, source)| (ask.id.clone(), at.clone(), source));
@@ -135,7 +137,8 @@ impl Replay {
         }
     }
 
-    /// Ends an ask whose client has not hung up, and so may have read an offer.
+    /// Ends a pending request whose client has not disconnected. An offered match is completed,
+    /// because the client may have read the offer.
     pub(super) fn give_up(&mut self, at: PendingRef) {
         match self.offered(at) {
             Some(partner) => self.conclude(at, partner, LinkedBy::Repair),
@@ -143,7 +146,8 @@ impl Replay {
         }
     }
 
-    /// Ends an ask without a partner, unless its own address is on offer.
+    /// Cancels a pending request. If its address was offered to a partner, completes that match
+    /// instead.
     pub(super) fn withdraw(&mut self, at: PendingRef) {
         if let Some(offered) = self.index.offers.get(&at) {
             return self.conclude(*offered, at, LinkedBy::Repair);

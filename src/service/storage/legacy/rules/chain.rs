@@ -28,7 +28,8 @@ impl Replay {
             return self.resume(known, session);
         }
         let Meta { now, policy, .. } = *self.meta();
-        // The owner's earlier pairs with one of these sockets make room.
+        // Earlier clients with either socket are removed below, so they do not count against the
+        // limits.
         let bound = |max: u64| max.saturating_add(holders.len() as u64);
         if self.index.sockets.len() as u64 / 2 >= bound(policy.clients_max)
             || self.index.holds(source, Held::Client, bound(policy.clients_per_source_max))
@@ -72,7 +73,7 @@ impl Replay {
         }
     }
 
-    /// Appends a client that was taken out at the tip, under a new serial.
+    /// If the client was removed from the chain, appends it at the tip under a new serial.
     pub(super) fn back_in_path(&mut self, serial: Serial) -> Serial {
         let Some(out) = self.client(serial).filter(|it| it.is_out).cloned() else { return serial };
         self.put(serial, None);
@@ -118,7 +119,7 @@ impl Replay {
     }
 
     pub(super) fn settle_place(&mut self, place: Serial) {
-        // No client is before the first, so its joining tail stops asking.
+        // The first client has no older neighbour, so end the pending CONNECT of its tail.
         if let Some(first) = self.index.members.first().copied().filter(|first| place <= *first) {
             let at = PendingRef::Side(first, Part::Tail);
             if !self.is_engaged(at) && self.ask(at).is_some_and(|ask| ask.id.is_none()) {
@@ -131,14 +132,16 @@ impl Replay {
         self.settle_head(place);
     }
 
-    /// Returns the client whose tail is the next socket that asks after the head of `left`.
+    /// If the head of `left` waits for a partner, and the next waiting socket is a tail, returns
+    /// that tail's client.
     fn facing(&self, left: Serial) -> Option<Serial> {
         let mut asks = self.index.asks.range((left, Part::Head)..).copied();
         asks.next().filter(|first| *first == (left, Part::Head))?;
         asks.next().filter(|(_, part)| *part == Part::Tail).map(|(right, _)| right)
     }
 
-    /// Links a head with the facing tail, or times the silent clients between them.
+    /// Links the head of `left` with the next waiting tail. If unresponsive clients lie between
+    /// them, starts the gather timer instead.
     fn settle_head(&mut self, left: Serial) {
         self.index.gather_at(left, None);
         let Some(right) = self.facing(left) else { return };
@@ -152,7 +155,8 @@ impl Replay {
         }
     }
 
-    /// Takes out the clients after `left` that stayed silent, and links the two around them.
+    /// Removes the unresponsive clients after `left`, and links the clients on both sides of the
+    /// gap.
     pub(super) fn gather(&mut self, left: Serial) {
         self.index.gather_at(left, None);
         let Some(right) = self.facing(left) else { return };

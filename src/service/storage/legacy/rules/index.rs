@@ -15,13 +15,14 @@ use crate::{
 /// The first [`PendingRef`] in order.
 const LOWEST: PendingRef = PendingRef::Side(Serial(0), Part::Tail);
 
-/// One entry of the index on behalf of one record.
+/// An index entry that is derived from a record.
 #[derive(PartialEq)]
 enum Key {
     Socket(Endpoint, Part),
     Member,
     Ask(Part),
-    /// A member whose head is not linked. Nothing looks it up, but a change unsettles the place.
+    /// A member whose head is not linked. The key is never looked up, but adding or removing it
+    /// makes `settle` check the client again.
     Loose,
     Session(SessionId, PendingRef),
     Waiting(RepairId, PendingRef),
@@ -32,14 +33,14 @@ enum Key {
     Timer(Timestamp, Timer),
 }
 
-/// What counts against a source address.
+/// The kinds of record that count against the quota of a source address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Held {
     Client,
     Caller,
 }
 
-/// Timers with one deadline fire in this order.
+/// Timers with the same deadline fire in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Ask(PendingRef),
@@ -50,14 +51,15 @@ pub(super) enum Timer {
 #[derive(Default)]
 pub(super) struct Index {
     pub(super) sockets: BTreeMap<Endpoint, (Serial, Part)>,
-    /// The path.
+    /// The clients in the chain, oldest first.
     pub(super) members: BTreeSet<Serial>,
-    /// The sockets of clients that ask, in the order of the path.
+    /// The client sockets that wait for a partner, in chain order.
     pub(super) asks: BTreeSet<(Serial, Part)>,
     pub(super) waiting: BTreeSet<(RepairId, PendingRef)>,
     pub(super) answers: BTreeMap<(RepairId, Endpoint, IpAddr), Serial>,
     pub(super) answers_by_age: BTreeSet<Serial>,
-    /// Asks whose address is on the way to a half-closed partner, and that partner.
+    /// Maps each pending request whose address is being sent to a half-closed partner to that
+    /// partner.
     pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     pub(super) unsettled_places: BTreeSet<Serial>,
@@ -70,7 +72,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Gather timers are in no record: the places of asking heads are left unsettled to set them.
+    /// Builds the index from the records. Gather timers are not stored, so clients with a waiting
+    /// head are marked as unsettled, and `settle` recreates their timers.
     pub(super) fn build(image: &Image) -> Self {
         let mut index = Self::default();
         for (serial, record) in &image.records {
@@ -96,7 +99,7 @@ impl Index {
         new.iter().filter(|key| !old.contains(key)).for_each(|key| self.set(serial, key, true));
     }
 
-    /// Adds or removes a key, and notes what must be settled again.
+    /// Adds or removes a key, and marks the affected clients, requests and repair ids for `settle`.
     fn set(&mut self, serial: Serial, key: &Key, on: bool) {
         if matches!(key, Key::Member | Key::Ask(_) | Key::Loose) {
             self.unsettled_places.insert(serial);
@@ -159,7 +162,7 @@ impl Index {
         from.take_while(|(of, _)| of == id).map(|(_, at)| *at).collect()
     }
 
-    /// Returns whether a source holds `max` or more. The operator's own networks have no bound.
+    /// Returns whether a source has reached its quota `max`. Local addresses have no quota.
     pub(super) fn holds(&self, source: IpAddr, held: Held, max: u64) -> bool {
         !is_local(source) && self.holdings.get(&(source, held)).copied().unwrap_or(0) >= max
     }

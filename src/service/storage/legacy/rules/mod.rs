@@ -1,7 +1,9 @@
-//! The rules of version 0.2.0, reduced to what they do to the records: no answers, no events, one
-//! chain. Today's rules would link other sockets for the same entries, and so take back answers.
+//! The rules of version 0.2.0, reduced to their changes to the records. They produce no responses
+//! or events, and support one chain. The current rules would link different sockets for the same
+//! entries, and so contradict responses that clients have received.
 //!
-//! Frozen, including the order of the steps: it decides serials, and which asks are paired.
+//! Do not change this code, not even the order of its steps. The order decides the serials, and
+//! which pending requests (*asks*) are paired.
 
 mod asks;
 mod chain;
@@ -18,7 +20,7 @@ use crate::{
 /// The number of EMNet ids.
 const PEER_IDS: u32 = 1_000_000;
 
-/// A client's sockets, in the order of the path.
+/// A client's sockets in chain order, from the oldest end to the tip.
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
 /// A registry that entries are applied to.
@@ -39,7 +41,7 @@ impl Replay {
         if let Some((instance, incarnation, number)) = proposal.batch {
             let known = self.image.meta.instances.entry(instance).or_default();
             if known.0 != incarnation || known.1.checked_add(1) != Some(number) {
-                return; // stale, a duplicate, or early
+                return; // the batch is stale, repeated or out of order
             }
             known.1 = number;
         }
@@ -86,7 +88,7 @@ impl Replay {
         }
     }
 
-    /// Moves log time on, and fires the timers that are due in their order.
+    /// Advances log time, and fires the due timers in deadline order.
     fn advance(&mut self, at: Timestamp) {
         let now = self.meta().now.max(at);
         while let Some((deadline, timer)) = self.index.pop_timer(now) {
@@ -101,7 +103,8 @@ impl Replay {
         self.image.meta.now = now;
     }
 
-    /// Leaves the asks of an instance's earlier incarnations the resume grace.
+    /// Starts a new incarnation. Pending requests of earlier incarnations expire after the resume
+    /// grace at the latest.
     fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
         let known = self.image.meta.instances.entry(instance).or_default();
         if incarnation <= known.0 {
@@ -130,7 +133,7 @@ impl Replay {
         }
     }
 
-    /// Links and pairs what the last change brought together.
+    /// Links or pairs the pending requests that the last change has made eligible.
     fn settle(&mut self) {
         loop {
             if let Some(at) = self.index.unsettled_asks.pop_first() {

@@ -23,7 +23,7 @@ impl Replay {
         let caller = self.caller(&id, socket);
         if let Some((serial, _)) = owned {
             self.hear_from(serial, session);
-            // It may have begun to wait before it joined the chain.
+            // The socket may still have a pending request from before it joined the chain.
             if let Some((before, _)) = caller.filter(|(_, owner)| *owner == source) {
                 self.give_up(before);
             }
@@ -53,7 +53,8 @@ impl Replay {
         }
     }
 
-    /// Returns the wait of a socket outside the chain under this id, and its owner.
+    /// Returns the pending request with this repair id from a socket outside the chain, and its
+    /// source.
     fn caller(&self, id: &RepairId, socket: Endpoint) -> Option<(PendingRef, IpAddr)> {
         self.index.asks_with(id).into_iter().find_map(|at| {
             let (_, own, source) = self.party(at)?;
@@ -69,7 +70,7 @@ impl Replay {
         Some(self.client(self.linked_with(serial, part)?)?.socket(part.opposite()).endpoint())
     }
 
-    /// The lost partner leaves the path, and the socket asks.
+    /// Removes the lost neighbour from the chain, and makes the socket wait for a new partner.
     fn repair(&mut self, serial: Serial, part: Part, session: SessionId, id: RepairId) {
         let serial = self.back_in_path(serial);
         if let Some(lost) = self.linked_with(serial, part) {
@@ -102,7 +103,7 @@ impl Replay {
         }
     }
 
-    /// Pairs the sockets that wait with one id.
+    /// Pairs the sockets that wait with the same repair id.
     pub(super) fn settle_id(&mut self, id: &RepairId) {
         let mut waiting = self.index.asks_with(id);
         waiting.retain(|at| !self.is_engaged(*at));
@@ -115,7 +116,8 @@ impl Replay {
         }
     }
 
-    /// Returns whether two asks are of one socket or of one client. Clients sort before callers.
+    /// Returns whether two pending requests come from the same socket or client. `a` must sort
+    /// before `b`, and clients sort before callers.
     fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
         let PendingRef::Side(client, part) = a else { return false };
         if let PendingRef::Side(other, _) = b {

@@ -1,5 +1,5 @@
-//! Which log a cluster is migrated with. Node 1 of the fixture is a deposed leader: it has entries
-//! that were never committed, and lacks later ones that were.
+//! Tests which log the migration of a cluster chooses. Node 1 of the fixture is a deposed leader:
+//! it has entries that were never committed, and lacks later committed entries.
 
 use super::*;
 use crate::base::runtime;

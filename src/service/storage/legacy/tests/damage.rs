@@ -1,4 +1,4 @@
-//! Damaged directories of version 0.2.0 are refused and left as they are, or read whole.
+//! Tests that a damaged directory of 0.2.0 is either migrated without loss, or refused unchanged.
 
 use super::*;
 use crate::storage::legacy::migrate_at_start;

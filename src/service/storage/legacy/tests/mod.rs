@@ -1,4 +1,4 @@
-//! The migration, on files that version 0.2.0 wrote (`tests/fixtures/v0.2.0/README.md`).
+//! Tests the migration on files that version 0.2.0 wrote (`tests/fixtures/v0.2.0/README.md`).
 
 mod cluster;
 mod damage;
@@ -23,7 +23,8 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// The fixtures, or larger ones that were made the same way.
+/// Returns the path of a fixture. `EMNETCHAIN_LEGACY_FIXTURES` can name a folder of larger
+/// fixtures.
 fn fixture(name: &str) -> PathBuf {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/v0.2.0");
     std::env::var_os("EMNETCHAIN_LEGACY_FIXTURES").map_or(kept, PathBuf::from).join(name)
@@ -55,7 +56,7 @@ fn start(disk: &SimDisk, dir: &str, node: u64) -> Result<Stores, StorageError> {
     Stores::open_on(disk.share(), dir, node, None, effects, &Metrics::new(), &faults)
 }
 
-/// Exports directories into the file `/export`; returns the one that was chosen.
+/// Exports directories into the file `/export`; returns the directory that was chosen.
 fn export(disk: &SimDisk, dirs: &[&str]) -> Result<PathBuf, StorageError> {
     let dirs: Vec<_> = dirs.iter().map(PathBuf::from).collect();
     let (header, image, from) = super::export(disk, &dirs)?;

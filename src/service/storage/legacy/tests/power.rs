@@ -1,4 +1,4 @@
-//! A migration that is interrupted at every operation of the disk.
+//! Interrupts the migration at every disk operation.
 
 use super::*;
 use crate::{
@@ -16,7 +16,8 @@ fn migrate(disk: &SimDisk) -> Result<(), StorageError> {
     migrate_at_start(disk, Path::new(DIR), InstanceId(1))
 }
 
-/// Returns a copy of a disk for each operation of some work, stopped at that operation.
+/// Runs `work` on copies of `before`, stopping each copy at a different disk operation, and returns
+/// the copies.
 fn interrupted<T>(before: &SimDisk, faults: Faults, work: impl Fn(&SimDisk) -> T) -> Vec<SimDisk> {
     let stop_at = |dead_from| {
         let disk = before.copy();
@@ -40,7 +41,8 @@ fn losses(faults: Faults) -> Vec<String> {
     for (at, disk) in (1..).zip(all) {
         for survives in SURVIVES {
             let disk = disk.after_power_cut(survives, &mut TestRng::from_seed(at));
-            // Up to the commit, version 0.2.0 could still start on it.
+            // Until the identity is replaced, all old files must be unchanged, so that 0.2.0 can
+            // start.
             let (now, identity) = (disk.bytes(), Path::new(DIR).join("identity.json"));
             let is_kept = |(path, bytes)| now.get(path) == Some(bytes);
             let is_touched = now.get(&identity) == old.get(&identity) && !old.iter().all(is_kept);
@@ -57,12 +59,12 @@ fn losses(faults: Faults) -> Vec<String> {
 async fn a_power_cut_at_any_operation_loses_nothing() {
     runtime::follow_seed(1);
     assert_eq!(losses(Faults::default()), [""; 0]);
-    // The canaries: without either kind of sync, the test sees a loss.
+    // Check the test itself: it must detect a loss if file syncs or directory syncs do nothing.
     assert!(!losses(Faults { file_sync_lies: true, ..Faults::default() }).is_empty());
     assert!(!losses(Faults { dir_sync_lies: true, ..Faults::default() }).is_empty());
 }
 
-/// The second start builds on what the first left unsynced.
+/// The second start continues from data that the killed first start left unsynced.
 #[tokio::test(start_paused = true)]
 #[ignore = "long"]
 async fn a_kill_and_then_a_power_cut_lose_nothing() {
@@ -78,7 +80,8 @@ async fn a_kill_and_then_a_power_cut_lose_nothing() {
     }
 }
 
-/// The last step is not synced, the instance serves, and a power cut takes that step back.
+/// The final rename is not synced, the instance saves a vote, and a power cut undoes the rename.
+/// Repeating the last step must keep that vote.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_last_step_keeps_the_new_log() {
     use openraft::storage::RaftLogStorage as _;

@@ -1,4 +1,4 @@
-//! The replay against version 0.2.0 itself, record by record.
+//! Compares the replay, record by record, with results recorded from version 0.2.0.
 
 use super::*;
 use crate::{
@@ -11,7 +11,7 @@ use crate::{
     },
 };
 
-/// Proposals, and the registry that the library of 0.2.0 made of them.
+/// Proposals, and the registry that the library of 0.2.0 had after applying them.
 type Trace = Vec<(Vec<Proposal>, Image)>;
 
 fn traces() -> impl Iterator<Item = (PathBuf, Trace)> {
@@ -90,7 +90,7 @@ async fn a_single_instance_keeps_its_cluster_id_and_is_migrated_once() {
     assert!(registry.history().is_some() && second.view.read(Clone::clone) == registry);
 }
 
-/// Checksums catch damage; this is for bytes that pass them.
+/// Fuzzes the replay with malformed data that has passed the checksums.
 #[test]
 fn fuzz_records_and_proposals() {
     let trace = fs::read(fixture("rules.trace")).unwrap();
@@ -100,7 +100,7 @@ fn fuzz_records_and_proposals() {
         corpus.push(rest[..rest.len() - after.len()].to_vec());
         rest = after;
     }
-    // A list is made with room for 1 MiB at most before its items are seen (serde).
+    // The memory limit allows for serde, which preallocates up to 1 MiB for a list.
     Target::new("legacy", 4 << 20).with(corpus).run(2000, |input, _| {
         let Ok((proposals, image)) = decode::<(Vec<Proposal>, Image)>(input) else { return false };
         let mut replay = Replay::new(image);

@@ -1,4 +1,5 @@
-//! openraft's own suite for log stores, and what the service relies on beside it.
+//! Runs openraft's test suite for log stores, and tests the further guarantees that the service
+//! needs.
 
 use std::{
     io,
@@ -160,7 +161,7 @@ async fn a_log_behind_a_snapshot_begins_again_and_segments_come_and_go() {
     assert_eq!(Model::of(&mut store).await.unwrap(), model);
 }
 
-/// Builds a store on the real disk, with a state machine that only remembers.
+/// Builds a store on the real disk, with a stub state machine that only tracks its position.
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {

@@ -1,5 +1,5 @@
-//! Damage to the files of a log that was closed in good order. Under every damage the log
-//! is either refused, or it opens with every entry and the vote. It never opens with less.
+//! Damages the files of a cleanly closed log. In every case the log is either refused, or it opens
+//! with every entry and the vote. It never opens with less.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Segments of 16 KiB, so that 4 KiB in the middle of one are several frames.
+/// Segments of 16 KiB, so that damaging 4 KiB in the middle of a segment hits several frames.
 const MEDIUM: Sizes = Sizes {
     segment_bytes: 16 << 10,
     ahead_bytes: 0,
@@ -27,10 +27,10 @@ const MEDIUM: Sizes = Sizes {
     ..SMALL
 };
 
-/// With zeros written ahead.
+/// Like `MEDIUM`, but with preallocation.
 const FILLED: Sizes = Sizes { ahead_bytes: 2 << 10, ..MEDIUM };
 
-/// A closed log in a temporary directory, and what it holds.
+/// A closed log in a temporary directory, and its expected contents.
 struct Fixture {
     root: TempDir,
     model: Model,
@@ -45,8 +45,9 @@ enum Verdict {
 }
 
 impl Fixture {
-    /// Five segments, the first ones purged, with a truncation in the last and across two, and a
-    /// vote as the last thing acknowledged.
+    /// Creates a log of several segments, whose oldest entries are purged. It has one truncation
+    /// within the last segment and another across two segments. Its last acknowledged write is a
+    /// vote.
     async fn new() -> Self {
         Self::sized(MEDIUM).await
     }
@@ -97,7 +98,8 @@ impl Fixture {
         copy
     }
 
-    /// Does damage to a copy, and judges what becomes of it.
+    /// Damages a copy of the log, and returns whether the copy is refused or opens with all its
+    /// data.
     async fn judge(&self, what: &str, damage: impl FnOnce(&Path)) -> Verdict {
         let copy = self.copy();
         damage(copy.path());
@@ -118,7 +120,7 @@ impl Fixture {
         };
         let mut model = self.model.clone();
         assert_eq!(Model::of(&mut store).await.unwrap(), model, "{what}");
-        // What was repaired must carry on, and hold after another start.
+        // The repaired log must accept appends, and keep them across another restart.
         let new = entry(10, model.end(), 100);
         append(&mut store, vec![new.clone()]).await.unwrap();
         model.entries.push(new);
@@ -316,7 +318,8 @@ async fn the_torn_end_of_an_interrupted_write_is_cut() {
         let append = |dir: &Path| add(&last(dir), garbage);
         fixture.assert_verdict(Whole, "garbage behind the end", append).await;
     }
-    // A frame as a crash leaves it: part of its bytes, or all its length and part of its contents.
+    // A crash leaves either a truncated frame, or a frame of full length with partly wrong
+    // contents.
     let copy = fixture.copy();
     let mut store =
         LogStore::open_on(Arc::new(RealDisk), options(copy.path(), true).0, MEDIUM).unwrap();
@@ -336,8 +339,8 @@ async fn the_torn_end_of_an_interrupted_write_is_cut() {
     }
 }
 
-/// Zeros that were written ahead are a clean end; what a crash leaves in them is cut. But zeros in
-/// the place of a frame that was acknowledged are damage.
+/// Preallocated zeros are a clean end of the log, and a torn write among them is truncated. But
+/// zeros in place of an acknowledged frame are corruption.
 #[tokio::test]
 async fn zeros_behind_the_frames_are_the_end_and_zeros_in_their_place_are_refused() {
     use Verdict::{Refused, Whole};
@@ -367,9 +370,9 @@ async fn zeros_behind_the_frames_are_the_end_and_zeros_in_their_place_are_refuse
     }
 }
 
-/// Every sync moves the watermark. After a power cut it may be old: then frames vouch for those
-/// before them, and only the loss of the very last ones cannot be told from a write that was never
-/// acknowledged.
+/// Every sync updates the watermark, but a power cut may leave it stale. Later frames then prove
+/// that earlier frames were durable. Only the loss of the very last frames is indistinguishable
+/// from an unacknowledged write.
 #[tokio::test]
 async fn the_watermark_and_later_frames_vouch_for_a_frame() {
     let fixture = Fixture::new().await;
@@ -383,7 +386,7 @@ async fn the_watermark_and_later_frames_vouch_for_a_frame() {
         ends.push(size(&last));
     }
     drop(store);
-    // The watermark knows of the last frame, even if it is cut off.
+    // The watermark covers the last frame, so truncating that frame is detected.
     let whole = fs::read(&last).unwrap();
     for end in [ends[3] - 1, ends[3] - 60, ends[2], ends[1]] {
         cut(&last, end);
@@ -400,8 +403,7 @@ async fn the_watermark_and_later_frames_vouch_for_a_frame() {
     assert_eq!(reopen().unwrap().last(), Some(log_id(9, fixture.model.end() + 1)));
 }
 
-/// Two logs with the same past went different ways; a segment or a frame of one is put into the
-/// other.
+/// Two copies of a log diverge. Then a segment or a frame is copied from the second into the first.
 #[tokio::test]
 async fn parts_of_another_history_of_the_same_log_are_refused() {
     let fixture = Fixture::new().await;
@@ -483,7 +485,7 @@ fn damage_at_random(dir: &Path, rng: &mut TestRng) {
         }
         6 => fs::remove_file(path).unwrap(),
         _ => {
-            // A page of one file ends up in another place.
+            // Simulate a misdirected write: copy up to 512 bytes to another offset of the file.
             let bytes = fs::read(path).unwrap();
             let (from, to) = (rng.under(length), rng.under(length));
             let end = (from + 512).min(length);

@@ -15,13 +15,13 @@ fn open_watched(disk: &SimDisk, sizes: Sizes) -> (LogStore, FaultWatch) {
     (LogStore::open_on(disk.share(), options, sizes).unwrap(), watch)
 }
 
-/// Room for a thousand appends that wait for their sync.
+/// Returns limits that allow a thousand unsynced appends.
 fn roomy() -> Sizes {
     let (tail_bytes, drain_bytes) = (1 << 20, 1 << 20);
     Sizes { tail_entries: 4096, tail_bytes, drain_bytes, ahead_bytes: 0, ..SMALL }
 }
 
-/// Appends one entry whose sync hangs, and returns once it does.
+/// Makes syncs hang, appends an entry, and returns once the writer has started to write it.
 async fn append_and_hang(disk: &SimDisk, store: &mut LogStore) -> Answer {
     disk.set_faults(Faults { syncs_wait: true, ..Faults::default() });
     let operations = disk.operations();
@@ -36,7 +36,7 @@ async fn append_and_hang(disk: &SimDisk, store: &mut LogStore) -> Answer {
     answer
 }
 
-/// Queues a thousand appends behind a sync that hangs, then lets `faults` strike.
+/// Queues a thousand appends behind a sync that hangs, then injects `faults`.
 async fn queue_a_thousand(disk: &SimDisk, faults: Faults) -> (LogStore, FaultWatch, Vec<bool>) {
     let (mut store, watch) = open_watched(disk, roomy());
     let mut answers = vec![append_and_hang(disk, &mut store).await];
@@ -57,7 +57,7 @@ fn disk_fault(watch: &FaultWatch) -> (&'static str, io::ErrorKind) {
     (fault.operation, fault.source.kind())
 }
 
-/// After a failure everything is refused, and the disk is left alone.
+/// Asserts that after a failed `operation` every call fails without touching the disk.
 async fn assert_failed(disk: &SimDisk, mut store: LogStore, watch: &FaultWatch, operation: &str) {
     assert_eq!(disk_fault(watch).0, operation);
     disk.set_faults(Faults::default());
@@ -87,7 +87,7 @@ async fn a_full_disk_answers_all_that_wait_and_keeps_what_was_acknowledged() {
     let disk = SimDisk::new(1);
     let (store, watch, answers) =
         queue_a_thousand(&disk, Faults { full: true, ..Faults::default() }).await;
-    // The first was written while there was room.
+    // The first entry was written before the disk became full.
     assert_eq!(answers.iter().position(|answer| !answer), Some(1));
     assert_eq!(answers.iter().filter(|answer| **answer).count(), 1);
     assert_failed(&disk, store, &watch, "write").await;
@@ -184,7 +184,8 @@ async fn a_segment_that_cannot_be_removed_is_removed_later() {
     assert!(disk.all_names().len() >= segments);
     drop(store);
 
-    // It is no stranger at the next start either, and goes with the first write.
+    // The next start does not mistake a leftover segment for a foreign file, and retries the
+    // deletion with its first write.
     let mut store = open(disk.share(), &sim_dir(), true).unwrap();
     append(&mut store, vec![entry(1, 41, 250)]).await.unwrap();
     drop(store);
@@ -216,7 +217,7 @@ async fn entries_are_readable_before_they_are_durable() {
     let disk = SimDisk::new(1);
     let (mut store, _) = open_watched(&disk, SMALL);
     let first = append_and_hang(&disk, &mut store).await;
-    // More than the memory for synced entries holds.
+    // Append more entries than the cache's limit, because unsynced entries must not be evicted.
     let entries: Vec<_> = (1..30).map(|index| entry(1, index, 100)).collect();
     let others = append_later(&mut store, entries.clone()).await.unwrap();
     let found = Model::of_every_way(&mut store).await.unwrap();
@@ -245,7 +246,7 @@ async fn what_waits_for_its_sync_is_bounded() {
     for answer in answers {
         soon(answer).await.unwrap().unwrap();
     }
-    // One that waits is told when the disk fails.
+    // An append that waits for memory gets an error when the disk fails.
     disk.set_faults(Faults { syncs_wait: true, ..Faults::default() });
     for index in 7..13 {
         append_later(&mut store, vec![entry(1, index, 1)]).await.unwrap();
@@ -268,7 +269,7 @@ async fn a_log_that_is_never_purged_ends_at_its_bound() {
     assert_eq!(disk_fault(&watch).1, io::ErrorKind::StorageFull);
 }
 
-/// Entries in files that were moved away are on the disk, and lost to the next start.
+/// Writes to a moved log would succeed, but the next start would not find them.
 #[tokio::test]
 async fn a_log_that_was_moved_away_is_missed_though_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Hostile bytes for the reader of the raft log.
+//! Fuzz target for the reader of the raft log.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-/// Returns a log of a few segments, with a truncation, a purge and a vote, closed in good order.
+/// Returns a log of a few segments, with a truncation, a purge and a vote, closed cleanly.
 async fn made() -> (Files, Model) {
     let disk = SimDisk::new(1);
     let mut store = open(disk.share(), &sim_dir(), false).unwrap();
@@ -53,7 +53,7 @@ fn put(bytes: &mut [u8], at: usize, number: u32) {
     bytes[at..at + 4].copy_from_slice(&number.to_le_bytes());
 }
 
-/// Makes all checksums of a segment right, as far as frames can be told apart.
+/// Recomputes the checksums of a segment's header, and of all frames that can be delimited.
 fn seal_segment(bytes: &mut [u8]) {
     if bytes.len() < SEGMENT_HEADER_BYTES {
         return;
@@ -77,7 +77,7 @@ fn seal_segment(bytes: &mut [u8]) {
     }
 }
 
-/// Makes the checksums of both copies of the state right, and the watermark nothing.
+/// Recomputes the checksums of both slots of the state file. The watermark is left unchanged.
 fn seal_state(bytes: &mut [u8]) {
     for slot in [0, 4096] {
         let Some(length) = bytes.get(slot + 8..slot + 12).map(|bytes| number(bytes, 0)) else {
@@ -90,7 +90,7 @@ fn seal_state(bytes: &mut [u8]) {
     }
 }
 
-/// Puts an input in the place of one of the files.
+/// Returns a copy of `files` in which `input` replaces one file.
 fn replaced(files: &Files, input: &[u8], is_sealed: bool, chance: &mut TestRng) -> Files {
     let mut files = files.clone();
     let first = input.get(44..52).map_or(0, |first| u64::from_le_bytes(first.try_into().unwrap()));
@@ -116,7 +116,8 @@ async fn log() {
     let (files, model) = made().await;
     let cuts: Vec<_> =
         files.values().map(|bytes| bytes[..bytes.len().min(12_000)].into()).collect();
-    // Nothing that a header promises is taken before it is held against the length of the file.
+    // The memory limit holds because a header's length is checked against the file before
+    // allocating.
     let target = Target::new("log", 2 << 20).with(cuts).inputs_below(16 * 1024);
     target.run(3000, |input, chance| {
         let is_sealed = chance.percent(70);

@@ -1,4 +1,5 @@
-//! The promises of the log, tried on a real file system and on a disk that loses and fails.
+//! Tests the log's guarantees on a real file system, and on a simulated disk that loses writes and
+//! fails.
 
 mod contract;
 mod damage;
@@ -34,7 +35,8 @@ use crate::{
 
 const CLUSTER: [u8; 16] = *b"the test cluster";
 
-/// So small that a few dozen entries fill segments, leave the tail, and take several frames.
+/// Limits so small that a few dozen entries span several segments and frames, and overflow the
+/// cache.
 const SMALL: Sizes = Sizes {
     segment_bytes: 3000,
     ahead_bytes: 700,
@@ -82,7 +84,7 @@ fn entry(term: u64, index: u64, bytes: usize) -> Entry {
 
 type Answer = OneshotReceiverOf<TypeConfig, io::Result<()>>;
 
-/// Appends; the answer comes when the entries are durable.
+/// Appends entries, and returns a receiver that completes when they are durable.
 async fn append_later(store: &mut LogStore, entries: Vec<Entry>) -> io::Result<Answer> {
     let (sender, answer) = TypeConfig::oneshot();
     store.append(entries, IOFlushed::signal(sender)).await?;
@@ -94,7 +96,7 @@ async fn append(store: &mut LogStore, entries: Vec<Entry>) -> io::Result<()> {
     soon(answer).await.expect("every callback is completed")
 }
 
-/// Waits for what must come; a minute is for ever here, even on a busy machine.
+/// Awaits a future, and panics after a minute, which is ample even on a busy machine.
 async fn soon<T>(what: impl Future<Output = T>) -> T {
     let bound = std::time::Duration::from_secs(60);
     tokio::time::timeout(bound, what).await.expect("it came within a minute")
@@ -138,7 +140,7 @@ impl Model {
         Ok(model)
     }
 
-    /// Returns the same contents, read in all the other ways as well.
+    /// Like `of`, but also checks that streamed, single and limited reads return the same entries.
     async fn of_every_way(store: &mut LogStore) -> io::Result<Self> {
         let model = Self::of(store).await?;
         let mut reader = store.get_log_reader().await;

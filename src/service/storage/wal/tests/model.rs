@@ -1,4 +1,4 @@
-//! Random calls, kills and power cuts against a model that is a vector.
+//! Compares the log with an in-memory model under random calls, kills and power cuts.
 
 use super::*;
 use crate::storage::sim_disk::{SimDisk, Survives, TestRng};

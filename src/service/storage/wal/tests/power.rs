@@ -1,7 +1,7 @@
-//! The power is cut at every single operation of a script that does everything a log does, and
-//! what is found afterwards is compared with what was acknowledged before.
+//! Cuts the power at every disk operation of a script that uses all operations of the log, and
+//! compares the recovered log with the acknowledged writes.
 //!
-//! The canaries run the same with a disk whose syncs do nothing, and expect a loss to be seen.
+//! The canary tests run the same script with syncs that do nothing, and must detect a loss.
 
 use std::time::Duration;
 
@@ -42,8 +42,8 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     }
 }
 
-/// A killed process leaves bytes in the kernel's cache that were never synced. The next one finds
-/// them, and raft takes what it finds for durable: so it must be, also when the power is cut then.
+/// A killed process leaves unsynced bytes in the page cache. The next process reads them, and raft
+/// treats them as durable. So they must survive a power cut after the log is opened.
 #[tokio::test]
 #[ignore = "slow"]
 async fn what_is_found_after_a_kill_survives_a_power_cut() {
@@ -147,7 +147,7 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
                 raw.write_at(&encode_slot(&state(2)), slot).unwrap();
             }
         } else {
-            // Its sync does not come about.
+            // The write succeeds, but the disk dies before the sync.
             let dead_from = Some(disk.operations() + 2);
             disk.set_faults(Faults { dead_from, ..Faults::default() });
             assert!(file.write(&state(2)).is_err());
@@ -159,8 +159,8 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
     assert!(count > 10, "only {count} of 100 power cuts tore both copies");
 }
 
-/// A moment after a vote both copies hold it, and until then the one that does is missed if it is
-/// damaged: the vote is never taken back without a word.
+/// Shortly after a vote, both slots hold it. Until then, damage to the only copy is detected, so
+/// the vote is never silently rolled back.
 #[tokio::test]
 async fn the_only_copy_of_a_vote_is_missed_and_a_second_one_is_made_soon() {
     let votes = [Vote::new(1, 1), Vote::new(2, 1)];
@@ -202,7 +202,7 @@ async fn the_only_copy_of_a_vote_is_missed_and_a_second_one_is_made_soon() {
     }
 }
 
-/// Without this sync, at least one in ten power cuts must be seen to lose something.
+/// Asserts that with the broken sync in `lie`, more than a tenth of the power cuts lose data.
 async fn canary(lie: Faults) {
     let script = script(12);
     let operations = operations_of(&script).await;
@@ -255,7 +255,7 @@ async fn operations_of(script: &[Step]) -> u64 {
     disk.operations()
 }
 
-/// Runs the script up to the power cut, opens the log again, and says what is wrong with it.
+/// Runs the script up to the power cut, opens the log again, and returns an error if data was lost.
 async fn cut_power(
     script: &[Step],
     cut_at: u64,
@@ -279,7 +279,7 @@ async fn cut_power(
         ));
     }
 
-    // What was repaired must carry on, and hold after another start.
+    // The repaired log must accept appends, and keep them across another restart.
     let more: Vec<_> = (0..9).map(|n| entry(99, found.end() + n, 400)).collect();
     append(&mut store, more.clone()).await.map_err(|error| error.to_string())?;
     found.entries.extend(more);
@@ -289,15 +289,16 @@ async fn cut_power(
     if again == found { Ok(()) } else { Err(format!("{} became {}", short(&found), short(&again))) }
 }
 
-/// Carries out the script until it ends or fails: what was acknowledged, and the step that was
-/// not (a group of appends without those of its appends that were).
+/// Runs the script until it ends or fails. Returns the acknowledged state, and the step that
+/// failed. A failed group of appends is returned without its acknowledged appends.
 async fn run(disk: &SimDisk, script: &[Step]) -> (Model, Option<Step>) {
     let mut model = Model::default();
     let cut_short = run_from(disk, &mut model, script).await;
     (model, cut_short)
 }
 
-/// Does the same on a disk that holds `model`, which becomes what was acknowledged.
+/// Like `run`, but on a disk that already holds `model`. Updates `model` with each acknowledged
+/// step.
 async fn run_from(disk: &SimDisk, model: &mut Model, script: &[Step]) -> Option<Step> {
     let mut store = open(disk.share(), &sim_dir(), false).ok()?;
     for step in script {
@@ -327,7 +328,7 @@ async fn run_from(disk: &SimDisk, model: &mut Model, script: &[Step]) -> Option<
     None
 }
 
-/// Appends all of them without waiting; returns how many were acknowledged.
+/// Queues all appends before waiting for any, and returns how many were acknowledged.
 async fn append_group(store: &mut LogStore, group: &[Vec<Entry>]) -> usize {
     let mut answers = Vec::new();
     for entries in group {
@@ -344,7 +345,7 @@ async fn append_group(store: &mut LogStore, group: &[Vec<Entry>]) -> usize {
     acknowledged.iter().filter(|answer| **answer).count()
 }
 
-/// Every state that a log may be in whose last step was cut short.
+/// Returns every valid state of a log whose last step was interrupted.
 fn possible(acknowledged: &Model, cut_short: Option<&Step>) -> Vec<Model> {
     let mut models = vec![acknowledged.clone()];
     let mut add = |change: &dyn Fn(&mut Model)| {
