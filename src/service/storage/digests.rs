@@ -10,14 +10,14 @@ use crate::registry::{Registry, Serial};
 
 /// How many of the latest entries keep their digest. Replicas that are idle, or a heartbeat apart,
 /// then have entries in common to compare.
-const RECENT: usize = 64;
+const RECENT_DIGESTS: usize = 64;
 
 /// An older entry keeps its digest only if its index is a multiple of this number.
-const EVERY: u64 = 64;
+const SAMPLE_INTERVAL: u64 = 64;
 
 /// How many older digests are kept. They span 8,192 entries, which is more than a healthy replica
 /// ever lags.
-const KEPT: usize = 128;
+const SAMPLES_MAX: usize = 128;
 
 /// Identifies how records are encoded and hashed. Digests of different kinds are not compared, so
 /// that another encoding is not mistaken for divergence.
@@ -47,7 +47,7 @@ pub(super) struct DigestPoints {
     running: RunningDigest,
     recent: VecDeque<DigestPoint>,
     older: VecDeque<DigestPoint>,
-    disowned: bool,
+    has_diverged: bool,
 }
 
 impl DigestPoints {
@@ -56,7 +56,7 @@ impl DigestPoints {
     /// be mistaken for the digest after entry 0.
     pub(super) fn new(running: RunningDigest, registry: &Registry, entry: Option<u64>) -> Self {
         let (recent, older) = (VecDeque::new(), VecDeque::new());
-        let mut points = Self { running, recent, older, disowned: false };
+        let mut points = Self { running, recent, older, has_diverged: false };
         let first = entry.map(|entry| points.newest(entry, registry));
         points.recent.extend(first);
         points
@@ -73,11 +73,12 @@ impl DigestPoints {
         self.running.follow(&before, registry.image());
         let newest = self.newest(entry, registry);
         self.recent.push_back(newest);
-        if self.recent.len() > RECENT {
-            let ages = self.recent.pop_front().filter(|point| point.entry.is_multiple_of(EVERY));
-            self.older.extend(ages);
+        if self.recent.len() > RECENT_DIGESTS {
+            let sample =
+                self.recent.pop_front().filter(|point| point.entry.is_multiple_of(SAMPLE_INTERVAL));
+            self.older.extend(sample);
         }
-        if self.older.len() > KEPT {
+        if self.older.len() > SAMPLES_MAX {
             self.older.pop_front();
         }
         before.into_keys()
@@ -95,12 +96,12 @@ impl DigestPoints {
 
     /// Stops reporting digests, because this replica has diverged.
     pub(super) fn disown(&mut self) {
-        self.disowned = true;
+        self.has_diverged = true;
     }
 
     /// Returns the stored digests, or an empty list if this replica has diverged.
     pub(super) fn all(&self) -> Digests {
-        if self.disowned {
+        if self.has_diverged {
             return Digests { kind: KIND, points: Vec::new() };
         }
         Digests { kind: KIND, points: self.older.iter().chain(&self.recent).copied().collect() }
@@ -126,17 +127,20 @@ mod tests {
     }
 
     #[test]
-    fn the_last_entries_have_a_point_each_and_of_older_ones_some() {
+    fn keeps_every_recent_digest_and_a_sample_of_older_digests() {
         let mut registry = Registry::default();
         let mut points = DigestPoints::new(RunningDigest::default(), &registry, None);
         assert_eq!(points.all().points, [], "nothing was applied, not even entry 0");
-        let entries = EVERY * (KEPT as u64 + 3) + 5;
+        let entries = SAMPLE_INTERVAL * (SAMPLES_MAX as u64 + 3) + 5;
         for entry in 0..=entries {
             write(&mut registry, entry);
             drop(points.follow(entry, &mut registry));
         }
         let told = points.all().points;
-        assert_eq!((told.len(), told[0].entry), (KEPT + RECENT, 3 * EVERY));
+        assert_eq!(
+            (told.len(), told[0].entry),
+            (SAMPLES_MAX + RECENT_DIGESTS, 3 * SAMPLE_INTERVAL)
+        );
         let newest = DigestPoint { entry: entries, digest: digest(registry.image()) };
         assert_eq!(told.last(), Some(&newest));
         assert!(told.windows(2).all(|two| two[0].entry < two[1].entry));

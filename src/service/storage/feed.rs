@@ -121,7 +121,7 @@ struct FeedRing {
     /// The position before the next entry.
     head: FeedPosition,
     /// A notifier for each watched scope, so that an event wakes only the readers of its chain.
-    bells: BTreeMap<ChainScope, watch::Sender<()>>,
+    notifiers: BTreeMap<ChainScope, watch::Sender<()>>,
     order_results: RecentResults<Result<u64, RoomError>>,
     operation_verdicts: RecentResults<OperationVerdict>,
 }
@@ -166,18 +166,20 @@ impl Feed {
         ring.heap_bytes = 0;
         ring.floor = (entry + 1, 0);
         ring.head = (entry + 1, 0);
-        ring.bells.values().for_each(|bell| bell.send_replace(()));
+        ring.notifiers.values().for_each(|notifier| notifier.send_replace(()));
     }
 
     /// Takes the events and results out of an entry's outcome.
     pub(super) fn append(&self, entry: u64, outcome: &mut ApplyOutcome) {
         let ring = &mut *mutex::lock(&self.0);
-        if let Some(bell) = ring.bells.get(&ChainScope::All).filter(|_| !outcome.feed.is_empty()) {
-            bell.send_replace(());
+        if let Some(notifier) =
+            ring.notifiers.get(&ChainScope::All).filter(|_| !outcome.feed.is_empty())
+        {
+            notifier.send_replace(());
         }
         for (ordinal, event) in (1..).zip(std::mem::take(&mut outcome.feed)) {
-            if let Some(bell) = ring.bells.get(&ChainScope::One(event.chain.clone())) {
-                bell.send_replace(());
+            if let Some(notifier) = ring.notifiers.get(&ChainScope::One(event.chain.clone())) {
+                notifier.send_replace(());
             }
             ring.heap_bytes += event.heap_bytes();
             while (ring.events.len() >= EVENTS_MAX || ring.heap_bytes > HEAP_BYTES_MAX)
@@ -225,11 +227,11 @@ impl Feed {
             }
         };
         let list = resumed.err().map(|cause| PendingList { cause, source: source() });
-        ring.bells.retain(|_, bell| bell.receiver_count() > 0);
-        let mut bell = ring.bells.entry(scope.clone()).or_default().subscribe();
-        bell.mark_changed();
+        ring.notifiers.retain(|_, notifier| notifier.receiver_count() > 0);
+        let mut notifier = ring.notifiers.entry(scope.clone()).or_default().subscribe();
+        notifier.mark_changed();
         let at = resumed.unwrap_or(FeedId { history, position: ring.head });
-        Some((FeedReader { feed: self.clone(), scope, at, bell }, list))
+        Some((FeedReader { feed: self.clone(), scope, at, notifier }, list))
     }
 }
 
@@ -239,7 +241,7 @@ pub struct FeedReader {
     feed: Feed,
     scope: ChainScope,
     at: FeedId,
-    bell: watch::Receiver<()>,
+    notifier: watch::Receiver<()>,
 }
 
 impl FeedReader {
@@ -251,13 +253,13 @@ impl FeedReader {
     /// Returns whether the last read reached the end of the ring, and no event for this reader has
     /// arrived since.
     pub fn is_current(&self) -> bool {
-        !self.bell.has_changed().unwrap_or_default()
+        !self.notifier.has_changed().unwrap_or_default()
     }
 
     /// Waits until the reader is no longer [current](Self::is_current). Cancel safe.
     pub(crate) async fn changed(&mut self) {
         // This cannot fail, because the ring keeps a sender as long as it has a receiver.
-        let _ = self.bell.changed().await;
+        let _ = self.notifier.changed().await;
     }
 
     /// Scans up to `STEP_MAX` events, and returns the events in the reader's scope. Returns `None`
@@ -274,10 +276,10 @@ impl FeedReader {
             events.extend(self.scope.contains(&event.chain).then(|| (self.at, event.clone())));
         }
         if first + STEP_MAX < ring.events.len() {
-            self.bell.mark_changed();
+            self.notifier.mark_changed();
         } else {
             self.at.position = ring.head;
-            self.bell.mark_unchanged();
+            self.notifier.mark_unchanged();
         }
         Some(events)
     }
@@ -333,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_not_skipped_in_silence() {
+    fn installing_a_snapshot_expires_feed_readers() {
         let feed = Feed::after(5);
         let (mut reader, _) = feed.subscribe(&founded(1), ChainScope::All, None).unwrap();
         assert_eq!((reader.read(), reader.is_current()), (Some(Vec::new()), true));

@@ -125,7 +125,7 @@ impl StateMachine {
         let replica = Arc::new(Mutex::new(Replica::new(registry, at, digest)));
         let given_up = options.metrics.image_given_up.clone();
         mutex::lock(&replica).unsaved = Some(DirtyPages::new(image.is_some(), given_up));
-        let behind = Arc::clone(&replica);
+        let shared_replica = Arc::clone(&replica);
         let start = image::Start {
             path: dir.registry_dir(),
             disk: Arc::clone(dir.disk()),
@@ -134,7 +134,7 @@ impl StateMachine {
             store,
             image,
             at: last,
-            source: Box::new(move || mutex::lock(&behind).take_dirty()),
+            source: Box::new(move || mutex::lock(&shared_replica).take_dirty()),
         };
         let (image, progress) = image::spawn(start, &options.metrics, &options.faults)?;
         dir.mark_initialised(options.guard.store())?;
@@ -218,10 +218,10 @@ impl StateMachine {
         history.record(registry.now(), index, &outcome.applied.notes);
         *applied_at = clock::now();
         let changed = points.follow(index, registry);
-        let calls_writer = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
+        let must_wake = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
         publish_deadline(&self.deadline, registry);
         drop(replica);
-        self.wake_writer(calls_writer);
+        self.wake_writer(must_wake);
         outcome
     }
 
@@ -248,7 +248,7 @@ impl StateMachine {
             .map_err(|newer| self.options.faults.refuse(format!("a snapshot: {newer}")))?;
         let at = snapshot.meta();
         log::info!(entry = gauge_of(at), records = snapshot.records(), "snapshot installed");
-        let calls_writer = {
+        let must_wake = {
             let mut replica = mutex::lock(&self.replica);
             installed.unsaved = replica.unsaved.take();
             *replica = installed;
@@ -257,7 +257,7 @@ impl StateMachine {
             self.installed.fetch_add(1, Ordering::Release);
             replica.unsaved.as_mut().is_some_and(DirtyPages::replace)
         };
-        self.wake_writer(calls_writer);
+        self.wake_writer(must_wake);
         self.options.metrics.raft_applied_index.set(gauge_of(at));
         self.options.metrics.snapshots.with_label_values(&["received"]).inc();
         show_snapshot(&self.options.metrics, &snapshot);

@@ -98,7 +98,7 @@ impl DataDir {
                 adopt(&*disk, path, identity, cluster)?
             }
             Some(identity) => identity,
-            None => found_identity(&*disk, path, node, cluster)?,
+            None => create_identity(&*disk, path, node, cluster)?,
         };
         if identity.node != node {
             return Err(StorageError::Foreign {
@@ -252,7 +252,7 @@ pub(super) fn snapshot_dir(path: &Path) -> PathBuf {
 }
 
 /// Creates the identity of an empty directory.
-fn found_identity(
+fn create_identity(
     disk: &dyn Disk,
     path: &Path,
     node: InstanceId,
@@ -267,7 +267,7 @@ fn found_identity(
             });
         }
     }
-    let cluster = chosen(cluster, path)?;
+    let cluster = given_or_random(cluster, path)?;
     let identity = Identity { cluster, seal: cluster, node, initialised: false, store: None };
     write_identity(disk, path, identity)?;
     Ok(identity)
@@ -283,12 +283,12 @@ fn adopt(
     if cluster == Some(identity.cluster) || !is_blank(disk, path, identity)? {
         return Ok(identity);
     }
-    let identity = Identity { cluster: chosen(cluster, path)?, ..identity };
+    let identity = Identity { cluster: given_or_random(cluster, path)?, ..identity };
     write_identity(disk, path, identity)?;
     Ok(identity)
 }
 
-fn chosen(cluster: Option<ClusterId>, path: &Path) -> Result<ClusterId, StorageError> {
+fn given_or_random(cluster: Option<ClusterId>, path: &Path) -> Result<ClusterId, StorageError> {
     match cluster {
         Some(cluster) => Ok(cluster),
         None => {

@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gentle_steps_grow_to_full_ones_on_a_slow_disk() {
+    fn throttled_write_steps_grow_on_a_slow_disk() {
         let kib = |pace: WritePace, ms| pace.step_after(Duration::from_millis(ms)) / 1024;
         let syncs = [0, 7, 14, 50, 500, u64::MAX];
         assert_eq!(syncs.map(|ms| kib(WritePace::GENTLE, ms)), [256, 480, 704, 1856, 2048, 2048]);

@@ -101,8 +101,8 @@ impl StallMonitor {
     /// the highest recent latency (capped at `SLOWEST_MAX`). So a consistently slow disk is not
     /// stuck.
     pub fn stuck(&self) -> Option<Duration> {
-        let patience = STUCK_AFTER.max(2 * self.slowest().min(SLOWEST_MAX));
-        self.pending().filter(|pending| *pending > patience)
+        let threshold = STUCK_AFTER.max(2 * self.slowest().min(SLOWEST_MAX));
+        self.pending().filter(|pending| *pending > threshold)
     }
 
     fn state(&self) -> MutexGuard<'_, Operations> {
@@ -141,30 +141,30 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn an_operation_is_stuck_only_on_a_disk_that_is_faster_than_that() {
+    async fn the_stall_threshold_adapts_to_a_consistently_slow_disk() {
         let pulse = StallMonitor::default();
         assert_eq!((pulse.pending(), pulse.stuck()), (None, None));
-        let beat = pulse.begin();
+        let operation = pulse.begin();
         advance(Duration::from_millis(1200)).await;
         assert_eq!(pulse.stuck(), None);
         advance(Duration::from_millis(100)).await;
         assert_eq!(pulse.stuck(), Some(Duration::from_millis(1300)));
-        pulse.took(beat.elapsed());
-        drop(beat);
+        pulse.took(operation.elapsed());
+        drop(operation);
         assert_eq!((pulse.pending(), pulse.stuck()), (None, None));
         for _ in 0..100 {
-            let beat = pulse.begin();
+            let operation = pulse.begin();
             advance(Duration::from_millis(1500)).await;
             assert_eq!(pulse.stuck(), None, "all of them are slow");
-            pulse.took(beat.elapsed());
+            pulse.took(operation.elapsed());
         }
-        let _beat = pulse.begin();
+        let _operation = pulse.begin();
         advance(Duration::from_millis(3100)).await;
         assert!(pulse.stuck().is_some(), "longer than all others");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_slowest_operation_counts_until_there_were_others_for_a_while() {
+    async fn the_highest_latency_expires_only_after_newer_measurements() {
         let pulse = StallMonitor::default();
         pulse.took(Duration::from_millis(900));
         advance(Duration::from_secs(3600)).await;

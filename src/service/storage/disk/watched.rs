@@ -30,42 +30,42 @@ impl WatchedDisk {
 
 impl Disk for WatchedDisk {
     fn names(&self, dir: &Path) -> Result<Vec<String>, DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.names(dir)
     }
 
     fn create_dir(&self, dir: &Path) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.create_dir(dir)
     }
 
     fn create(&self, path: &Path) -> Result<Arc<dyn DiskFile>, DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         Ok(self.watched(self.disk.create(path)?))
     }
 
     fn open(&self, path: &Path, access: Access) -> Result<Arc<dyn DiskFile>, DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         Ok(self.watched(self.disk.open(path, access)?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.remove(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.sync_dir(dir)
     }
 
     fn lock(&self, path: &Path, access: Access) -> Result<Option<DiskLock>, DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.disk.lock(path, access)
     }
 
@@ -75,10 +75,10 @@ impl Disk for WatchedDisk {
 
     fn pause(&self, dir: &Path) -> Option<BoxFuture<'static, ()>> {
         let pause = self.disk.pause(dir)?;
-        let beat = self.pulse.begin();
+        let operation = self.pulse.begin();
         Some(Box::pin(async move {
             pause.await;
-            drop(beat);
+            drop(operation);
         }))
     }
 }
@@ -103,24 +103,24 @@ impl DiskFile for WatchedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.file.read_at(buffer, offset)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.file.write_at(bytes, offset)
     }
 
     fn set_size(&self, size: u64) -> Result<(), DiskFault> {
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.file.set_size(size)
     }
 
     fn sync(&self) -> Result<(), DiskFault> {
-        let beat = self.pulse.begin();
+        let operation = self.pulse.begin();
         self.file.sync()?;
-        self.pulse.took(beat.elapsed());
+        self.pulse.took(operation.elapsed());
         Ok(())
     }
 }

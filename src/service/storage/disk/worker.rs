@@ -35,7 +35,7 @@ pub(in crate::storage) trait Worker: Send + 'static {
 
     /// Executes `job`, and may take more jobs from the queue to share its sync. Returning `Break`
     /// stops the worker.
-    fn work(&mut self, job: Self::Job, behind: &Receiver<Self::Job>) -> ControlFlow<()>;
+    fn work(&mut self, job: Self::Job, queued: &Receiver<Self::Job>) -> ControlFlow<()>;
 
     /// Returns when to call [`Self::idle`] if no job arrives.
     fn due(&self) -> Option<Instant> {
@@ -62,7 +62,7 @@ pub(in crate::storage) trait Worker: Send + 'static {
 pub(in crate::storage) struct JobQueue<J> {
     // The field order matters: `sender` must be dropped before the notifier wakes the task.
     sender: Sender<J>,
-    bell: Option<JobNotifier>,
+    notifier: Option<JobNotifier>,
 }
 
 impl<J> JobQueue<J> {
@@ -72,8 +72,8 @@ impl<J> JobQueue<J> {
     /// If the worker has ended.
     pub(in crate::storage) fn send(&self, job: J) -> Result<(), SendError<J>> {
         self.sender.send(job)?;
-        if let Some(JobNotifier(bell)) = &self.bell {
-            bell.notify_one();
+        if let Some(JobNotifier(notifier)) = &self.notifier {
+            notifier.notify_one();
         }
         Ok(())
     }
@@ -103,13 +103,13 @@ pub(in crate::storage) fn start<W: Worker>(
 ) -> Result<(JobQueue<W::Job>, WorkerThread), DiskFault> {
     let (sender, jobs) = mpsc::channel();
     if runtime::follows_seed() {
-        let bell = Arc::new(Notify::new());
-        runtime::spawn(run_as_task(worker, jobs, Arc::clone(&bell)));
-        return Ok((JobQueue { sender, bell: Some(JobNotifier(bell)) }, None));
+        let notifier = Arc::new(Notify::new());
+        runtime::spawn(run_as_task(worker, jobs, Arc::clone(&notifier)));
+        return Ok((JobQueue { sender, notifier: Some(JobNotifier(notifier)) }, None));
     }
     let thread = thread::Builder::new().name(W::NAME.to_owned());
     let thread = thread.spawn(move || run_on_thread(worker, &jobs)).map_err(fault)?;
-    Ok((JobQueue { sender, bell: None }, Some(thread)))
+    Ok((JobQueue { sender, notifier: None }, Some(thread)))
 }
 
 fn run_on_thread<W: Worker>(mut worker: W, jobs: &Receiver<W::Job>) {
@@ -129,17 +129,17 @@ fn run_on_thread<W: Worker>(mut worker: W, jobs: &Receiver<W::Job>) {
     }
 }
 
-async fn run_as_task<W: Worker>(mut worker: W, jobs: Receiver<W::Job>, bell: Arc<Notify>) {
+async fn run_as_task<W: Worker>(mut worker: W, jobs: Receiver<W::Job>, notifier: Arc<Notify>) {
     loop {
         let next = match jobs.try_recv() {
             Err(TryRecvError::Empty) => match worker.due() {
                 None => {
-                    bell.notified().await;
+                    notifier.notified().await;
                     continue;
                 }
                 Some(due) => {
                     let left = due.saturating_duration_since(clock::now());
-                    if timeout(left, bell.notified()).await.is_ok() {
+                    if timeout(left, notifier.notified()).await.is_ok() {
                         continue;
                     }
                     Err(TryRecvError::Empty)
@@ -148,9 +148,9 @@ async fn run_as_task<W: Worker>(mut worker: W, jobs: Receiver<W::Job>, bell: Arc
             next => next,
         };
         if let Some(pause) = worker.pause() {
-            let beat = worker.pulse().begin();
+            let operation = worker.pulse().begin();
             pause.await;
-            worker.pulse().took(beat.elapsed());
+            worker.pulse().took(operation.elapsed());
         }
         let is_over = matches!(next, Err(TryRecvError::Disconnected));
         let flow = match next {

@@ -32,7 +32,7 @@ const ENCODED_AT_ONCE_MAX: usize = 256;
 pub(in crate::storage) struct DirtyPages {
     pages: BTreeSet<u64>,
     /// Whether the whole image must be rewritten.
-    is_whole: bool,
+    needs_rewrite: bool,
     /// Whether an entry was applied since the last collection, even if it changed no record.
     is_dirty: bool,
     writer: WriterState,
@@ -43,11 +43,11 @@ pub(in crate::storage) struct DirtyPages {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WriterState {
     /// The writer was woken, and has not collected the changes yet.
-    Called,
+    Woken,
     /// The writer will collect the changes when its flush interval ends.
-    Resting,
+    Scheduled,
     /// The writer found no changes, and sleeps until it is woken.
-    Away,
+    Asleep,
 }
 
 /// The changes that the image lacks, as of one entry.
@@ -64,15 +64,15 @@ pub(in crate::storage) enum ImageChanges {
 impl DirtyPages {
     /// Starts with no dirty pages if `has_image`, and otherwise schedules a full write.
     pub(in crate::storage) fn new(has_image: bool, given_up: IntCounter) -> Self {
-        let (pages, writer) = (BTreeSet::new(), WriterState::Resting);
-        Self { pages, is_whole: !has_image, is_dirty: !has_image, writer, given_up }
+        let (pages, writer) = (BTreeSet::new(), WriterState::Scheduled);
+        Self { pages, needs_rewrite: !has_image, is_dirty: !has_image, writer, given_up }
     }
 
     /// Marks the pages of the changed records as dirty. Returns whether the writer must be woken.
     #[must_use]
     pub(in crate::storage) fn note(&mut self, changed: impl IntoIterator<Item = Serial>) -> bool {
         self.is_dirty = true;
-        if !self.is_whole {
+        if !self.needs_rewrite {
             self.pages.extend(changed.into_iter().map(number_of));
         }
         if self.pages.len() > PAGES_MAX {
@@ -80,28 +80,28 @@ impl DirtyPages {
             self.given_up.inc();
             return self.replace();
         }
-        let is_awaited = match self.writer {
-            WriterState::Called => false,
-            WriterState::Resting => self.pages.len() >= BATCH_PAGES,
-            WriterState::Away => true,
+        let must_wake = match self.writer {
+            WriterState::Woken => false,
+            WriterState::Scheduled => self.pages.len() >= BATCH_PAGES,
+            WriterState::Asleep => true,
         };
-        self.call(is_awaited)
+        self.wake_if(must_wake)
     }
 
     /// Records that the registry was replaced; returns whether the writer must be woken.
     #[must_use]
     pub(in crate::storage) fn replace(&mut self) -> bool {
         self.pages.clear();
-        self.is_whole = true;
+        self.needs_rewrite = true;
         self.is_dirty = true;
-        self.call(self.writer == WriterState::Away)
+        self.wake_if(self.writer == WriterState::Asleep)
     }
 
-    fn call(&mut self, is_awaited: bool) -> bool {
-        if is_awaited {
-            self.writer = WriterState::Called;
+    fn wake_if(&mut self, must_wake: bool) -> bool {
+        if must_wake {
+            self.writer = WriterState::Woken;
         }
-        is_awaited
+        must_wake
     }
 
     /// Takes all changes for the writer, or returns `None` if there are none. The arguments must
@@ -113,12 +113,12 @@ impl DirtyPages {
         tally: Tally,
     ) -> Option<ImageChanges> {
         if !mem::take(&mut self.is_dirty) {
-            self.writer = WriterState::Away;
+            self.writer = WriterState::Asleep;
             return None;
         }
-        self.writer = WriterState::Resting;
+        self.writer = WriterState::Scheduled;
         let stamp = Stamp { at: at.clone(), meta: image.meta.clone(), tally };
-        if mem::take(&mut self.is_whole) {
+        if mem::take(&mut self.needs_rewrite) {
             return Some(ImageChanges::Whole(image.clone(), stamp));
         }
         let numbers = mem::take(&mut self.pages);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_writer_is_called_once_when_it_is_away_or_much_waits() {
+    fn the_writer_is_woken_once_when_asleep_or_a_batch_is_full() {
         let mut unsaved = DirtyPages::new(true, Metrics::new().image_given_up.clone());
         assert!(take(&mut unsaved).is_none(), "the image holds all");
         assert!(unsaved.note([]), "an entry that changes no record moves the position");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_that_lacks_too_much_is_given_up_and_written_again() {
+    fn too_many_dirty_pages_cause_a_full_rewrite() {
         let metrics = Metrics::new();
         let mut unsaved = DirtyPages::new(true, metrics.image_given_up.clone());
         let far_apart = (0..=PAGES_MAX as u64).map(|page| Serial(page * PAGE_RECORDS));

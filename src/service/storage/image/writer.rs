@@ -117,7 +117,7 @@ pub(in crate::storage) fn spawn(
         source,
         at,
         is_synced: true,
-        rests_until: Some(clock::now()),
+        next_flush: Some(clock::now()),
         _lock: lock,
         progress,
     };
@@ -140,7 +140,7 @@ struct ImageWriter {
     at: Option<LogId>,
     is_synced: bool,
     /// When the next periodic flush is due, or `None` if the writer sleeps until it is woken.
-    rests_until: Option<Instant>,
+    next_flush: Option<Instant>,
     /// Keeps other processes out of the directory while the writer runs.
     _lock: DiskLock,
     progress: watch::Sender<Option<LogId>>,
@@ -153,12 +153,12 @@ impl Worker for ImageWriter {
     /// Handles a wakeup, either for a full batch of dirty pages or for the first change after an
     /// idle period. Syncs only if the flush interval has passed.
     fn work(&mut self, (): (), _: &Receiver<()>) -> ControlFlow<()> {
-        let is_rested = self.rests_until.is_none_or(|until| clock::now() >= until);
-        self.attempt(|writer| writer.save(is_rested))
+        let is_flush_due = self.next_flush.is_none_or(|until| clock::now() >= until);
+        self.attempt(|writer| writer.save(is_flush_due))
     }
 
     fn due(&self) -> Option<Instant> {
-        self.rests_until
+        self.next_flush
     }
 
     /// Writes and syncs, because the flush interval has passed or the instance is shutting down.
@@ -203,7 +203,7 @@ impl ImageWriter {
             }
             Some(ImageChanges::Whole(image, stamp)) => return self.replace(&image, &stamp),
             // Nothing changed during the flush interval, so sleep until the next change.
-            None if self.is_synced => self.rests_until = None,
+            None if self.is_synced => self.next_flush = None,
             None => {}
         }
         if sync && !self.is_synced { self.sync() } else { Ok(()) }
@@ -211,7 +211,7 @@ impl ImageWriter {
 
     fn write(&mut self, pages: &[ImagePage], stamp: &Stamp) -> Result<(), DiskFault> {
         let image = self.image.as_mut().expect("a start without an image begins with a whole one");
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         image.write(pages, Some(stamp))?;
         self.at = stamp.at.last_log_id;
         self.is_synced = false;
@@ -221,15 +221,15 @@ impl ImageWriter {
     /// Syncs the image, and starts the next flush interval.
     fn sync(&mut self) -> Result<(), DiskFault> {
         let image = self.image.as_mut().expect("written before it is synced");
-        let beat = self.pulse.begin();
+        let operation = self.pulse.begin();
         image.flush()?;
-        self.pulse.took(beat.elapsed());
-        self.metrics.image_sync_seconds.observe(beat.elapsed().as_secs_f64());
-        drop(beat);
+        self.pulse.took(operation.elapsed());
+        self.metrics.image_sync_seconds.observe(operation.elapsed().as_secs_f64());
+        drop(operation);
         self.metrics.image_bytes.set(i64::try_from(image.bytes()).unwrap_or(i64::MAX));
         self.progress.send_replace(self.at);
         self.is_synced = true;
-        self.rests_until = Some(clock::now() + FLUSH_INTERVAL);
+        self.next_flush = Some(clock::now() + FLUSH_INTERVAL);
         Ok(())
     }
 
@@ -238,12 +238,12 @@ impl ImageWriter {
     fn replace(&mut self, image: &Image, stamp: &Stamp) -> Result<(), DiskFault> {
         drop(self.image.take());
         let new = {
-            let _beat = self.pulse.begin();
+            let _operation = self.pulse.begin();
             self.image.insert(self.store.replace()?)
         };
         let mut synced = clock::now();
         for numbers in numbers_in(image).chunks(BATCH_PAGES) {
-            let _beat = self.pulse.begin();
+            let _operation = self.pulse.begin();
             new.write(&pages_of(numbers.iter().copied(), image), None)?;
             // Flush periodically, because sled copes badly with a large amount of unflushed data.
             if clock::now() - synced >= FLUSH_INTERVAL {

@@ -167,7 +167,7 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
     let (_lock, held) = check::hold(data_dir)?;
     let draft = BackupDraft::create(to)?;
     let (cluster, (registry, at)) = match held {
-        Held::Current(identity) => (identity.cluster, gather(data_dir, identity)?),
+        Held::Current(identity) => (identity.cluster, load_registry(data_dir, identity)?),
         Held::Legacy(old) => {
             let at = SnapshotMeta { last_log_id: old.last(), ..SnapshotMeta::default() };
             (old.identity.cluster, (old.into_registry()?, at))
@@ -189,7 +189,10 @@ pub fn export_legacy(data_dirs: &[PathBuf], to: &Path) -> Result<(Backup, PathBu
 }
 
 /// Loads the image or the snapshot, whichever is newer, and applies the rest of the log.
-fn gather(data_dir: &Path, identity: Identity) -> Result<(Registry, SnapshotMeta), StorageError> {
+fn load_registry(
+    data_dir: &Path,
+    identity: Identity,
+) -> Result<(Registry, SnapshotMeta), StorageError> {
     let log_dir = data_dir::raft_dir(data_dir);
     let log = LogStore::open_offline(&RealDisk, &log_dir, identity.log_id())?;
     let (mut registry, mut at) = match ImageCopy::open(data_dir, identity.seal)?.found {

@@ -69,9 +69,9 @@ impl CheckReport {
     /// Returns whether anything is damaged. The next start may still be able to repair the damage.
     pub fn is_damaged(&self) -> bool {
         let damaged = |finding: &Finding| matches!(finding, Finding::Damaged { .. });
-        let apart = self.gap().is_some() || self.older_vote().is_some();
-        let apart = apart || self.foreign_log().is_some() || self.refusal.is_some();
-        self.log.is_err() || damaged(&self.image) || damaged(&self.snapshot) || apart
+        let inconsistent = self.gap().is_some() || self.older_vote().is_some();
+        let inconsistent = inconsistent || self.foreign_log().is_some() || self.refusal.is_some();
+        self.log.is_err() || damaged(&self.image) || damaged(&self.snapshot) || inconsistent
     }
 
     /// Returns an error message if the identity, image or snapshot has another store id than the
@@ -321,12 +321,15 @@ impl ImageCopy {
             dirs::copy(&path, &copy)?;
         }
         let found = RealDisk.image_store(&copy, cluster).open();
-        Ok(Self { found: found.map_err(|error| in_place(error, &path))?, _scratch: scratch })
+        Ok(Self {
+            found: found.map_err(|error| with_original_path(error, &path))?,
+            _scratch: scratch,
+        })
     }
 }
 
 /// Replaces the temporary copy's path with `original` in an error about another cluster's image.
-fn in_place(error: StorageError, original: &Path) -> StorageError {
+fn with_original_path(error: StorageError, original: &Path) -> StorageError {
     match error {
         StorageError::Foreign { found, expected, .. } => {
             StorageError::Foreign { path: original.to_path_buf(), found, expected }

@@ -104,7 +104,7 @@ fn next_entry(last: Option<LogId>, node: InstanceId) -> (LogId, Vote) {
 }
 
 /// Returns the snapshot metadata at `entry`, with `node` as the only voter.
-fn founding(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
+fn sole_voter_meta(entry: LogId, node: InstanceId, member: Member) -> SnapshotMeta {
     let entry = Some(entry);
     let voters = vec![BTreeSet::from([node.0])];
     let members = openraft::Membership::new(voters, BTreeMap::from([(node.0, member)]));
@@ -145,7 +145,7 @@ pub(in crate::storage) fn found(
     let (entry, vote) = next_entry(last, identity.node);
     let store =
         LogStore::found(disk, &data_dir::raft_dir(dir), identity.log_id(), vote, Some(entry))?;
-    let at = &founding(entry, identity.node, Member { store: Some(store), ..member });
+    let at = &sole_voter_meta(entry, identity.node, Member { store: Some(store), ..member });
     let image = registry(store, at);
     let snapshots = data_dir::snapshot_dir(dir);
     disk.create_dir(&snapshots)?;

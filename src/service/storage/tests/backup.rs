@@ -152,7 +152,7 @@ async fn backup_and_restore_count_alike_if_linked_clients_are_cut_off() {
 }
 
 #[tokio::test]
-async fn a_backup_that_arrives_is_counted_as_it_was_made_or_leaves_nothing() {
+async fn a_received_backup_is_verified_or_discarded() {
     let room = tempfile::tempdir().unwrap();
     let dir = directory(ENTRIES).await;
     let [sent, taken] = ["sent", "taken"].map(|name| room.path().join(name));
@@ -206,7 +206,7 @@ async fn assert_founded(dir: &Path) {
 }
 
 #[tokio::test]
-async fn no_harm_to_a_backup_goes_unseen() {
+async fn restore_detects_any_damage_to_a_backup() {
     let mut random = TestRng::new();
     let dir = directory(ENTRIES).await;
     let room = tempfile::tempdir().unwrap();
@@ -230,7 +230,7 @@ async fn no_harm_to_a_backup_goes_unseen() {
 }
 
 #[tokio::test]
-async fn a_restoration_overwrites_nothing_and_is_not_served_by_halves() {
+async fn restore_overwrites_nothing_and_a_partial_restore_is_refused() {
     let dir = directory(ENTRIES).await;
     let room = tempfile::tempdir().unwrap();
     let (file, new) = (room.path().join("it.backup"), room.path().join("new"));
@@ -283,7 +283,7 @@ async fn a_snapshot_is_a_backup() {
 }
 
 #[tokio::test]
-async fn a_log_that_connects_with_nothing_makes_no_backup() {
+async fn backup_refuses_a_locked_directory_or_missing_entries() {
     let dir = directory(ENTRIES).await;
     let room = tempfile::tempdir().unwrap();
     let (file, new) = (room.path().join("it.backup"), room.path().join("new"));

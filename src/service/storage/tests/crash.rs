@@ -66,7 +66,7 @@ async fn survives_power_cut(seed: u64, honest: bool) -> bool {
 }
 
 #[tokio::test]
-async fn what_is_called_durable_survives_a_power_cut() {
+async fn an_image_reported_as_durable_survives_a_power_cut() {
     let mut random = TestRng::new();
     for _ in 0..8 {
         assert!(survives_power_cut(random.next(), true).await);
@@ -160,7 +160,7 @@ async fn a_sync_that_fails_stops_the_writer_for_good() {
 }
 
 #[tokio::test]
-async fn an_open_that_hangs_ends_the_start_and_the_next_one_heals() {
+async fn a_hung_image_aborts_startup_and_the_next_start_recovers() {
     let (temp, model) = filled(TestRng::new(), 50, 20).await;
     let dir = DataDir::open(temp.path(), NODE, None).unwrap();
     let hurried = Options { open_deadline: Duration::ZERO, ..Options::default() };

@@ -121,7 +121,7 @@ async fn a_deleted_image_is_healed_and_a_damaged_one_is_kept_aside() {
 /// Simulates faults that sled itself does not detect: a lost page, a page with the wrong contents,
 /// an extra page, a missing stamp and an unknown key.
 #[tokio::test]
-async fn a_tree_that_does_not_agree_with_its_stamp_is_no_image() {
+async fn an_image_that_contradicts_its_stamp_is_damaged() {
     let (base, _) = filled(TestRng::new(), ENTRIES, COVERED).await;
     let tampers: [fn(&sled::Db); 5] = [
         |db| drop(db.pop_min().unwrap()),
@@ -181,7 +181,7 @@ async fn every_damage_of_a_snapshot_is_seen() {
 }
 
 #[tokio::test]
-async fn damage_of_both_is_refused_unless_the_log_is_whole() {
+async fn a_damaged_image_and_snapshot_need_an_unpurged_log() {
     let mut random = TestRng::new();
     let (base, model) = filled(TestRng::from_seed(random.next()), ENTRIES, COVERED).await;
     let mut refused = 0;

@@ -85,7 +85,7 @@ impl Opened {
 }
 
 #[tokio::test]
-async fn what_was_applied_is_never_cut_off_the_log() {
+async fn applied_entries_are_never_truncated() {
     for after in [None, Some(own(2)), Some(own(APPLIED - 2))] {
         let mut opened = filled_stores().await;
         let operations = opened.disk.operations();
@@ -102,7 +102,7 @@ async fn what_was_applied_is_never_cut_off_the_log() {
 }
 
 #[tokio::test]
-async fn what_was_applied_is_never_written_again() {
+async fn applied_entries_are_never_overwritten() {
     let mut opened = filled_stores().await;
     let operations = opened.disk.operations();
     let (flushed, answer) = TypeConfig::oneshot();
@@ -114,7 +114,7 @@ async fn what_was_applied_is_never_written_again() {
 }
 
 #[tokio::test]
-async fn nothing_is_forgotten_before_it_was_applied_or_under_another_id() {
+async fn purging_an_unapplied_or_mismatched_entry_is_refused() {
     for (upto, named) in
         [(own(APPLIED), own(APPLIED)), (id(3, 4), own(4)), (own(WRITTEN + 5), own(APPLIED - 1))]
     {
@@ -129,7 +129,7 @@ async fn nothing_is_forgotten_before_it_was_applied_or_under_another_id() {
 }
 
 #[tokio::test]
-async fn entries_are_applied_in_their_order_and_as_themselves() {
+async fn applying_an_out_of_order_or_conflicting_entry_is_refused() {
     // Entries that were already applied are skipped.
     let mut opened = filled_stores().await;
     opened.apply([own(0), own(4), own(5), own(6)]).await.unwrap();
@@ -187,7 +187,7 @@ async fn a_leader_with_another_history_is_refused_before_raft_hears_it() {
 }
 
 #[tokio::test]
-async fn a_restart_forgets_nothing_of_it() {
+async fn the_guard_knows_the_applied_entries_after_a_restart() {
     let opened = filled_stores().await;
     let Opened { disk, stores, .. } = opened;
     drop(stores);
@@ -297,7 +297,7 @@ async fn the_log_of_another_directory_is_seen_by_start_check_and_backup() {
 /// An instance that stopped before it bootstrapped or joined a cluster may be started for another
 /// cluster, even if its image is half written.
 #[tokio::test]
-async fn a_directory_in_which_nothing_was_stored_takes_the_cluster_that_it_is_started_for() {
+async fn a_blank_directory_adopts_the_configured_cluster() {
     let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     for dir in [&ours, &theirs] {
         let (sender, _effects) = mpsc::channel(1);

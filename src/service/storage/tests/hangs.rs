@@ -101,7 +101,7 @@ async fn entries_go_on_while_the_image_hangs_and_it_catches_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_hangs_is_seen_and_holds_up_writers_alone() {
+async fn a_hung_log_is_detected_and_blocks_only_log_writes() {
     runtime::follow_seed(1);
     let disk = SimDisk::new(1);
     let mut site = Site::open(&disk);

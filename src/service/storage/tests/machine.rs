@@ -90,7 +90,7 @@ fn join(number: u8) -> EntryPayload<Proposal, u64, Member> {
 }
 
 #[tokio::test]
-async fn what_the_log_had_at_the_start_is_not_counted_again() {
+async fn entries_replayed_at_startup_are_not_counted_again() {
     let (_temp, mut dir) = new_dir();
     let ((mut machine, view, _), mut effects) = open(&mut dir, ends(None, 2));
     apply(&mut machine, (0..5).map(|index| entry(index.into(), join(index))).collect()).await;
@@ -109,7 +109,7 @@ async fn what_the_log_had_at_the_start_is_not_counted_again() {
 
 /// A sole voter applies an entry only after syncing it to its own log.
 #[tokio::test]
-async fn a_log_that_lost_applied_entries_is_refused_where_no_other_has_them() {
+async fn only_a_sole_voter_refuses_a_log_that_lacks_applied_entries() {
     for (voters, accepted) in [(&[NODE.0][..], false), (&[NODE.0, 2, 3][..], true)] {
         let (temp, mut dir) = new_dir();
         let ((mut machine, _, mut progress), _effects) = open(&mut dir, LogEnds::default());
@@ -229,7 +229,7 @@ fn assert_names_both_versions(text: &str) {
 }
 
 #[tokio::test]
-async fn nothing_is_applied_from_a_raise_on_that_this_program_cannot_follow() {
+async fn applying_stops_at_an_unsupported_rules_version() {
     let (_temp, mut dir) = new_dir();
     let (effects, _receiver) = mpsc::channel(1000);
     let (reporter, faults) = fault::channel();

@@ -84,7 +84,7 @@ async fn after(milliseconds: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_or_hanging_log_keeps_its_callers_waiting_and_no_other() {
+async fn a_slow_or_hung_log_delays_appends_but_not_the_image() {
     runtime::follow_seed(1);
     let disk = SimDisk::new(1);
     let mut process = start(&disk).unwrap();
@@ -173,7 +173,7 @@ async fn write_more(process: &mut Process, term: u64, indexes: std::ops::Range<u
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_log_that_went_back_behind_a_vote_is_refused() {
+async fn a_log_rolled_back_to_an_older_vote_is_refused() {
     let disk = written(1, 8).await;
     let older = disk.copy();
     let mut process = start(&disk).unwrap();

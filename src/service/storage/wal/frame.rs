@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_another_store_is_no_frame_of_this_one() {
+    fn a_frame_of_another_store_is_rejected() {
         let mut buffer = Vec::new();
         FrameBuilder::new(&mut buffer, 0).finish(&Seal::new(&CLUSTER, &[3; 16]), 64, 0);
         let header = buffer.first_chunk().unwrap();

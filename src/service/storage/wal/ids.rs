@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn each_id_is_known_as_it_was_added() {
+    fn log_ids_stay_correct_after_purge_and_truncation() {
         let mut ids = LogIds::default();
         assert_eq!(ids.at(0), None);
         let all = [id(1, 0), id(1, 1), id(1, 2), id(4, 3), id(5, 4), id(5, 5)];

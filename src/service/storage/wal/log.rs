@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_holds_what_is_not_synced_and_the_newest_of_the_rest() {
+    fn the_cache_holds_unsynced_and_recent_entries() {
         let mut log = log();
         append(&mut log, &[10, 10, 10]);
         assert!(log.has_room());
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_purged_is_forgotten_but_for_the_last_id() {
+    fn purging_keeps_only_the_last_purged_id() {
         let mut log = log();
         append(&mut log, &[10; 6]);
         sync(&mut log, 11);
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_cut_where_it_goes_on() {
+    fn dropped_segments_and_restart_frames_truncate_the_log() {
         let mut log = log();
         append(&mut log, &[10, 20, 30, 40]);
         sync(&mut log, 9);

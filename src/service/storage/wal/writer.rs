@@ -45,7 +45,7 @@ const PROBE_AFTER: Duration = Duration::from_secs(3);
 /// A factor and a cap. The probe interval grows by the factor times the slowest recent sync, whose
 /// duration is capped. So a slow disk is probed less often, because a vote may have to wait for a
 /// probe.
-const PROBE_REST: (u32, Duration) = (8, Duration::from_millis(500));
+const PROBE_BACKOFF: (u32, Duration) = (8, Duration::from_millis(500));
 
 /// The state of the writer thread.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ impl Worker for LogWriter {
     const NAME: &str = "raft-log";
 
     /// Keeps running after a disk failure, because every queued or later job must get its error.
-    fn work(&mut self, job: LogJob, behind: &Receiver<LogJob>) -> ControlFlow<()> {
+    fn work(&mut self, job: LogJob, queued: &Receiver<LogJob>) -> ControlFlow<()> {
         // Queued appends share a sync. Every other job gets its own, in queue order, because raft
         // relies on a vote not being overtaken.
         let mut batch = Vec::new();
@@ -96,26 +96,26 @@ impl Worker for LogWriter {
                     }
                 }
                 LogJob::Begin(first, done) => {
-                    self.alone(&mut batch, done, |writer| writer.restart(first, None));
+                    self.run_unbatched(&mut batch, done, |writer| writer.restart(first, None));
                 }
                 LogJob::Purge(upto, done) => {
-                    self.alone(&mut batch, done, |writer| writer.purge(upto));
+                    self.run_unbatched(&mut batch, done, |writer| writer.purge(upto));
                 }
                 LogJob::Truncate(after, done) => {
-                    self.alone(&mut batch, done, |writer| writer.truncate(after));
+                    self.run_unbatched(&mut batch, done, |writer| writer.truncate(after));
                 }
                 LogJob::Vote(vote, done) => {
-                    self.alone(&mut batch, done, |writer| writer.vote(vote));
+                    self.run_unbatched(&mut batch, done, |writer| writer.vote(vote));
                 }
             }
-            next = behind.try_recv();
+            next = queued.try_recv();
         }
         self.flush(&mut batch);
         let bytes = i64::try_from(self.shared.lock().bytes()).unwrap_or(i64::MAX);
         self.metrics.log_bytes.set(bytes);
         self.idle_since = clock::now();
         if self.idle_since - self.seen >= PROBE_AFTER {
-            let _ = self.attempt(Self::look);
+            let _ = self.attempt(Self::check_in_place);
         }
         // Under load the queue never times out, so run overdue idle work here.
         if self.due().is_some_and(|due| clock::now() >= due) {
@@ -157,7 +157,7 @@ impl Worker for LogWriter {
 
 impl LogWriter {
     /// Flushes the earlier appends, and then runs a job that needs its own sync.
-    fn alone(
+    fn run_unbatched(
         &mut self,
         batch: &mut Vec<Append>,
         done: Done,
@@ -186,14 +186,14 @@ impl LogWriter {
     }
 
     fn probe_due(&self) -> Instant {
-        let (times, slowest_max) = PROBE_REST;
+        let (times, slowest_max) = PROBE_BACKOFF;
         self.idle_since + PROBE_AFTER + times * self.pulse.slowest().min(slowest_max)
     }
 
     /// Rewrites the watermark unchanged and syncs it. A frozen file system blocks the write, a hung
     /// device the sync.
     fn probe(&mut self) -> Result<(), DiskFault> {
-        self.look()?;
+        self.check_in_place()?;
         let (_, bytes) = self.current();
         let started = clock::now();
         self.state_file.note_durable(self.state.generation, bytes)?;
@@ -203,7 +203,7 @@ impl LogWriter {
     }
 
     /// Checks that the log was not moved or replaced, so that the next start will find it.
-    fn look(&mut self) -> Result<(), DiskFault> {
+    fn check_in_place(&mut self) -> Result<(), DiskFault> {
         self.seen = clock::now();
         self.state_file.in_place()
     }
@@ -214,7 +214,7 @@ impl LogWriter {
         if let Some((kind, text)) = &self.failed {
             return Err(io::Error::new(*kind, text.clone()));
         }
-        let _beat = self.pulse.begin();
+        let _operation = self.pulse.begin();
         self.repair().and_then(|()| job(self)).map_err(|fault| {
             error!(error = %fault, "the raft log can no longer be written");
             let error = self.faults.report(fault);

@@ -34,7 +34,7 @@ async fn every_quorum_gives_every_acknowledged_entry() {
 }
 
 #[test]
-fn what_may_lack_an_acknowledged_entry_is_refused() {
+fn a_migration_that_could_lose_entries_is_refused() {
     let (disk, [one, two, _]) = (cluster(), ALL);
     let before = disk.bytes();
     assert_refused(start(&disk, two, 2), 78, "`EMNetChain migrate export FILE DIR...`");
@@ -67,7 +67,7 @@ fn an_export_that_is_older_than_the_directory_is_refused() {
 }
 
 #[test]
-fn only_an_export_of_the_same_cluster_is_imported_and_only_one() {
+fn import_refuses_backups_and_foreign_damaged_or_second_exports() {
     let (disk, [one, two, _]) = (cluster(), ALL);
     assert_refused(import(&disk, one), 2, "there is no such file");
     for backup in ["chain.backup", "../rules-2/chain.backup"] {

@@ -44,7 +44,7 @@ fn a_missing_file_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_torn_write_and_a_snapshot_that_the_log_makes_up_for_do_no_harm() {
+async fn a_complete_log_migrates_despite_a_torn_write_and_a_damaged_snapshot() {
     crate::base::runtime::follow_seed(1);
     let disk = disk_with(&["killed/1"]);
     let (log, bytes) = file_of(&disk, "wal");

@@ -22,7 +22,7 @@ fn traces() -> impl Iterator<Item = (PathBuf, Trace)> {
 }
 
 #[test]
-fn random_proposals_have_the_outcome_that_they_had() {
+fn the_replay_matches_the_traces_of_version_0_2_0() {
     for (path, trace) in traces() {
         let mut replay = Replay::new(Image::default());
         for (step, (proposals, expected)) in trace.into_iter().enumerate() {

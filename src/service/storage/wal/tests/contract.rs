@@ -75,7 +75,7 @@ async fn what_was_written_is_there_after_a_restart() {
 
 /// A power cut may leave a registry that is ahead of a log without entries.
 #[tokio::test]
-async fn a_log_without_entries_begins_at_any_index_and_no_other_has_a_gap() {
+async fn only_an_empty_log_accepts_an_append_at_any_index() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path().join("raft");
     let mut store = open(Arc::new(RealDisk), &dir, false).unwrap();
@@ -144,7 +144,7 @@ async fn entries_that_do_not_follow_are_refused_and_answered() {
 }
 
 #[tokio::test]
-async fn a_log_behind_a_snapshot_begins_again_and_segments_come_and_go() {
+async fn purging_beyond_the_end_restarts_the_log_in_a_new_segment() {
     let disk = SimDisk::new(1);
     let mut store = open(disk.share(), &sim_dir(), false).unwrap();
     for index in 0..60 {

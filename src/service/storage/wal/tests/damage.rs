@@ -342,7 +342,7 @@ async fn the_torn_end_of_an_interrupted_write_is_cut() {
 /// Preallocated zeros are a clean end of the log, and a torn write among them is truncated. But
 /// zeros in place of an acknowledged frame are corruption.
 #[tokio::test]
-async fn zeros_behind_the_frames_are_the_end_and_zeros_in_their_place_are_refused() {
+async fn preallocated_zeros_end_the_log_and_zeroed_frames_are_refused() {
     use Verdict::{Refused, Whole};
     let fixture = Fixture::sized(FILLED).await;
     let name = fixture.segments.last().unwrap();

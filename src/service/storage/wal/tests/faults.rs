@@ -71,7 +71,7 @@ async fn assert_failed(disk: &SimDisk, mut store: LogStore, watch: &FaultWatch, 
 }
 
 #[tokio::test]
-async fn a_failed_sync_answers_all_that_wait_and_all_that_follow() {
+async fn a_failed_sync_fails_all_queued_and_later_writes() {
     let disk = SimDisk::new(1);
     let (store, watch, answers) =
         queue_a_thousand(&disk, Faults { dead_from: Some(1), ..Faults::default() }).await;
@@ -83,7 +83,7 @@ async fn a_failed_sync_answers_all_that_wait_and_all_that_follow() {
 }
 
 #[tokio::test]
-async fn a_full_disk_answers_all_that_wait_and_keeps_what_was_acknowledged() {
+async fn a_full_disk_fails_queued_appends_and_keeps_acknowledged_entries() {
     let disk = SimDisk::new(1);
     let (store, watch, answers) =
         queue_a_thousand(&disk, Faults { full: true, ..Faults::default() }).await;
@@ -197,7 +197,7 @@ async fn a_segment_that_cannot_be_removed_is_removed_later() {
 }
 
 #[tokio::test]
-async fn everything_that_waits_shares_one_sync() {
+async fn queued_appends_share_one_sync() {
     let disk = SimDisk::new(1);
     let (mut store, _) = open_watched(&disk, roomy());
     let syncs = disk.file_syncs();
@@ -229,7 +229,7 @@ async fn entries_are_readable_before_they_are_durable() {
 }
 
 #[tokio::test]
-async fn what_waits_for_its_sync_is_bounded() {
+async fn appends_block_when_too_many_entries_are_unsynced() {
     let disk = SimDisk::new(1);
     let (mut store, _) = open_watched(&disk, SMALL);
     disk.set_faults(Faults { syncs_wait: true, ..Faults::default() });
@@ -258,7 +258,7 @@ async fn what_waits_for_its_sync_is_bounded() {
 }
 
 #[tokio::test]
-async fn a_log_that_is_never_purged_ends_at_its_bound() {
+async fn an_unpurged_log_fails_at_the_segment_limit() {
     let disk = SimDisk::new(1);
     let (mut store, watch) = open_watched(&disk, Sizes { segments: 3, ..SMALL });
     let mut index = 0;
@@ -271,7 +271,7 @@ async fn a_log_that_is_never_purged_ends_at_its_bound() {
 
 /// Writes to a moved log would succeed, but the next start would not find them.
 #[tokio::test]
-async fn a_log_that_was_moved_away_is_missed_though_nothing_is_written() {
+async fn an_idle_log_detects_that_its_directory_was_moved() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, elsewhere) = (temp.path().join("raft"), temp.path().join("elsewhere"));
     std::fs::create_dir(&dir).unwrap();

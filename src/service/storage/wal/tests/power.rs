@@ -66,7 +66,7 @@ async fn what_is_found_after_a_kill_survives_a_power_cut() {
 /// The power comes back, the log is repaired, and the power is cut again.
 #[tokio::test]
 #[ignore = "long"]
-async fn a_second_power_cut_finds_everything_as_well() {
+async fn a_second_power_cut_during_repair_loses_nothing() {
     let first = |index, size| Step::Append(vec![vec![entry(1, index, size)]]);
     let script =
         [Step::Vote(Vote::new(1, 1)), first(0, 50), Step::Vote(Vote::new(2, 1)), first(1, 60)];
@@ -162,7 +162,7 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
 /// Shortly after a vote, both slots hold it. Until then, damage to the only copy is detected, so
 /// the vote is never silently rolled back.
 #[tokio::test]
-async fn the_only_copy_of_a_vote_is_missed_and_a_second_one_is_made_soon() {
+async fn losing_the_only_copy_of_a_vote_is_detected_until_it_is_duplicated() {
     let votes = [Vote::new(1, 1), Vote::new(2, 1)];
     let disk = SimDisk::new(1);
     let mut store = open(disk.share(), &sim_dir(), false).unwrap();
