@@ -37,63 +37,64 @@ pub use super::{
     state::{gate, log_clock as clock, progress},
 };
 
-/// The items of `cluster::state::divergence`, and the former names of some.
+/// The items of `cluster::state::divergence`, and aliases for their former names.
 pub mod accord {
     pub use crate::cluster::state::divergence::{Divergence as Accord, *};
 }
 
-/// The items of `cluster::node::bootstrap`, and the former names of some.
+/// The items of `cluster::node::bootstrap`, and aliases for their former names.
 pub mod found {
     pub use crate::cluster::node::bootstrap::{Bootstrap as Founding, *};
 }
 
-/// The items of `cluster::handshake::handshaker`, and the former names of some.
+/// The items of `cluster::handshake::handshaker`, and aliases for their former names.
 pub mod greeter {
     pub use crate::cluster::handshake::handshaker::{
         HandshakeError as Unwelcome, Handshaker as Greeter, VerifiedPeer as Guest, *,
     };
 }
 
-/// The items of `cluster::handshake::verified`, and the former names of some.
+/// The items of `cluster::handshake::verified`, and aliases for their former names.
 pub mod greeted {
     pub use crate::cluster::handshake::verified::{VerifiedTransport as Greeted, *};
 }
 
-/// The items of `cluster::state::fenced`, and the former names of some.
+/// The items of `cluster::state::fenced`, and aliases for their former names.
 pub mod turned {
     pub use crate::cluster::state::fenced::{FenceReason as Turned, FenceState as Learnt, *};
 }
 
-/// The items of `cluster::state::ticker`, and the former names of some.
+/// The items of `cluster::state::ticker`, and aliases for their former names.
 pub mod looks {
     pub use crate::cluster::state::ticker::{Ticker as Looks, *};
 }
 
-/// The items of `cluster::state::timeouts`, and the former names of some.
+/// The items of `cluster::state::timeouts`, and aliases for their former names.
 pub mod patience {
     pub use crate::cluster::state::timeouts::{Timeouts as Patience, *};
 }
 
-/// The items of `cluster::node::incarnation`, and the former names of some.
+/// The items of `cluster::node::incarnation`, and aliases for their former names.
 pub mod lives {
     pub use crate::cluster::node::incarnation::{ActiveIncarnation as Life, *};
 }
 
-/// The items of `cluster::state::lease`, and the former names of some.
+/// The items of `cluster::state::lease`, and aliases for their former names.
 pub mod contact {
     pub use crate::cluster::state::lease::{LeaderLease as Contact, *};
 }
 
-/// The items of `cluster::handshake::peers`, and the former names of some.
+/// The items of `cluster::handshake::peers`, and aliases for their former names.
 pub mod peers {
     pub use crate::cluster::handshake::peers::{Reachability as Reach, *};
 }
 
 impl MemberNetwork {
-    /// Has the leader change the cluster, by [`Self::ask`]; returns what it says about it.
+    /// Asks the leader for a membership change through [`Self::ask`], and returns the leader's
+    /// message for the operator.
     ///
     /// # Errors
-    /// If the change is not made, or it is not known whether it is.
+    /// If the change was refused, or its outcome is unknown.
     pub async fn change(
         &self,
         leader: InstanceId,
@@ -109,7 +110,7 @@ impl Cluster {
     /// The former name of [`Self::run`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the method under its new name.
     pub async fn keep(self) -> Result<(), WriteError> {
         Box::pin(self.run()).await
     }
@@ -117,7 +118,7 @@ impl Cluster {
     /// The former name of [`Self::bootstrap`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the method under its new name.
     pub async fn found(
         &self,
         founding: Bootstrap,
@@ -129,7 +130,7 @@ impl Cluster {
     /// The former name of [`Self::reconcile`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the method under its new name.
     pub async fn settle(&self, founding: &Bootstrap, policy: Policy) -> Result<(), ClusterError> {
         self.reconcile(founding, policy).await
     }
@@ -137,7 +138,7 @@ impl Cluster {
     /// The former name of [`Self::begin_incarnation`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the method under its new name.
     pub async fn begin_life(&self) -> Result<ActiveIncarnation, ClusterError> {
         self.begin_incarnation().await
     }
@@ -165,7 +166,7 @@ impl Cluster {
     /// The former name of [`Self::execute`].
     ///
     /// # Errors
-    /// As there.
+    /// The same as for the method under its new name.
     pub async fn order(&self, command: Command) -> Result<(), ChangeError> {
         self.execute(command).await
     }
@@ -211,7 +212,7 @@ impl Cluster {
     }
 }
 
-/// The items of `cluster::replication::housekeeping`, and the former names of some.
+/// The items of `cluster::replication::housekeeping`, and aliases for their former names.
 pub mod keeper {
     pub use crate::cluster::replication::housekeeping::{
         compact_log as keep_log_short, propose_ticks as keep_time, *,
@@ -222,7 +223,7 @@ impl MemberNetwork {
     /// The former name of [`Self::probe_store`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub async fn look_for(
         &self,
         target: InstanceId,
@@ -237,7 +238,7 @@ impl Handshaker {
     /// The former name of [`Self::initiate`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub async fn greet(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -250,7 +251,7 @@ impl Handshaker {
     /// The former name of [`Self::respond`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub async fn hear(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -262,7 +263,7 @@ impl Handshaker {
     /// The former name of [`Self::update_peer`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub fn meet_again(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         self.update_peer(peer, facts)
     }
@@ -272,7 +273,7 @@ impl Service {
     /// The former name of [`Self::handshake`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub async fn greet(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -284,7 +285,7 @@ impl Service {
     /// The former name of [`Self::serve_peer`].
     ///
     /// # Errors
-    /// The same.
+    /// The same as for the method under its new name.
     pub async fn attend(
         &self,
         stream: Box<dyn Stream>,

@@ -1,22 +1,22 @@
 //! The handshake by which two instances verify each other, over any transport, before they exchange
 //! raft messages.
 //!
-//! Each side compares the other's claims ([`PeerFacts`]) with its own knowledge, and rejects a peer
+//! Each side compares its peer's claims ([`PeerFacts`]) with its own knowledge, and rejects a peer
 //! that
 //!
 //! - has a different history id: clusters that were bootstrapped separately must never merge, even
 //!   if their member lists and cluster ids match;
 //! - was removed from the cluster by an entry that is applied here;
-//! - presents a different store than the one recorded for its raft id: its disk was lost or
+//! - presents a store that differs from the store recorded for its raft id: its disk was lost or
 //!   replaced, and its votes with it;
 //! - reports less progress than it is known to have acknowledged: its data directory is an older
 //!   copy (see [`progress`](crate::cluster::state::progress)).
 //!
-//! Each side also learns what the other knows about it, because an instance cannot detect its own
+//! Each side also learns what its peer knows about it, because an instance cannot detect its own
 //! data loss. An instance that learns that its votes are lost locks its [`RaftGate`] at once and
-//! exits ([`FenceReason`]). Refilling it from the leader is not safe. Suppose that X was committed
-//! by 1 and 3, 3 is rolled back, and 1 dies while refilling it: 2 and 3 could then elect a leader
-//! without X.
+//! exits ([`FenceReason`]). Refilling it from the leader is not safe. Suppose that instances 1 and
+//! 3 have committed entry X, instance 3 is rolled back, and instance 1 dies while refilling it:
+//! instances 2 and 3 could then elect a leader without X.
 //!
 //! An instance with an empty log opens its gate when a member confirms that it may join: its raft
 //! id is listed, and no store is recorded for that id yet.
@@ -62,13 +62,14 @@ use crate::{
 /// The handshake timeout, on either side.
 pub(in crate::cluster) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The callers that are remembered until the log names them; far more than a cluster has.
+/// The most inbound peers that are remembered for `confirm_own_address`. A cluster has far fewer.
 const CALLERS_MAX: usize = 64;
 
 /// The members as they are in this instance's own log.
 pub type Roster = BTreeMap<InstanceId, Member>;
 
-/// Introduces this instance, and judges others; clones share it.
+/// Identifies this instance to its peers, and decides whether to accept them. Clones share their
+/// state.
 #[derive(Clone)]
 pub struct Handshaker(Arc<Inner>);
 
@@ -77,20 +78,21 @@ struct Inner {
     store: StoreId,
     /// The newest rules that this instance can apply.
     rules: Rules,
-    /// Tells this process from the ones before it.
+    /// A random id that distinguishes this process from earlier processes of the same instance.
     run: u64,
     view: RegistryView,
     acknowledged: Acknowledged,
     peers: Peers,
     place: OwnAddress,
-    /// The instances that have reached this one.
+    /// The instances that have connected to this instance.
     callers: Mutex<BTreeSet<InstanceId>>,
     gate: RaftGate,
     roster: watch::Sender<Roster>,
-    /// The list that this instance was started with.
+    /// The member list that this instance was started with.
     list: Mutex<Option<BTreeMap<InstanceId, String>>>,
     learnt: watch::Sender<FenceState>,
-    /// Whether it serves, or has served.
+    /// Whether this instance has joined its cluster. A peer with a different history id then no
+    /// longer fences it.
     settled: AtomicBool,
     own_addrs: OnceLock<ClientAddrs>,
     /// The client listeners of each peer, from its latest accepted handshake.
@@ -103,7 +105,7 @@ impl std::fmt::Debug for Handshaker {
     }
 }
 
-/// A connection that was let in.
+/// The peer and the lane of a connection whose handshake has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VerifiedPeer {
     /// The instance at the other end.
@@ -112,18 +114,18 @@ pub struct VerifiedPeer {
     pub lane: Lane,
 }
 
-/// Why a connection was not let in.
+/// Why the handshake of an inbound connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandshakeError {
-    /// It was refused here.
+    /// This instance refused the peer.
     Refused(PeerRefusal),
     /// The other end refused this instance.
     Declined(PeerRefusal),
 }
 
 impl Handshaker {
-    /// Greets on behalf of `me`, whose store held `held` when it was opened and whose program can
-    /// apply `rules` at most.
+    /// Creates the handshaker of instance `me`. `held` is the progress of its store at startup, and
+    /// `rules` is the newest rules version that its binary supports.
     pub fn new(
         me: NodeName,
         store: StoreId,
@@ -131,8 +133,8 @@ impl Handshaker {
         rules: Rules,
         view: RegistryView,
     ) -> Self {
-        // Without randomness all runs get the same id, and only the instance itself detects an
-        // older copy.
+        // If there is no randomness, every process gets the same id. Peers then cannot detect a
+        // rolled-back data directory, and only this instance's own check remains.
         let run = runtime::random().unwrap_or_default() as u64;
         Self(Arc::new(Inner {
             me,
@@ -154,7 +156,7 @@ impl Handshaker {
         }))
     }
 
-    /// Sets the client listeners to send in handshakes. Must precede the first one.
+    /// Sets the client listeners to send in handshakes. Call this before the first handshake.
     pub(in crate::cluster) fn advertise(&self, addrs: ClientAddrs) {
         self.0.own_addrs.get_or_init(|| addrs);
     }
@@ -174,12 +176,12 @@ impl Handshaker {
         self.0.peer_addrs.send_if_modified(|all| all.insert(peer, addrs.clone()) != Some(addrs));
     }
 
-    /// Returns the table of the others.
+    /// Returns the table with the state of each peer.
     pub fn peers(&self) -> &Peers {
         &self.0.peers
     }
 
-    /// Returns where this instance was started.
+    /// Returns the state that detects whether this instance was started at the wrong address.
     pub fn place(&self) -> &OwnAddress {
         &self.0.place
     }
@@ -214,7 +216,7 @@ impl Handshaker {
         self.0.roster.subscribe()
     }
 
-    /// Takes note of the members in this instance's own log.
+    /// Records the members in this instance's own log.
     pub fn set_roster(&self, membership: &Membership) {
         let nodes = membership.membership().nodes();
         let roster: Roster = nodes.map(|(id, member)| (InstanceId(*id), member.clone())).collect();
@@ -226,8 +228,9 @@ impl Handshaker {
         self.confirm_place(None);
     }
 
-    /// A member's call proves this instance's address, also if it comes before the entry that names
-    /// the member: its connection stays, so there may be no other call.
+    /// Marks this instance's address as correct once a member has connected to it. A peer may
+    /// connect before the log here lists it as a member, and may keep that connection for good. So
+    /// inbound peers are remembered, and checked again when the membership changes.
     fn confirm_place(&self, caller: Option<InstanceId>) {
         let mut callers = mutex::lock(&self.0.callers);
         callers.extend(caller);
@@ -239,17 +242,17 @@ impl Handshaker {
         }
     }
 
-    /// Returns the list that this instance was started with; `None` until that is known.
+    /// Returns the member list that this instance was started with; `None` until that is known.
     pub fn list(&self) -> Option<BTreeMap<InstanceId, String>> {
         mutex::lock(&self.0.list).clone()
     }
 
-    /// Takes note of the list that this instance was started with.
+    /// Records the member list that this instance was started with.
     pub fn set_list(&self, list: BTreeMap<InstanceId, String>) {
         *mutex::lock(&self.0.list) = Some(list);
     }
 
-    /// Returns the facts that this instance has learnt about itself from others.
+    /// Subscribes to the peers' reports that this instance is fenced or has been removed.
     pub fn learnt(&self) -> watch::Receiver<FenceState> {
         self.0.learnt.subscribe()
     }
@@ -259,7 +262,7 @@ impl Handshaker {
         self.0.acknowledged.now().last.is_none() && self.0.roster.borrow().is_empty()
     }
 
-    /// Returns this instance's knowledge of a number.
+    /// Looks up a raft id in this instance's membership and registry.
     pub fn known(&self, peer: InstanceId) -> Known {
         let named = self.0.roster.borrow().get(&peer).cloned();
         self.0.view.read(|registry| {
@@ -279,7 +282,8 @@ impl Handshaker {
         })
     }
 
-    /// Returns the facts for a peer, whose store may be known.
+    /// Returns the facts to send to a peer. If the peer's `store` is given, they include the
+    /// progress that this instance remembers for that store.
     fn facts(&self, peer: InstanceId, store: Option<StoreId>) -> PeerFacts {
         PeerFacts {
             history: self.0.view.read(Registry::history),
@@ -306,13 +310,15 @@ impl Handshaker {
             }
             Known::Named { .. } | Known::Unknown => {}
         }
-        // A learner's store is not recorded yet; but the leader counts on what it has acknowledged.
+        // A learner's store is not in the membership yet, but the leader relies on the entries that
+        // the learner has acknowledged. So a different store must not take over its id.
         if self.0.peers.knows_another_store(peer, facts.store) {
             return Err(PeerRefusal::Store);
         }
-        // Facts may have been overtaken by what the same process has acknowledged meanwhile, on
-        // another connection. A store goes back between two runs; one that goes back under a
-        // running process, with its memory, notices it by what others remember.
+        // Check for a rollback only if the peer has restarted. A running process may have
+        // acknowledged more on another connection since it sent these facts. If a running process
+        // is rolled back together with its memory, it detects that itself, from the progress that
+        // its peers remember.
         let is_another_run = self.0.peers.run(peer) != Some(facts.run);
         let remembered = self.0.peers.remembered(peer, facts.store).filter(|_| is_another_run);
         if remembered.is_some_and(|remembered| facts.progress.is_behind(&remembered)) {
@@ -321,14 +327,14 @@ impl Handshaker {
         Ok(())
     }
 
-    /// Learns what a peer knows of this instance.
+    /// Acts on a peer's facts about this instance, which may open the gate or fence this instance.
     fn learn(&self, by: InstanceId, facts: &PeerFacts) {
         let me = self.0.me.node;
         let mine = self.0.view.read(Registry::history);
         if let Some((mine, theirs)) = mine.zip(facts.history)
             && mine != theirs
         {
-            // One that serves already goes on, and refuses the other one.
+            // An instance that already serves keeps running, and only refuses the peer.
             if !self.0.settled.load(Ordering::Acquire) {
                 self.turn(FenceReason::History { by, mine, theirs });
             }
@@ -341,7 +347,8 @@ impl Handshaker {
             Known::Named { lived: true, .. } if self.is_empty() => {
                 self.turn(FenceReason::Lost { me, by, recorded: None });
             }
-            // A member of the bootstrap entry writes that entry first; see `node::bootstrap`.
+            // No store is recorded, so this instance was added after the bootstrap. A founding
+            // member must write the bootstrap entry before its gate opens; see `node::bootstrap`.
             Known::Named { store: None, .. } if self.is_empty() => {
                 if !self.0.gate.is_open() {
                     log::info!(peer = by.0, "the cluster knows this instance; joining");
@@ -355,8 +362,8 @@ impl Handshaker {
                     learnt.removed.get_or_insert((entry, by));
                     is_new
                 });
-                // Its store may have forgotten more, but it is no longer a member, and that is
-                // what helps its operator. It must not vote all the same.
+                // A removed instance must not vote. Skip the rollback check below, because the
+                // removal is the more useful message for the operator.
                 self.0.gate.lock();
                 return;
             }
@@ -378,7 +385,7 @@ impl Handshaker {
         });
     }
 
-    /// Returns the facts for a peer that it has met.
+    /// Returns the facts to send to a peer after the handshake.
     pub fn facts_for(&self, peer: InstanceId) -> PeerFacts {
         self.facts(peer, self.0.peers.store(peer))
     }
@@ -386,7 +393,7 @@ impl Handshaker {
     /// Evaluates a connected peer's updated facts, and records them.
     ///
     /// # Errors
-    /// If it is refused from now on.
+    /// If the new facts make this instance refuse the peer.
     pub fn update_peer(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
         self.learn(peer, facts);
         let judged = self.evaluate(peer, facts);
@@ -397,16 +404,16 @@ impl Handshaker {
         judged
     }
 
-    /// This instance serves from now on: a peer with another history is refused, and no reason to
-    /// end any more.
+    /// Records that this instance has joined its cluster. From now on a peer with a different
+    /// history id is only refused, and no longer makes this instance exit.
     pub fn settled(&self) {
         self.0.settled.store(true, Ordering::Release);
     }
 
-    /// Introduces this instance on a connection that it has opened to `to`.
+    /// Performs the dialler's side of the handshake, on a connection to `to`.
     ///
     /// # Errors
-    /// If the connection fails, or one of the two refuses the other.
+    /// If the connection fails, or either side refuses the handshake.
     pub async fn initiate(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -421,8 +428,8 @@ impl Handshaker {
         if let Some(facts) = &facts {
             self.learn(to, facts);
         }
-        // A probe may go to an address where the peer is not, so it says nothing about the open
-        // connection.
+        // A probe may dial an address that is not the peer's, so a refused probe must not change
+        // the peer's recorded reachability.
         let is_probe = lane == Lane::Probe;
         if let Some(refusal) = refusal {
             if !is_probe {
@@ -455,7 +462,7 @@ impl Handshaker {
     /// authenticated the peer under a name.
     ///
     /// # Errors
-    /// If one of the two refuses the other, or it takes too long.
+    /// If either side refuses the connection, or the handshake times out.
     pub async fn respond(
         &self,
         stream: &mut Box<dyn Stream>,

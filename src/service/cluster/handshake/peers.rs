@@ -25,7 +25,7 @@ use crate::{
     registry::Rules,
 };
 
-/// Reasons that are kept of one outage.
+/// The most distinct causes of failure that are logged for a peer during an outage.
 const REASONS_MAX: usize = 8;
 
 /// The table of all peers; clones share it.
@@ -35,48 +35,48 @@ pub struct Peers(Arc<PeerTable>);
 #[derive(Debug, Default)]
 struct PeerTable {
     table: Mutex<BTreeMap<InstanceId, PeerEntry>>,
-    /// Rung when the last connection to a peer has ended.
+    /// Notified when the last connection to a peer has ended.
     lost: Notify,
     connectivity: Connectivity,
 }
 
-/// An entry of the table.
+/// The state of a single peer.
 #[derive(Debug, Default)]
 struct PeerEntry {
     /// The store of the latest handshake.
     store: Option<StoreId>,
-    /// The run of its process that was not refused last.
+    /// The random id of the peer's process, from its last accepted handshake.
     run: Option<u64>,
     rules: Option<Rules>,
-    /// The progress that each store under this number has acknowledged.
+    /// The progress that each store under this raft id has acknowledged.
     acknowledged: BTreeMap<StoreId, Progress>,
-    /// The number of open call connections. When one replaces another, the old one's end may be
-    /// reported after the new one's start.
+    /// The number of open connections for calls. It can exceed 1, because the end of an old
+    /// connection may be reported after the start of its replacement.
     open: usize,
     reach: Reachability,
-    /// Why it was not reached since it last was, as far as that was logged.
+    /// The causes of failure that have been logged since the peer was last reachable.
     reasons: BTreeSet<String>,
     /// The refusal that was logged last.
     told: Option<PeerRefusal>,
-    /// Rung when it has connected to this instance.
+    /// Notified when the peer connects to this instance.
     arrives: Arc<Notify>,
-    /// The time of its last accepted handshake or announcement.
+    /// The time of the peer's last accepted handshake or announcement.
     last_seen: Option<Instant>,
-    /// Since when this instance has been sending it announcements.
+    /// When this instance first sent the peer an announcement.
     expected_since: Option<Instant>,
 }
 
-/// Whether a peer is reached.
+/// Whether this instance can connect to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Reachability {
-    /// It was not tried yet.
+    /// No connection has been attempted yet.
     #[default]
     Untried,
-    /// A connection to it is open.
+    /// A connection to the peer is open.
     Reached,
     /// There is no connection, for this reason.
     Lost(String),
-    /// One of the two refuses the other; the end of a sentence about the peer.
+    /// Either side refused the handshake. The text gives the reason, and calls the peer "it".
     Refused(String),
 }
 
@@ -101,19 +101,21 @@ impl Peers {
         peer.rules = Some(facts.rules);
         peer.told = None;
         peer.last_seen = Some(clock::now());
-        // The tail of its log may still be truncated, so of its own claims only the vote counts.
+        // The tail of the peer's log may still be truncated, so remember only the vote from
+        // `facts.progress`.
         peer.remember(facts.store, Progress::of_vote(facts.progress.vote));
         if let Some(acknowledged) = facts.acknowledged {
             peer.remember(facts.store, acknowledged);
         }
     }
 
-    /// Takes note that a peer has connected to this instance.
+    /// Records that a peer has connected to this instance.
     pub fn arrived(&self, id: InstanceId) {
         self.guard().entry(id).or_default().arrives.notify_waiters();
     }
 
-    /// Waits until a peer connects to this instance; what comes after this call counts.
+    /// Waits until a peer connects to this instance. Any connection after this call counts, even if
+    /// the future has not been polled yet.
     pub fn arrival(&self, id: InstanceId) -> impl Future<Output = ()> + Send + 'static {
         Arc::clone(&self.guard().entry(id).or_default().arrives).notified_owned()
     }
@@ -130,8 +132,9 @@ impl Peers {
         }
     }
 
-    /// Takes note of the end of a connection for calls, and whether this instance had a use for it.
-    /// The peer is lost if no other one is open.
+    /// Records the end of a connection for calls. The peer is lost if no other such connection is
+    /// open. `is_missed` says whether the connection was still needed; only then is the loss
+    /// reported.
     pub fn ended(&self, id: InstanceId, is_missed: bool) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -148,7 +151,7 @@ impl Peers {
         }
     }
 
-    /// Waits until a peer is lost; one that was lost before this was called counts.
+    /// Waits until any peer is lost. Returns at once if a peer was lost since the last wait.
     pub async fn any_lost(&self) {
         self.0.lost.notified().await;
     }
@@ -170,7 +173,7 @@ impl Peers {
         }
     }
 
-    /// Takes note that this instance refuses a peer.
+    /// Records that this instance refuses a peer.
     pub fn refuses(&self, id: InstanceId, refusal: PeerRefusal) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -181,7 +184,7 @@ impl Peers {
         peer.told = Some(refusal);
     }
 
-    /// Takes note that a peer refuses this instance.
+    /// Records that a peer refuses this instance.
     pub fn refused_by(&self, id: InstanceId, refusal: PeerRefusal) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -197,8 +200,9 @@ impl Peers {
         self.guard().entry(id).or_default().expected_since.get_or_insert_with(clock::now);
     }
 
-    /// Returns the time since a peer was last seen. For one that never was, it is the time spent
-    /// waiting for it, once that is too long to be mistaken for a live peer.
+    /// Returns the time since a peer was last seen. For a peer that was never seen, returns the
+    /// time spent waiting for it, but only after `LOST_AFTER`: a shorter time would make it look
+    /// alive.
     pub(in crate::cluster) fn silence(&self, id: InstanceId) -> Option<Duration> {
         let peers = self.guard();
         let (peer, now) = (peers.get(&id)?, clock::now());
@@ -211,7 +215,7 @@ impl Peers {
         self.guard().get(&id).map(|peer| peer.reach.clone()).unwrap_or_default()
     }
 
-    /// Takes note of what a peer has acknowledged: entries that are durable there, or a vote.
+    /// Records that a peer has acknowledged a vote, or entries that are now on its disk.
     pub fn acknowledged(&self, id: InstanceId, progress: Progress) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -220,7 +224,7 @@ impl Peers {
         }
     }
 
-    /// Returns the run of a peer's process that was not refused last.
+    /// Returns the random id of a peer's process, from its last accepted handshake.
     pub fn run(&self, id: InstanceId) -> Option<u64> {
         self.guard().get(&id)?.run
     }
@@ -230,7 +234,7 @@ impl Peers {
         self.guard().get(&id)?.acknowledged.get(&store).copied()
     }
 
-    /// Returns whether another store has acknowledged entries under this number.
+    /// Returns whether another store has acknowledged entries under this raft id.
     pub fn knows_another_store(&self, id: InstanceId, store: StoreId) -> bool {
         let peers = self.guard();
         let stores = peers.get(&id).into_iter().flat_map(|peer| &peer.acknowledged);
@@ -312,7 +316,7 @@ mod tests {
         assert_eq!(peers.reach(InstanceId(3)), Reachability::Untried);
     }
 
-    /// On one processor, the end of a connection is often told behind the beginning of the next.
+    /// On a single CPU, the end of a connection is often reported after the next connection opens.
     #[test]
     fn a_peer_that_answers_is_reached_though_an_older_connection_to_it_has_ended() {
         let peers = Peers::default();
@@ -334,7 +338,8 @@ mod tests {
         peers.acknowledged(ID, at(9, 9));
         assert_eq!(peers.remembered(ID, first), None, "no store has introduced itself");
 
-        // Of what it says of its log, only the vote counts; of what it has acknowledged, all.
+        // Only the vote is remembered from a peer's `progress`, but `acknowledged` is remembered in
+        // full.
         peers.met(ID, &facts(10, 4, at(3, 7), None));
         let (store, run, rules) = (peers.store(ID), peers.run(ID), peers.newest_rules(ID));
         assert_eq!((store, run, rules), (Some(first), Some(4), Some(Rules(5))));

@@ -28,7 +28,7 @@ impl std::fmt::Debug for VerifiedTransport {
 }
 
 impl VerifiedTransport {
-    /// Introduces the connections of `transport`.
+    /// Wraps `transport`, so that each of its connections begins with the handshake.
     pub fn new(transport: Arc<dyn Transport>, greeter: Handshaker) -> Self {
         Self { transport, greeter, follows: true }
     }

@@ -4,8 +4,8 @@
 //! Each entry is applied under the version in force at its index. Two releases can therefore run
 //! side by side during a rolling upgrade, while nothing is written in the new format. Every member,
 //! learners included, reports its supported versions in the handshake. When all support a newer
-//! one, an operator requests the upgrade ([`Change::Upgrade`](super::change::Change::Upgrade)), or
-//! the leader performs it after that has held for an hour. From that entry on, an older binary
+//! version, an operator requests the upgrade ([`Change::Upgrade`](super::change::Change::Upgrade)),
+//! or the leader performs it after that has held for an hour. From that entry on, an older binary
 //! refuses the log (exit code 78).
 
 use std::{
@@ -39,19 +39,20 @@ use crate::{
 /// How often the leader polls the members' supported rules versions.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Longest wait for the answer of a member.
+/// The timeout for a member's response to a poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time for which all members must have known newer rules before the leader raises them by itself.
+/// How long all members must have supported a newer rules version before the leader upgrades
+/// automatically.
 pub const RAISE_AFTER: Duration = Duration::from_secs(60 * 60);
 
-/// Which rules an instance knows, and when it raises them.
+/// The rules versions that an instance supports, and when it upgrades the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RulesOptions {
-    /// The newest rules that it can apply.
+    /// The newest rules version that the instance supports.
     pub newest: Rules,
-    /// Time for which all members must have known newer rules before the leader raises them by
-    /// itself.
+    /// How long all members must have supported a newer rules version before the leader upgrades
+    /// automatically.
     pub raise_after: Duration,
 }
 
@@ -61,7 +62,7 @@ impl Default for RulesOptions {
     }
 }
 
-/// Raises the rules where the leader is; clones share everything.
+/// Upgrades the rules version while this instance leads. Clones share their state.
 #[derive(Clone)]
 pub struct Upgrades(Arc<Inner>);
 
@@ -82,7 +83,7 @@ impl std::fmt::Debug for Upgrades {
     }
 }
 
-/// The answers of the members.
+/// The newest rules version that each member supports; `None` for a member that did not respond.
 #[derive(Debug)]
 struct RulesSurvey {
     in_force: Rules,
@@ -90,14 +91,14 @@ struct RulesSurvey {
     members: Vec<(InstanceId, Member, Option<Rules>)>,
 }
 
-/// The conclusion from them.
+/// Whether a survey of the members allows an upgrade.
 #[derive(Debug, PartialEq, Eq)]
 enum RaiseDecision {
-    /// Every member knows these, which are newer.
+    /// Every member supports this newer version.
     Raise(Rules),
-    /// No member knows newer ones.
+    /// No member supports a newer version.
     Current,
-    /// Not all members can; the message names them and the remedy.
+    /// Some members are unreachable or too old. The message names them and the remedy.
     Blocked(String),
 }
 
@@ -156,7 +157,7 @@ impl RulesSurvey {
 }
 
 impl Upgrades {
-    /// Hears members over `network`, and raises by an entry that goes through `writer`.
+    /// Creates the upgrader, which polls the members over `network` and commits through `writer`.
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         network: MemberNetwork,
@@ -178,7 +179,7 @@ impl Upgrades {
     /// Returns a message for the operator.
     ///
     /// # Errors
-    /// If a member cannot follow, or it is not known whether the entry was written.
+    /// If a member is unreachable or too old, or it is unknown whether the entry was written.
     pub async fn raise(&self) -> Result<String, ChangeError> {
         let survey = self.survey().await;
         match survey.judge() {
@@ -199,8 +200,8 @@ impl Upgrades {
         }
     }
 
-    /// Hears the members from time to time while this instance leads, and raises the rules when all
-    /// have known newer ones for long enough.
+    /// Polls the members periodically while this instance leads, and upgrades once all of them have
+    /// supported a newer rules version for `raise_after`.
     ///
     /// # Errors
     /// If raft has stopped.
@@ -212,7 +213,8 @@ impl Upgrades {
                 able = None;
                 continue;
             }
-            // An earlier leader may have failed right after it raised the rules.
+            // An earlier leader may have failed after the upgrade, but before it wrote the key for
+            // certificates.
             if let Err(error @ WriteError::Stopped(_)) = self.write_issuer().await {
                 return Err(error);
             }
@@ -296,8 +298,8 @@ impl Upgrades {
     }
 }
 
-/// Returns the command that gives the cluster its key for certificates, if the rules in force have
-/// one and it is not drawn yet. The first in the log wins.
+/// Returns a command with a random key for signing certificates, if the rules in force use such a
+/// key and the cluster has none yet. If several instances propose a key, the first in the log wins.
 pub(in crate::cluster) fn draw_missing_issuer(registry: &Registry) -> Option<Command> {
     (registry.rules() >= Rules::V7 && registry.issuer().is_none()).then(|| {
         let mut seed = [0; 32];

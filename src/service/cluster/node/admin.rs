@@ -19,7 +19,7 @@ use crate::{
     registry::{Command, Registry, queue::Queued},
 };
 
-// Paths of version 0.2.0.
+// Re-exported for compatibility with version 0.2.0.
 pub use crate::cluster::membership::change::{Change, ChangeError, PROMOTE_LAG_MAX};
 
 /// How long to wait for a remote leader's response; the leader itself times out earlier.
@@ -126,7 +126,7 @@ impl Cluster {
         let find = || self.router.find_leader(LEADER_TIMEOUT);
         let mut leader = find().await.ok_or(ChangeError::NoLeader)?;
         if change == Change::Remove(leader.id) || is_leaving(&self.raft, leader.id.0) {
-            // A leader should belong to the cluster that it leads.
+            // The leader is being removed, so first move the leadership to a voter that stays.
             let handed_over = self.change_at(&leader, Change::TransferLeader(None)).await;
             log::debug!(?handed_over, "transferred leadership before removing the leader");
             leader = find().await.ok_or(ChangeError::NoLeader)?;

@@ -27,7 +27,8 @@ impl<L: RaftLogStorage<TypeConfig>> RaftLogStorage<TypeConfig> for BackgroundPur
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         let last = self.0.get_log_state().await?.last_log_id;
         if last.is_none_or(|last| last.index <= log_id.index) {
-            // The log begins anew behind a snapshot, and the next append depends on that.
+            // The purge empties the log, which then restarts after a snapshot. The next append
+            // depends on that, so wait for the purge to finish.
             return self.0.purge(log_id).await;
         }
         timeout(PURGE_WAIT, self.0.purge(log_id)).await.unwrap_or(Ok(()))

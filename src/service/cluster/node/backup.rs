@@ -15,7 +15,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long writing the file may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// When to trigger a snapshot again; Raft ignores a trigger while it is building one.
+/// When to trigger a snapshot again; Raft ignores a trigger while it is building a snapshot.
 const TRIGGER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a backup failed.
@@ -45,6 +45,7 @@ impl Cluster {
     /// # Errors
     /// If there is no leader, this replica has diverged, or writing the snapshot times out.
     pub async fn backup(&self) -> Result<SnapshotFile, BackupError> {
+        // A backup of a diverged replica would preserve the damage.
         if let Some(why) = self.divergence().borrow().trouble() {
             return Err(BackupError::Unfit(why));
         }

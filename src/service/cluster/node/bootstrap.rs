@@ -1,4 +1,4 @@
-//! Bootstraps a new cluster, joins an existing one, or rejoins after a restart.
+//! Bootstraps a new cluster, joins an existing cluster, or rejoins after a restart.
 //!
 //! # Bootstrapping
 //!
@@ -8,14 +8,14 @@
 //! - Only the listed member with the lowest id creates it, and only when *every* other listed
 //!   member reports an empty log and the same list. A majority would not do: two of three could
 //!   bootstrap while the third holds the only disk that remembers an earlier bootstrap.
-//! - The others never create it. They copy it from a member that has it, and only if it names their
-//!   own store. So the entry is decided once, on one disk. If that disk is lost, the instance id
-//!   returns with a new store, which no copy of the entry names.
+//! - The other members never create it. They copy it from a member that has it, and only if it
+//!   names their own store. So the entry is decided once, on one disk. If that disk is lost, the
+//!   instance id returns with a new store, which no copy of the entry names.
 //!
-//! A missing member is waited for and reported. The operator can start it, or start the others with
-//! a shorter list and add it later. Once there is a leader, the cluster gets a random history id
-//! ([`Command::Found`](crate::registry::Command::Found)), so two clusters never share one, even
-//! with equal lists.
+//! A missing member is waited for and reported. The operator can start it, or start the other
+//! members with a shorter list and add it later. Once there is a leader, the cluster gets a random
+//! history id ([`Command::Found`](crate::registry::Command::Found)), so two clusters never share an
+//! id, even with equal lists.
 //!
 //! # Joining
 //!
@@ -33,10 +33,9 @@
 //!
 //! # Restarting
 //!
-//! An instance with data handshakes with all the others before its gate opens, with a short
-//! timeout, so that those which are down do not block it. If one of them remembers more progress of
-//! this store than the store holds, or has another history id, the instance exits before it has
-//! voted.
+//! An instance with data handshakes with all its peers before its gate opens, with a short timeout,
+//! so that peers that are down do not block it. If a peer remembers more progress of this store
+//! than the store holds, or has another history id, the instance exits before it has voted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +66,7 @@ use crate::{
     },
 };
 
-// A path of version 0.2.0.
+// Re-exported for compatibility with version 0.2.0.
 pub use crate::cluster::state::gate::RaftGate as Gate;
 
 /// How often an empty instance queries the listed members.
@@ -112,7 +111,7 @@ impl BootstrapAnswer {
 /// The initial members, for an instance whose log is empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// It is the only member of a new cluster, at this address.
+    /// This instance is the only member of a new cluster, at this address.
     Alone(Member),
     /// These members, by id.
     With(BTreeMap<InstanceId, Member>),
@@ -133,7 +132,7 @@ impl Cluster {
     /// continue. `progress` tells operators what it is waiting for.
     ///
     /// # Errors
-    /// If this instance has lost its votes, its data conflicts with that of the others, or Raft
+    /// If this instance has lost its votes, its data conflicts with that of its peers, or Raft
     /// stops.
     pub async fn bootstrap(
         &self,
@@ -217,7 +216,7 @@ impl Cluster {
         if initialised.is_err() && !self.is_initialised().await? {
             return initialised;
         }
-        // The log now holds this entry, or what a faster leader has replicated.
+        // The log now holds this entry, or the entries that a faster leader has replicated.
         self.handshaker.gate().open();
         Ok(())
     }
@@ -255,8 +254,8 @@ impl Cluster {
         join_all(asking).await.into_iter().collect()
     }
 
-    /// Returns the bootstrap entry, if it exists and names this store, or if this instance is the
-    /// one to create it.
+    /// Returns the bootstrap entry, if it exists and names this store, or if this instance is
+    /// responsible for creating it.
     fn bootstrap_entry(
         &self,
         members: &BTreeMap<InstanceId, Member>,

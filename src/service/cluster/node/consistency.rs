@@ -3,13 +3,13 @@
 //! the rest do.
 //!
 //! Every replica keeps digests taken at the same log entries ([`Digests`]), periodically fetches
-//! those of the voters, and judges only itself. If its digest differs from that of a majority of
+//! the voters' digests, and judges only itself. If its digest differs from that of a majority of
 //! the voters, it leaves service and stops publishing digests. If two digests conflict and neither
-//! has a majority, there is no telling which is right, so neither replica serves until one has.
-//! Raft continues in both cases, because it replicates entries and the log is intact.
+//! has a majority, there is no telling which is right, so neither replica serves until a digest has
+//! a majority. Raft continues in both cases, because it replicates entries and the log is intact.
 //!
 //! There are no false positives. At the same applied entry all replicas of a log hold the same
-//! registry, so two different digests prove that one is faulty. A replica that lags, has just
+//! registry, so two different digests prove that a replica is faulty. A replica that lags, has just
 //! started or has just installed a snapshot merely has fewer entries to compare.
 
 use std::{
@@ -41,13 +41,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Attempts to compare with a majority before an incarnation begins regardless: the others may run
-/// a release whose digests are of another kind.
+/// The most attempts to compare with a majority before an incarnation begins regardless. The other
+/// voters may run a release whose digests are not comparable.
 const ATTEMPTS_MAX: u32 = 5;
 
 pub(super) struct ConsistencyChecker<'a> {
     instance: InstanceId,
-    /// Raft, the replica and the network, which are also what stepping down takes.
+    /// Raft, the replica and the network. They are held as a `Leading`, which `step_down` needs.
     group: Leading<'a>,
     divergence: &'a watch::Sender<Divergence>,
     metrics: &'a Metrics,
@@ -99,8 +99,8 @@ impl<'a> ConsistencyChecker<'a> {
             if is_new {
                 self.report_change(*state, next);
                 if matches!(next, Divergence::Differs { .. }) {
-                    // Otherwise its digests would cast doubt on correct replicas while some are
-                    // down.
+                    // Stop publishing this replica's digests. While some voters are down, a wrong
+                    // digest could take a correct replica out of service.
                     self.group.view.disown();
                 }
             }

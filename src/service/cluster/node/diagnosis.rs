@@ -34,7 +34,8 @@ impl Cluster {
         let (voters, reason) = self.diagnose_leader();
         let reason = reason?;
         let reason = self.unheard_leader().unwrap_or(reason);
-        // Unlike in an outage, the others are reachable and yet never connect.
+        // Blame the address only if some member is reachable. Otherwise an outage explains why no
+        // member has connected.
         let is_heard = self.members().keys().any(|id| self.is_reached(*id));
         let mismatch = self.local_member().address_mismatch().filter(|_| is_heard);
         let Some((known, started)) = mismatch else {
@@ -88,7 +89,8 @@ impl Cluster {
         })
     }
 
-    /// Describes a follower that hears its leader, but receives no entries; `None` if it does.
+    /// Describes a follower that hears its leader, but receives no entries; `None` if entries
+    /// arrive.
     pub(crate) fn replication_stall(&self) -> Option<String> {
         // The leader sends only a limited number of entries ahead of this instance's syncs.
         let stalled = self.local.stalls().of_receiving();
@@ -112,15 +114,15 @@ impl Cluster {
         Some(format!("{why}the oldest request has waited for {} s to be written", stuck.as_secs()))
     }
 
-    /// Returns why no leader that could commit is reachable; `None` if one is. A remote leader that
-    /// is reachable may accept requests even if its heartbeats do not arrive.
+    /// Returns why no leader that could commit is reachable; `None` if such a leader is reachable.
+    /// A remote leader that is reachable may accept requests even if its heartbeats do not arrive.
     pub(in crate::cluster) fn no_quorum_reason(&self) -> Option<String> {
         let leader = self.raft.metrics().borrow_watched().current_leader.map(InstanceId);
         let is_there = leader.is_some_and(|id| id != self.instance && self.is_reached(id));
         if is_there { None } else { self.unready_reason() }
     }
 
-    /// Returns the voters, and why this instance has no working leader; `None` if it has one.
+    /// Returns the voters, and why this instance has no working leader; `None` if the leader works.
     fn diagnose_leader(&self) -> (Vec<InstanceId>, Option<String>) {
         let states = self.raft.metrics();
         let now = states.borrow_watched();
@@ -192,7 +194,8 @@ impl Cluster {
             let reach = self.handshaker.peers().reach(*id);
             matches!(reach, Reachability::Lost(why) if why.starts_with(UNRESOLVED))
         };
-        // Behind that name, a leader may be serving.
+        // The voter whose name does not resolve may be a working leader, so do not claim that the
+        // cluster has none.
         if voters.iter().any(is_unresolved) {
             return format!(
                 "this instance hears no leader, and cannot look up every voter{}; check the DNS, \
@@ -293,7 +296,8 @@ fn explain(why: &str) -> String {
         ("CertificateExpired", "it does not accept this instance's certificate: it has expired"),
         ("certificate not valid yet", "its certificate is not valid yet (check the clocks)"),
         ("UnknownIssuer", "its certificate is from another CA"),
-        // The CAs of two clusters may have one name, and then it is the signature that is wrong.
+        // The CAs of two clusters may have the same name. TLS then reports a bad signature instead
+        // of an unknown issuer.
         ("BadSignature", "its certificate is from another CA"),
         ("UnknownCA", "it does not accept this instance's certificate: another CA"),
         ("DecryptError", "it does not accept this instance's certificate: another CA"),

@@ -14,8 +14,8 @@
 //! id win, so a collision in flight seldom costs a term: with round trips of 300 ms a new leader is
 //! elected after about four of them (`far_apart` in `tests/sim/plays.rs`).
 //!
-//! An instance whose address differs from the one in the membership votes but does not campaign:
-//! the others would receive its heartbeats, but could not forward writes to it.
+//! An instance whose address differs from its address in the membership votes but does not
+//! campaign: the other members would receive its heartbeats, but could not forward writes to it.
 //!
 //! A voter that is not connected to a quorum, or has just given way as the leader, lets the other
 //! voters campaign first. It does campaign in the end, because it may have the only log that can
@@ -81,7 +81,8 @@ const PAUSE_THRESHOLD: Duration = Duration::from_millis(500);
 
 /// The campaigns of this instance since there last was a leader.
 struct Campaigns {
-    /// This task has run without a pause since then.
+    /// The start of the period in which this task has run without a pause. No campaign starts
+    /// earlier.
     awake_since: Instant,
     /// When the last campaign of this instance began, and the term that it began in.
     last: Option<(Instant, u64)>,
@@ -125,9 +126,9 @@ impl Campaigns {
         candidate: Option<Instant>,
         sync: Duration,
     ) -> Instant {
-        // A candidate syncs its leadership before the others hear of it.
+        // A winning candidate syncs its committed vote before the voters hear that it leads.
         let other = candidate.map(|heard| heard + CAMPAIGN_TIME + 2 * sync);
-        // Votes are synced here, at the voters, and once more when they elect a leader.
+        // A campaign takes three syncs in a row: here, at the voters, and here again after winning.
         let own = self.last.map(|(began, _)| began + CAMPAIGN_TIME + 4 * sync);
         [lease, other, own].into_iter().flatten().fold(self.awake_since, Instant::max)
     }
@@ -136,11 +137,11 @@ impl Campaigns {
 /// Whether this instance can campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Candidacy {
-    /// It is the leader, is not a voter, or may not campaign.
+    /// This instance is the leader, is not a voter, or may not campaign.
     None,
-    /// It is the only voter, and can elect itself at any time.
+    /// This instance is the only voter, and can elect itself at any time.
     SoleVoter,
-    /// It is one of several voters.
+    /// This instance is one of several voters.
     Voter,
 }
 
@@ -224,7 +225,7 @@ impl<'a> Election<'a> {
         campaigns.earliest_start(lease, self.lease.candidate_heard(), self.sync_time())
     }
 
-    /// Estimates how long syncing a vote takes, from the slowest recent sync and the pending one.
+    /// Estimates how long syncing a vote takes, from the slowest recent sync and the pending sync.
     fn sync_time(&self) -> Duration {
         self.log.slowest().max(self.log.pending().unwrap_or_default()).min(SYNC_MAX)
     }
@@ -234,7 +235,8 @@ impl<'a> Election<'a> {
     fn knows_better_candidate(&self) -> bool {
         let connectivity = self.member.handshaker.peers().connectivity();
         let own = connectivity.own_report();
-        // The last report of a dead leader may still be fresh.
+        // Ignore a voter that reports itself as the leader: it may be dead, with its last report
+        // still fresh.
         let is_better = |(id, report): (InstanceId, PeerReport)| {
             report.can_lead() && !report.is_resting && report.leader.is_none_or(|it| it.1 != id)
         };
@@ -304,7 +306,8 @@ mod tests {
     fn failed_campaigns_are_counted_until_a_leader_is_heard() {
         let (start, second) = (clock::now(), Duration::from_secs(1));
         let mut campaigns = Campaigns::new(start);
-        // The term in which each begins, when a leader was heard last, and how many have failed.
+        // Each row has the campaign's term, the second in which a leader was last heard, and the
+        // expected count of failed campaigns.
         for (number, (term, heard, failed)) in (1..).zip([
             (7, None, 0),
             (7, Some(0), 0),

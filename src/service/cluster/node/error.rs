@@ -9,10 +9,10 @@ use crate::{
 /// Why this instance cannot be a member.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// It is fenced: it must not continue with its data directory.
+    /// This instance is fenced: it must not continue with its data directory.
     #[error(transparent)]
     Turned(Box<FenceReason>),
-    /// Its member list names an instance of another cluster.
+    /// The configured member list names an instance of another cluster.
     #[error(
         "--initial-cluster names instance {id} ({address}), which was never a member of this \
          cluster: the list and the data directory belong to different clusters; use this \

@@ -8,8 +8,9 @@
 //! An instance that answers heartbeats, but has acknowledged no entry for [`STALLED_LOST_AFTER`],
 //! is lost too: its clients get no updates.
 //!
-//! A probed member has less time than that to answer. So from [`FRESH`] on, the leader has the
-//! probed members of such an instance excused, and also those of an instance that cannot reach it.
+//! A client that the registry is probing must answer sooner than these timeouts. So once an
+//! instance has been silent for [`FRESH`], or cannot reach the leader, the leader marks it as
+//! unresponsive. Its probed clients then get more time to answer.
 
 use std::{
     collections::BTreeMap,
@@ -43,7 +44,8 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// It allows for several syncs of a slow disk in a row, as when the log is compacted.
+/// How long a lagging instance may acknowledge no entry before it counts as lost. This allows for
+/// several syncs of a slow disk in a row, as when the log is compacted.
 const STALLED_LOST_AFTER: Duration = Duration::from_secs(8);
 
 pub(super) struct FailureDetector<'a> {
@@ -65,7 +67,7 @@ impl<'a> FailureDetector<'a> {
 
     /// Runs until Raft stops.
     pub(super) async fn run(self) -> Result<(), WriteError> {
-        // Without a quorum a write waits, and must not hold up the other kind.
+        // The two loops run concurrently, because without a quorum a write blocks its loop.
         tokio::select! {
             biased;
             stopped = self.end_lost_incarnations() => stopped,
@@ -85,7 +87,8 @@ impl<'a> FailureDetector<'a> {
         }
     }
 
-    /// Returns the instances that this leader has not heard lately, and that have probed members.
+    /// Returns the instances that are silent, stalled or cut off from this leader, and that have
+    /// clients which the registry is probing.
     fn unresponsive(&self) -> impl Iterator<Item = InstanceId> {
         let states = self.raft.metrics();
         let states = states.borrow_watched();
@@ -112,7 +115,7 @@ impl<'a> FailureDetector<'a> {
     async fn end_lost_incarnations(&self) -> Result<(), WriteError> {
         let mut window =
             ObservationWindow { term: 0, since: clock::now(), last_check: clock::now() };
-        // Without a quorum, every check finds the same incarnations again.
+        // Log each lost incarnation once. Without a quorum, every check finds it again.
         let mut logged = BTreeMap::new();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -162,7 +165,7 @@ struct ObservationWindow {
 impl ObservationWindow {
     /// Records a check at `now` in `term`, and returns the length of the window.
     fn observed(&mut self, now: Instant, term: u64) -> Duration {
-        // An instance that was itself paused has heard no one, and cannot judge.
+        // A leader that was itself paused could not receive responses, so it restarts the window.
         let was_paused = now - self.last_check > 4 * CHECK_INTERVAL;
         if self.term != term || was_paused {
             self.term = term;
@@ -187,7 +190,7 @@ mod tests {
     fn a_leader_counts_the_time_in_which_it_led_and_was_awake() {
         let (start, ms) = (clock::now(), Duration::from_millis);
         let mut window = ObservationWindow { term: 0, since: start, last_check: start };
-        // When it looks, in which term, and for how long it has listened.
+        // Each row has the time of a check, its term, and the expected length of the window.
         for (at, term, observed) in [
             (500, 1, 0),
             (1000, 1, 500),

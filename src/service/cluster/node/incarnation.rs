@@ -1,10 +1,11 @@
 //! Begins and ends the incarnations of this instance.
 //!
 //! An incarnation begins with a [`Command::Start`] in the log, and every client session belongs to
-//! one. It ends when the leader declares the instance lost (`failure_detector`), when the instance
-//! is removed, or when its replica diverges. It also ends when a snapshot is installed, because the
-//! entries that the snapshot replaces were never applied here, so no client was notified of them.
-//! The instance then closes its sessions; the clients reconnect and are sent what they missed.
+//! an incarnation. It ends when the leader declares the instance lost (`failure_detector`), when
+//! the instance is removed, or when its replica diverges. It also ends when a snapshot is
+//! installed, because the entries that the snapshot replaces were never applied here, so no client
+//! was notified of them. The instance then closes its sessions; the clients reconnect and are sent
+//! the updates that they missed.
 
 use super::{Cluster, consistency::ConsistencyChecker, error::ClusterError};
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     registry::Command,
 };
 
-// A path of version 0.2.0.
+// Re-exported for compatibility with version 0.2.0.
 pub use crate::cluster::state::lease::LOST_AFTER;
 
 /// Why an incarnation has ended, if the leader ended it.
@@ -32,8 +33,8 @@ pub struct ActiveIncarnation {
 }
 
 impl Cluster {
-    /// Begins a new incarnation, which ends the sessions of all earlier ones. Waits while there is
-    /// no leader, or this replica has diverged.
+    /// Begins a new incarnation, which ends the sessions of all earlier incarnations. Waits while
+    /// there is no leader, or this replica has diverged.
     ///
     /// # Errors
     /// If Raft has stopped.

@@ -1,8 +1,8 @@
 //! Detects that the leader's process has exited, and ends its lease early.
 //!
-//! The connections of a process close when it exits, and its host refuses new ones, so every voter
-//! knows at once. Only the failure of a host or of the network costs the whole lease. If a single
-//! voter is refused, the others still honour their leases, and no election succeeds.
+//! The connections of a process close when it exits, and its host refuses new connections, so every
+//! voter knows at once. Only the failure of a host or of the network costs the whole lease. If a
+//! single voter is refused, the other voters still honour their leases, and no election succeeds.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -63,7 +63,8 @@ impl<'a> LeaderProbe<'a> {
                     end_lease(self.raft, vote).await.map_err(WriteError::stopped)?;
                     self.lease.leader_is_gone();
                 }
-                // Its last messages may be read only now and renew the lease, so probe again.
+                // The dead leader's last messages may still be unread and renew the lease, so probe
+                // again at the next tick.
                 self.ticker.next().await;
             }
         }

@@ -1,5 +1,6 @@
-//! Keeps the leadership with a voter that does the job. At each tick, every instance renews its
-//! report, and the leader applies the rule of `succession` to the reports of the other voters.
+//! Keeps the leadership with a voter that can commit and serve the most instances. At each tick,
+//! every instance renews its report, and the leader applies the rule of `succession` to the reports
+//! of the other voters.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -37,7 +38,8 @@ impl<'a> Leadership<'a> {
     /// Runs until it is dropped.
     pub(super) async fn run(self) -> Result<(), WriteError> {
         let (mut succession, mut faults) = (Succession::default(), FaultLog::default());
-        // The reports must go on during a handover, of which there is at most one.
+        // A handover runs concurrently with this loop, so that the reports stay fresh. At most one
+        // handover is in progress.
         let mut handovers = FuturesUnordered::new();
         let mut was_disk_suspicious = false;
         loop {
@@ -115,8 +117,9 @@ impl<'a> Leadership<'a> {
         successors.flatten().collect()
     }
 
-    /// A voter of an earlier release sends no reports. It is taken to be able to lead only when
-    /// this leader's own disk is stuck, because then almost any voter is better.
+    /// Makes up a report for a voter of an earlier release, which sends none. Such a voter counts
+    /// as able to lead only while this leader's disk is stuck, because then almost any voter is
+    /// better.
     fn assumed_report(&self, id: InstanceId) -> Option<PeerReport> {
         let peer = known_peer(&self.0.handshaker, id);
         let keeps_up = self.0.local.stalls().of_commit() <= FRESH;

@@ -51,8 +51,8 @@ impl LocalMember<'_> {
         is_voter && self.may_vote() && self.address_mismatch().is_none()
     }
 
-    /// Returns the address in the membership and the one that this instance was started with, if
-    /// the members cannot reach it at the former. A sole voter has no mismatch, because its
+    /// Returns the address in the membership and the address that this instance was started with,
+    /// if the members cannot reach it at the former. A sole voter has no mismatch, because its
     /// membership follows its flags.
     pub(super) fn address_mismatch(self) -> Option<(String, String)> {
         let known = self.members().remove(&self.id())?.raft_addr;

@@ -50,8 +50,8 @@ pub struct MainLoop<S> {
 }
 
 impl<S: ClientSessions> MainLoop<S> {
-    /// Creates the loop. Before the first incarnation and between two, `progress` tells operators
-    /// what the instance is waiting for.
+    /// Creates the loop. Before the first incarnation and between incarnations, `progress` tells
+    /// operators what the instance is waiting for.
     pub fn new(
         cluster: Cluster,
         sessions: S,
@@ -83,7 +83,7 @@ impl<S: ClientSessions> MainLoop<S> {
         }
     }
 
-    /// Waits until these rules or newer ones are in force here, and returns them.
+    /// Waits until these rules or newer rules are in force here, and returns them.
     async fn wait_for_rules(&self, wanted: Rules) -> Rules {
         loop {
             let rules = self.cluster.view().read(Registry::rules);
@@ -107,7 +107,7 @@ impl<S: ClientSessions> MainLoop<S> {
             self.progress.send_replace(String::new());
             let reason = tokio::select! {
                 biased;
-                // First, so that a busy proposer cannot delay it.
+                // This branch is polled first, so that a busy proposer cannot delay it.
                 reason = self.cluster.wait_incarnation_ended(active) => reason,
                 ended = self.cluster.proposer(active.incarnation).run(queue) => match ended {
                     Ok(()) => return Ok(()),
@@ -116,7 +116,7 @@ impl<S: ClientSessions> MainLoop<S> {
                 },
             };
             // Report not ready: until the next incarnation begins, a new session would belong to
-            // the old one and get no response.
+            // the old incarnation and get no response.
             self.progress.send_replace(match self.cluster.is_removed() {
                 true => String::new(), // the cluster's own diagnosis says what to do
                 false => format!("{reason}; it will serve again shortly"),

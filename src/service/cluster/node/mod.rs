@@ -120,7 +120,7 @@ impl Cluster {
         self.handshaker.learnt()
     }
 
-    /// Subscribes to the result of comparing this replica with the others.
+    /// Subscribes to the result of comparing this replica with the other replicas.
     pub fn divergence(&self) -> watch::Receiver<Divergence> {
         self.divergence.0.subscribe()
     }

@@ -1,6 +1,6 @@
 //! Tells operators about partial failures of the network between the instances: in the log, in a
 //! metric and in `/readyz`. A fault is reported for as long as it lasts, even if the cluster has
-//! worked around it, because the next failure may then be one too many.
+//! worked around it, because the next failure may then cause an outage.
 
 use std::collections::BTreeMap;
 

@@ -32,11 +32,12 @@ pub(super) fn config(
         enable_tick: false,
         election_timeout_min: ms(VOTE_TTL),
         election_timeout_max: ms(LEASE),
-        // Otherwise a leader that reaches only a minority would keep it from voting for another.
+        // A leader without a quorum pauses its heartbeats. Otherwise the followers that it still
+        // reaches would never vote for another candidate.
         quorum_loss_probe_interval: quorum_loss_probe.map(ms),
         enable_pre_vote: Some(true),
         // A restarted leader must be elected again. A power cut may have removed entries from its
-        // log that others hold, and in its old term it would write different ones at the same
+        // log that followers hold, and in its old term it would write different entries at the same
         // indexes.
         enable_leader_restore: Some(false),
         max_payload_entries: 64,
@@ -54,7 +55,7 @@ pub(super) fn config(
 mod tests {
     use super::*;
 
-    /// Checks what the service relies on, beyond what openraft does by itself.
+    /// Checks the settings on which the rest of the service relies.
     #[test]
     fn raft_is_set_up_as_the_rest_of_the_service_expects_it() {
         let bounds = |entries_kept| LogBounds { snapshot_after_entries: 99, entries_kept };

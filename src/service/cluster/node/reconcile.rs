@@ -52,7 +52,8 @@ impl Cluster {
             self.write_with_retry(Command::Found { history }).await?;
         }
         self.handshaker.settled();
-        // The leader writes it after the upgrade, but no client should arrive in between.
+        // The leader writes the key for certificates after the upgrade. Propose it here too, so
+        // that this instance serves no client before the key exists.
         if let Some(command) = self.view().read(draw_missing_issuer) {
             self.write_with_retry(command).await?;
         }
@@ -62,9 +63,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Upgrades a new cluster to the newest rules that all members support. It has nothing to roll
-    /// back to, so the usual delay would only give its first clients the old behaviour. This
-    /// precedes the history id, so that no member serves earlier.
+    /// Upgrades a new cluster to the newest rules that all members support. A new cluster has no
+    /// release to roll back to, so the usual delay would only give its first clients the old
+    /// behaviour. This precedes the history id, so that no member serves earlier.
     async fn start_at_newest_rules(&self) -> Result<(), ClusterError> {
         for _ in 0..UPGRADE_ATTEMPTS {
             let in_force = self.view().read(Registry::rules);

@@ -26,13 +26,13 @@ pub(crate) struct Rejoin {
     last_check: Option<Instant>,
     /// When the instance was last cut off; `None` once it has rejoined.
     cut_off_at: Option<Instant>,
-    /// The committed entry that it must receive.
+    /// The index of the committed entry that the instance must receive before it is ready.
     goal: Option<u64>,
 }
 
 impl Rejoin {
-    /// Returns what the instance still lacks; `None` if it has rejoined, or never was away. To be
-    /// called at each tick, from the instance's first incarnation on.
+    /// Returns why the instance is not ready yet; `None` if it has rejoined, or never was away. To
+    /// be called at each tick, from the instance's first incarnation on.
     pub(crate) fn check(&mut self, cluster: &Cluster) -> Option<String> {
         let (now, me, connectivity) = (clock::now(), cluster.instance, cluster.connectivity());
         let was_paused = self.last_check.replace(now).is_some_and(|at| now - at > CUT_OFF_AFTER);
@@ -49,7 +49,8 @@ impl Rejoin {
         }
         let may_wait = now - self.cut_off_at? < RECONNECT_TIMEOUT;
         if leads {
-            // It may yet learn of a newer leader.
+            // A returning leader may yet learn that it was replaced, so keep checking until the
+            // timeout.
             self.cut_off_at = self.cut_off_at.filter(|_| may_wait);
             return None;
         }

@@ -31,7 +31,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// What [`Cluster::start`] needs besides the log and the state machine.
+/// The dependencies and settings of [`Cluster::start`], besides the log and the state machine.
 pub struct ClusterOptions {
     /// The id of the cluster.
     pub cluster: ClusterId,
@@ -41,7 +41,7 @@ pub struct ClusterOptions {
     pub store: StoreId,
     /// Opens connections to the other instances.
     pub transport: Arc<dyn Transport>,
-    /// Checks the entries that leaders send against those applied here.
+    /// Checks the entries that leaders send against the entries applied here.
     pub guard: LogGuard,
     /// Where snapshots are received.
     pub inbox: SnapshotInbox,

@@ -22,7 +22,7 @@ pub struct ClusterStatus {
     pub node: InstanceId,
     /// "leader", "follower", "candidate", "learner" or "shutdown".
     pub role: &'static str,
-    /// The leader; `None` if this instance has not heard from one recently.
+    /// The leader; `None` if this instance has not heard from a leader recently.
     pub leader: Option<InstanceId>,
     /// The raft term.
     pub term: u64,
@@ -45,18 +45,19 @@ pub struct ClusterMember {
     pub member: Member,
     /// Whether it votes.
     pub voter: bool,
-    /// How many entries it lags behind the leader; only a leader that it has answered knows.
+    /// How many entries the member lags behind. Only the leader knows, once the member has
+    /// responded.
     pub lag: Option<u64>,
-    /// The time since its last heartbeat or response to one; between followers, since its last
-    /// announcement, of which there is one a second. If a lagging follower has acknowledged no
-    /// entry for seconds, the leader gives that time instead.
+    /// The time since the member's last heartbeat or heartbeat response. Between followers, it is
+    /// the time since the last announcement, which is sent every second. If a lagging follower has
+    /// acknowledged no entry for seconds, the leader gives that time instead.
     pub silence: Option<Duration>,
     /// The newest rules that it last reported to support; `None` before its first handshake.
     pub newest_rules: Option<Rules>,
 }
 
 impl ClusterStatus {
-    /// Returns how many more voters may fail without losing the quorum, counting silent ones as
+    /// Returns how many more voters may fail without losing the quorum, counting silent voters as
     /// failed; `None` unless this instance is the leader.
     pub fn failure_tolerance(&self) -> Option<i64> {
         if self.leader != Some(self.node) || self.role != "leader" {

@@ -21,7 +21,8 @@ use crate::{
 /// A sync of up to this length does not count against a successor.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 
-/// The first rest after giving way, and the longest rest.
+/// The initial and the maximum length of a *rest*: the backoff after a handover, during which this
+/// instance avoids further handovers.
 const REST: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(600));
 
 /// Why a leader gives way.
@@ -46,8 +47,9 @@ impl HandoverReason {
         }
     }
 
-    /// Returns how long the reason must hold. When an instance dies, the leader may notice a second
-    /// before the successor's report does. While a quorum is served, there is time to be surer.
+    /// Returns how long the reason must hold before the leader acts. When an instance dies, the
+    /// leader may notice a second before the successor's report shows it. While the leader still
+    /// serves a quorum, it can afford to wait longer.
     fn confirmed_after(self) -> Duration {
         Duration::from_millis(match self {
             Self::NoQuorum | Self::Stalled => 1000,
@@ -61,9 +63,9 @@ impl HandoverReason {
 pub(super) struct Successor {
     pub(super) id: InstanceId,
     pub(super) report: PeerReport,
-    /// The index of the last entry that it has acknowledged.
+    /// The index of the last entry that the voter has acknowledged.
     pub(super) matched: Option<u64>,
-    /// For how long it has acknowledged no entry although it lags.
+    /// For how long the voter has acknowledged no entry although it lags.
     pub(super) stall: Duration,
 }
 
@@ -72,7 +74,8 @@ impl Successor {
         self.stall <= FRESH + 2 * self.report.sync_time
     }
 
-    /// Returns why it should replace a leader that has this report, and has stalled for `delay`.
+    /// Returns why this voter should replace a leader that has this report, and has stalled for
+    /// `delay`.
     fn reason(&self, leader: &PeerReport, delay: Duration) -> Option<HandoverReason> {
         let report = &self.report;
         if !report.can_lead() {
@@ -146,8 +149,9 @@ impl Succession {
         Some((best.id, reason))
     }
 
-    /// A handover that is needed again has not helped, for a cause that the probes do not show. So
-    /// each repetition lengthens the rest, which bounds the elections that such a cause can bring.
+    /// Starts the rest after a handover. If the same handover is needed again, it has not helped,
+    /// for a cause that the probes do not show. So each repetition lengthens the rest, which limits
+    /// the number of useless elections.
     fn begin_rest(&mut self, handover: Handover, now: Instant) {
         let repeated =
             self.last.filter(|(last, _, until)| *last == handover && now < *until + REST.1);

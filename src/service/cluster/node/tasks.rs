@@ -19,7 +19,7 @@ impl Cluster {
             super::test_version::MarkWriter::new(&self).run().await?;
             Ok(())
         };
-        // The order of polling decides what a simulated seed does.
+        // Changing this order changes the run that each simulator seed produces.
         tokio::try_join!(
             housekeeping::count_time(self.local.clone(), self.ticker),
             housekeeping::propose_ticks(self.local.clone(), self.view.next_deadline()),

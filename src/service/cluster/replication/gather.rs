@@ -1,12 +1,13 @@
-//! Batches by what is pending, without a timer.
+//! Fills a batch with the items that are already pending, without a timer.
 
 use tokio::{sync::mpsc, task::yield_now};
 
 /// Bounds the delay of a batch's first item on an instance that is never idle.
 const ROUNDS_MAX: usize = 8;
 
-/// Lets the other tasks that are ready run, and adds what they queue to a batch, until they add
-/// nothing or it has `max` items. Otherwise each would get an entry or a packet of its own.
+/// Yields to the other ready tasks, and moves the items that they queue into `batch`, until they
+/// queue nothing more or the batch has `max` items. Otherwise each item would get an entry or a
+/// packet of its own.
 pub(super) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) {
     for _ in 0..ROUNDS_MAX {
         let before = batch.len();
@@ -22,7 +23,8 @@ pub(super) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>,
 mod tests {
     use super::*;
 
-    /// Returns what is gathered from a task that queues so many items, one in each of its turns.
+    /// Returns the size of the batch that is gathered from a task which queues `items` items, and
+    /// yields after each.
     async fn gathered(items: usize, max: usize) -> usize {
         let (sender, mut queue) = mpsc::channel(64);
         tokio::spawn(async move {

@@ -2,8 +2,8 @@
 //!
 //! openraft keeps one heartbeat in flight and cancels it after one interval, so by itself it never
 //! sees a response from a member that is further away. A longer timeout would not be enough: with
-//! one heartbeat in flight, the last acknowledged one gets two round trips and an interval old,
-//! which at 300 ms is more than the lease.
+//! one heartbeat in flight, the last acknowledged heartbeat gets two round trips and an interval
+//! old, which at 300 ms is more than the lease.
 //!
 //! So a request stays in flight here when openraft's call returns, and a later call reports its
 //! response. The leader's lease thus runs from the arrival of a response, not from the sending of
@@ -30,7 +30,8 @@ use crate::{
     storage::raft_types::{LogId, TypeConfig, Vote},
 };
 
-/// The age of a heartbeat from which its response is ignored. It also bounds the number in flight.
+/// The response to a heartbeat is ignored after this time. This also bounds the number of
+/// heartbeats in flight.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The heartbeats to one member whose responses have not been reported yet.
@@ -55,7 +56,7 @@ impl HeartbeatPipeline {
     /// response is used once, and a rejection takes precedence.
     ///
     /// # Errors
-    /// If there is no response to this heartbeat or to an earlier one.
+    /// If there is no response to this heartbeat or to an earlier heartbeat.
     pub(in crate::cluster) async fn send(
         &mut self,
         link: Arc<Link>,
@@ -84,7 +85,7 @@ impl HeartbeatPipeline {
 }
 
 impl SentHeartbeat {
-    /// Converts the response to this heartbeat into a result for the `current` one.
+    /// Converts the response to this heartbeat into a result for the `current` heartbeat.
     fn result(
         self,
         response: Response,

@@ -21,22 +21,23 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Pause of a leader after a tick could not be written.
+/// The delay before retrying a tick that could not be written.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// How often a leader with clients stores the log time. Nodes tell replays by it, and a restart or
-/// an election would take it back to the last entry.
+/// How often a leader with clients writes the log time to an idle log. Nodes use the log time to
+/// detect replays, and a restart or an election resets it to the time of the last entry.
 const STORE_TIME_EVERY: Duration = Duration::from_secs(30);
 
-/// Interval between looks at the length of the log.
+/// How often the length of the log is checked.
 const LOG_CHECK: Duration = Duration::from_secs(1);
 
 /// The bounds of the log's length, in entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogBounds {
-    /// Entries after which a snapshot is made.
+    /// The number of new entries that triggers a snapshot.
     pub snapshot_after_entries: u64,
-    /// Entries that are kept behind it, for members that lag a little.
+    /// The number of entries that are kept although a snapshot covers them, for members that lag a
+    /// little.
     pub entries_kept: u64,
 }
 
@@ -47,17 +48,18 @@ impl Default for LogBounds {
 }
 
 impl LogBounds {
-    /// Returns whether a log with `entries` behind the last snapshot, and `bytes`, is long, or
-    /// large in comparison with that snapshot.
+    /// Returns whether a snapshot is due. `entries` counts the entries since the last snapshot, and
+    /// `bytes` is the size of the log.
     fn are_reached(self, entries: u64, bytes: u64, snapshot_bytes: u64) -> bool {
-        // A large registry is written out only when the log has grown by as much.
+        // Wait until the log is as large as the last snapshot, so that a large registry is not
+        // rewritten too often.
         let long = entries >= self.snapshot_after_entries && bytes >= snapshot_bytes;
         let large = bytes >= SNAPSHOT_AFTER_LOG_BYTES.max(2 * snapshot_bytes) && entries > 0;
         long || large
     }
 }
 
-/// Counts the time in which this process runs, of which log time is made.
+/// Advances the log clock at each tick, so that it counts only time in which this process runs.
 ///
 /// # Errors
 /// Never; it runs until it is dropped.
@@ -98,7 +100,7 @@ pub async fn propose_ticks(
                 Err(_) => return Err(WriteError::stopped("the state machine is gone")),
             },
         }
-        // Time in which this process did not run has passed for the sleep and not for the log.
+        // Log time stands still while this process is paused, so the deadline may not be due yet.
         if writer.log_time() < deadline {
             continue;
         }
@@ -135,8 +137,8 @@ pub(in crate::cluster) async fn store_time(
     }
 }
 
-/// Has a snapshot made whenever the log behind the last one has grown long, or large in comparison
-/// with the last snapshot; openraft then cuts the log.
+/// Triggers a snapshot whenever the log has many entries since the last snapshot, or is large in
+/// comparison with it. openraft then purges the log.
 ///
 /// # Errors
 /// If raft has stopped.

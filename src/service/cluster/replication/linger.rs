@@ -24,7 +24,7 @@ const CREDIT_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Linger {
-    /// [`INTERVAL`] after the last batch.
+    /// When the next lingering batch is due: [`INTERVAL`] after the last batch.
     due: Option<Instant>,
     credit: u32,
     /// The batches that count towards the next trial.

@@ -56,21 +56,21 @@ use crate::{
     },
 };
 
-// Paths of version 0.2.0.
+// Re-exported for compatibility with version 0.2.0.
 pub use self::{MemberClient as Peer, MemberNetwork as Network};
 
-/// Longest wait of entries for their answer. openraft's own limit is that of a heartbeat, but the
-/// other end syncs its disk first.
+/// The timeout for the response to entries. openraft would use a heartbeat's timeout, which is too
+/// short because the follower syncs its disk first.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The ways to the other members; clones share them. Where a member is, the transport knows better
-/// than openraft, which keeps the address that a member had when it first spoke to it.
+/// The connections to the other members; clones share them. The transport looks up each member's
+/// current address, because openraft keeps the address that the member had at first contact.
 #[derive(Clone)]
 pub struct MemberNetwork {
     transport: Arc<dyn Transport>,
-    /// One way to each member for calls.
+    /// The link for calls to each member.
     calls: Arc<Mutex<MemberLinks>>,
-    /// Told what the others acknowledge.
+    /// Records the votes and entries that the peers acknowledge.
     peers: Peers,
     /// Records this instance's vote before it is sent, because the recipients remember it.
     acknowledged: Acknowledged,
@@ -92,17 +92,17 @@ impl MemberNetwork {
         Self { transport, calls, peers, acknowledged, patience }
     }
 
-    /// Has it wait for the others like this.
+    /// Sets the timeouts for RPCs to the other members.
     pub(in crate::cluster) fn waiting(self, patience: Timeouts) -> Self {
         Self { patience, ..self }
     }
 
-    /// Returns how long it waits for the others.
+    /// Returns the timeouts for RPCs to the other members.
     pub(in crate::cluster) fn patience(&self) -> Timeouts {
         self.patience
     }
 
-    /// Has the leader write commands, and waits until they are applied there, at most that long.
+    /// Forwards commands to the leader, and waits up to `within` until they are applied there.
     ///
     /// # Errors
     /// [`WriteError::Again`] for every failure: the outcome is unknown, and the batch's number
@@ -142,17 +142,17 @@ impl MemberNetwork {
         self.calls(target, member).notify(request).await;
     }
 
-    /// Gives up the connection for calls to an instance; the next call opens another one.
+    /// Drops the connection for calls to an instance. The next call opens a new connection.
     pub fn forget(&self, target: InstanceId) {
         mutex::lock(&self.calls).remove(&target);
     }
 
-    /// Finds out which store answers as `target` at an address, if it is there. Its
-    /// connections go on meanwhile.
+    /// Dials exactly this address, and returns the id of the store that responds as `target`. The
+    /// member's open connections are not affected.
     ///
     /// # Errors
-    /// If none answers as `target` there: [`io::ErrorKind::ConnectionAborted`] if another instance
-    /// or another store does.
+    /// If `target` does not respond there. The kind is [`io::ErrorKind::ConnectionAborted`] if
+    /// another instance or another store responds.
     pub async fn probe_store(
         &self,
         target: InstanceId,
@@ -177,7 +177,7 @@ impl MemberNetwork {
 
     /// Returns whether a member is reached only at a fallback address, and not by its DNS name.
     pub(in crate::cluster) async fn needs_fallback(&self, id: InstanceId, member: &Member) -> bool {
-        // Connections last, so only a new connection can show that the name works again.
+        // Connections are long-lived, so only a new connection can show that the name works again.
         self.transport.uses_fallback(id)
             && self.open_probe(id, member).await.is_ok()
             && self.transport.uses_fallback(id)
@@ -200,7 +200,7 @@ impl MemberNetwork {
         result.map_err(|refusal| CallError::Failed(refusal.to_string()))
     }
 
-    /// Returns the addresses among `others` that resolve to the same socket as this one.
+    /// Returns the addresses among `others` that resolve to the same socket as `address`.
     pub async fn same_as(&self, address: &str, others: Vec<String>) -> Vec<String> {
         let sockets = async |address: String| {
             let found = self.transport.resolve(&address).await;
@@ -228,12 +228,13 @@ impl MemberNetwork {
         crate::base::log::trace!(?answer, "marked");
     }
 
-    /// Returns the link for calls to a member, a new one if its address has changed.
+    /// Returns the link for calls to a member. Replaces the link if the member's address has
+    /// changed.
     fn calls(&self, target: InstanceId, member: &Member) -> Arc<Link> {
         let mut calls = mutex::lock(&self.calls);
         match calls.get(&target) {
             Some((known, link)) if known.raft_addr == member.raft_addr => Arc::clone(link),
-            // The old way ends with its last caller.
+            // The old link closes when its last caller drops it.
             Some(_) | None => {
                 let link = Arc::new(self.link(target, member, Lane::Calls));
                 calls.insert(target, (member.clone(), Arc::clone(&link)));
@@ -273,7 +274,7 @@ impl RaftNetworkFactory<TypeConfig> for MemberNetwork {
     }
 }
 
-/// The way to one other member, for one purpose of openraft's.
+/// openraft's RPC client for a single member. Replication and heartbeats use separate clients.
 pub struct MemberClient {
     network: MemberNetwork,
     target: InstanceId,
@@ -281,11 +282,11 @@ pub struct MemberClient {
     appends: AppendLink,
 }
 
-/// Which connection entries take.
+/// The connection on which a client sends its AppendEntries requests.
 enum AppendLink {
-    /// None has entries: they are heartbeats, and go with the calls.
+    /// The requests are heartbeats without entries, and share the connection for calls.
     Heartbeats(HeartbeatPipeline),
-    /// One of their own, from the first on.
+    /// The requests have a dedicated connection, which the first request opens.
     Own(Option<Arc<Link>>),
 }
 
@@ -311,10 +312,11 @@ impl MemberClient {
         &self,
         request: RpcRequest,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // A pre-vote promises nothing.
+        // A pre-vote changes no state, so only a real vote is recorded as progress.
         let vote = if let RpcRequest::Vote(rpc) = &request { Some(rpc.vote) } else { None };
         if let Some(vote) = vote {
-            // A voter remembers it, and holds it against a store that went back.
+            // The voter will remember this vote. Record it first, or this store would seem to have
+            // been rolled back.
             self.network.acknowledged.note(Progress::of_vote(vote));
         }
         let Response::Vote(response) = self.call(request, self.network.patience.vote).await? else {
@@ -326,10 +328,11 @@ impl MemberClient {
         Ok(response)
     }
 
-    /// Returns the link for entries, and how long it may take to answer.
+    /// Returns the link for AppendEntries requests, and their timeout.
     fn append_link(&mut self, option: &RPCOption) -> (Arc<Link>, Duration) {
         match &mut self.appends {
-            // Behind entries that wait for a disk, a heartbeat would come too late.
+            // Heartbeats use the link for calls, so that they do not queue behind entries that wait
+            // for a disk.
             AppendLink::Heartbeats(_) => {
                 (self.network.current_calls(self.target, &self.member), option.soft_ttl())
             }
@@ -417,7 +420,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
             snapshot::send(stream, vote, &snapshot.snapshot).await
         };
         tokio::select! {
-            // A leader that was replaced sends nothing more.
+            // Check for cancellation first, so that a replaced leader sends nothing more.
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => sent.map_err(|error| StreamingError::from(rpc_error(error))),
@@ -438,7 +441,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     }
 }
 
-/// Returns whether two addresses differ by case or by the dot behind a name at most.
+/// Returns whether two addresses are equal, ignoring case and a trailing dot in the host name.
 fn same_spelling(one: &str, other: &str) -> bool {
     let bare = |address: &str| address.replace(".:", ":").to_ascii_lowercase();
     bare(one) == bare(other)

@@ -23,12 +23,11 @@ use crate::{
     storage::raft_types::{LogId, TypeConfig, Vote},
 };
 
-/// Requests with entries that are sent without waiting for the answer to the first of them; more
-/// than the other end works on at once.
+/// The most AppendEntries requests in flight. The follower handles no more than this at once.
 const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
-/// Entries in these requests, because they are held in memory until they are answered. A request
-/// that exceeds it alone goes alone.
+/// No further request is sent while this many entries are in flight, because they stay in memory
+/// until they are answered. A single request may exceed the limit.
 const ENTRIES_IN_FLIGHT_MAX: usize = 512;
 
 pub(in crate::cluster) type AppendResult =
@@ -43,11 +42,11 @@ pub(in crate::cluster) struct Pipeline {
     input: Option<BoxStream<'static, AppendEntriesRequest<TypeConfig>>>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Sent, Result<Response, CallError>)>>,
     entries_in_flight: usize,
-    /// Told what was acknowledged.
+    /// Called with the progress that the follower acknowledges.
     note: Box<dyn Fn(Progress) + Send>,
 }
 
-/// A request until it is answered.
+/// The details of a request in flight that are needed to interpret its response.
 struct Sent {
     entries: usize,
     vote: Vote,
@@ -56,8 +55,8 @@ struct Sent {
 }
 
 impl Pipeline {
-    /// Sends the requests of `input`, each with the timeout `within`. `note` is called with what
-    /// the member acknowledges.
+    /// Sends the requests of `input`, each with the timeout `within`. `note` is called with the
+    /// progress that the member acknowledges.
     pub(in crate::cluster) fn new(
         link: Arc<Link>,
         within: Duration,
@@ -68,19 +67,20 @@ impl Pipeline {
         Self { link, within, input: Some(input), in_flight, entries_in_flight: 0, note }
     }
 
-    /// Returns the answers, up to the first error of any kind.
+    /// Returns the stream of responses, which ends after the first error or rejection.
     pub(in crate::cluster) fn into_results(self) -> AppendResults<'static> {
         let results = stream::unfold(Some(self), |pipeline| async move {
             let mut pipeline = pipeline?;
             let result = pipeline.next().await?;
-            // Behind a refusal nothing fits, and openraft begins another stream.
+            // After a rejection the later requests cannot match either, and openraft starts a new
+            // stream.
             let rest = matches!(result, Ok(Ok(_))).then_some(pipeline);
             Some((result, rest))
         });
         results.boxed()
     }
 
-    /// Returns the next answer; meanwhile, requests are sent as they come.
+    /// Waits for the next response, and sends new requests meanwhile.
     async fn next(&mut self) -> Option<AppendResult> {
         let late = sleep(self.within);
         tokio::pin!(late);
@@ -93,14 +93,15 @@ impl Pipeline {
                 Some((sent, answer)) = self.in_flight.next() => {
                     self.entries_in_flight -= sent.entries;
                     let result = answer.and_then(|answer| append_result(answer, &sent));
-                    // Only what was sent is sure to be on the member's disk.
+                    // Record progress only for a request with entries, because only those entries
+                    // are sure to be on the member's disk.
                     if let Ok(Ok(last @ Some(_))) = result && sent.entries > 0 {
                         (self.note)(Progress { vote: sent.vote, last });
                     }
                     return Some(result.map_err(rpc_error));
                 }
                 request = next_of(&mut self.input), if room && self.input.is_some() => {
-                    // While nothing is in flight, no answer is late.
+                    // The pipeline was idle, so the timeout starts with this request.
                     if self.in_flight.is_empty() {
                         late.set(sleep(self.within));
                     }
@@ -142,7 +143,8 @@ fn append_result(
 ) -> Result<StreamAppendResult<TypeConfig>, CallError> {
     let Response::AppendEntries(response) = answer else { return Err(CallError::Mismatched) };
     if response == AppendEntriesResponse::Conflict && sent.previous.is_none() {
-        // Nothing can be in conflict with the beginning of the log.
+        // A request that starts at the beginning of the log cannot conflict, so this response is
+        // invalid.
         return Err(CallError::Mismatched);
     }
     Ok(response.into_stream_result(sent.previous, sent.last))
@@ -182,8 +184,9 @@ mod tests {
         }
     }
 
-    /// Streams a hundred requests. The far end answers nothing until as many have come as may be
-    /// in flight; then it answers, the one numbered `special` by `answer`.
+    /// Streams a hundred requests. The follower responds only when the window is full or the last
+    /// request has arrived. Request number `special` gets `answer`, and every other request
+    /// succeeds.
     async fn stream(special: u64, answer: Response) -> Vec<AppendResult> {
         let transport = Arc::new(Prepared::default());
         let (input, mut output) = tokio::io::split(transport.next());
@@ -239,7 +242,7 @@ mod tests {
         assert!(matches!(&results[70], Ok(Err(openraft::raft::StreamAppendError::Conflict(_)))));
         assert!(results[..70].iter().all(|result| matches!(result, Ok(Ok(_)))));
 
-        // Answers that make no sense, or are none, are errors of the connection.
+        // An impossible response and a reported failure both become RPC errors.
         let results = stream(0, conflict()).await;
         assert!(matches!(results.as_slice(), [Err(RPCError::Unreachable(_))]));
         let results = stream(3, Response::Failed("no".to_owned())).await;

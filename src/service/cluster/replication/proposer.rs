@@ -2,12 +2,12 @@
 //! ordered, exactly-once retries.
 //!
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
-//! earlier batches are applied, or 5 ms after the previous one. So a lone join is proposed at
+//! earlier batches are applied, or 5 ms after the previous batch. So a lone join is proposed at
 //! once, concurrent commands share a sync, and distant instances keep several batches in flight.
 //! Under a steady load, batches wait a little longer; the module `linger` says when.
 //!
 //! Batches are numbered, and the registry applies each number once, in order. The outcome of a
-//! failed batch is unknown, so it and all later ones are retried under their original numbers.
+//! failed batch is unknown, so it and all later batches are retried under their original numbers.
 //!
 //! Each attempt omits the requests whose clients have disconnected. That is safe even if an earlier
 //! attempt reached the log with such a request: the registry applies only the first entry with each
@@ -37,28 +37,29 @@ use crate::{
 
 pub use crate::cluster::rpc::WrittenEntry;
 
-// Paths of version 0.2.0.
+// Re-exported for compatibility with version 0.2.0.
 pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 
-/// The minimum interval between batches while one is in flight. It is small beside the round trip
-/// to a distant leader. Under CPU load it halves the number of entries, each of which costs every
-/// instance a sync and several wake-ups.
+/// The minimum interval between batches while a batch is in flight. It is small beside the round
+/// trip to a distant leader. Under CPU load it halves the number of entries, each of which costs
+/// every instance a sync and several wake-ups.
 const PACE: Duration = Duration::from_millis(5);
 
 /// Returns how long a command may wait for another to share its entry, even on an idle instance.
 fn patience(command: &Command) -> Duration {
     if matches!(command, Command::ReportPath(_)) {
-        // It has no answer.
+        // No client waits for a response to a path report.
         20 * PACE
     } else if matches!(command, Command::Leave { .. }) {
-        // Under a light load, syncs of their own would make a node a quarter dearer.
+        // Under a light load, a separate sync for each LEAVE would raise the cost of serving a node
+        // by a quarter.
         PACE
     } else {
         Duration::ZERO
     }
 }
 
-/// Something that commands can be written to: raft, or a double of it.
+/// A destination for commands: the Raft log, or a test double.
 pub trait EntryWriter: Send + Sync + 'static {
     /// Writes one entry; returns once it is on a majority's disks and applied.
     fn write(
@@ -73,7 +74,7 @@ pub trait EntryWriter: Send + Sync + 'static {
     }
 }
 
-/// Why an entry was not written, as far as is known.
+/// Why a write was not confirmed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
     /// No leader, or leadership was lost: the outcome is unknown, and it may be tried again.
@@ -85,7 +86,7 @@ pub enum WriteError {
 }
 
 impl WriteError {
-    /// Creates the error of a raft that has stopped for this reason.
+    /// Creates the error for a Raft that has stopped, with the cause.
     pub(in crate::cluster) fn stopped(why: impl Into<ErrorSource>) -> Self {
         Self::Stopped(why.into())
     }
@@ -111,7 +112,8 @@ pub struct Proposer<W> {
     pulse: StallMonitor,
     /// Batches that are not known to be applied, the oldest first.
     unacknowledged: VecDeque<(BatchId, Arc<[Queued]>, StallGuard)>,
-    /// Their outcomes, in the same order, and how many commands were left out of each.
+    /// The pending writes of these batches, in the same order. Each write also returns how many
+    /// cancelled commands it omitted.
     in_flight: FuturesOrdered<BoxFuture<'static, (Result<WrittenEntry, WriteError>, usize)>>,
     linger: Linger,
     last_number: u64,
@@ -148,14 +150,15 @@ impl<W: EntryWriter> Proposer<W> {
         }
     }
 
-    /// Proposes what comes out of `queue`, until its senders are gone and all is applied.
+    /// Proposes the commands from `queue`, until its senders are dropped and every batch is
+    /// applied.
     ///
     /// # Errors
-    /// If raft has stopped, or this incarnation has ended; the next one's proposer then takes over
-    /// the queue.
+    /// If raft has stopped, or this incarnation has ended; the next incarnation's proposer then
+    /// takes over the queue.
     pub async fn run(mut self, queue: &mut mpsc::Receiver<Queued>) -> Result<(), ProposerError> {
         let mut open = true;
-        // One for all rounds, because it has room for a full entry.
+        // The buffer is large enough for a full entry, so it is allocated once and reused.
         let mut batch = Vec::with_capacity(ENTRY_COMMANDS_MAX);
         let mut begun = clock::now();
         while open || !batch.is_empty() || !self.in_flight.is_empty() {
@@ -185,7 +188,8 @@ impl<W: EntryWriter> Proposer<W> {
                         self.linger.record_growth(clock::now());
                     }
                     gather(queue, &mut batch, ENTRY_COMMANDS_MAX).await;
-                    // The registry would attribute every session in the batch to this incarnation.
+                    // Drop the commands of other incarnations, because the registry would attribute
+                    // their sessions to this incarnation.
                     batch.retain(|queued| self.is_of_this_life(&queued.command));
                 }
                 () = sleep(pause), if room && !batch.is_empty() => {}
@@ -195,7 +199,7 @@ impl<W: EntryWriter> Proposer<W> {
         Ok(())
     }
 
-    /// Returns how long a batch is yet to wait for more commands.
+    /// Returns how much longer a batch should wait for more commands.
     fn pause_before(&self, batch: &[Queued], begun: clock::Instant) -> Duration {
         if batch.len() == ENTRY_COMMANDS_MAX {
             return Duration::ZERO;
@@ -225,7 +229,8 @@ impl<W: EntryWriter> Proposer<W> {
         let begun = clock::now();
         self.in_flight.push_back(
             async move {
-                // Until then, clients may hang up.
+                // Wait for a leader first, so that the requests of clients that disconnect
+                // meanwhile are still omitted.
                 writer.led().await;
                 let wanted = queued.iter().filter(|queued| queued.begin_attempt());
                 let now = clock::now();
@@ -239,7 +244,7 @@ impl<W: EntryWriter> Proposer<W> {
         );
     }
 
-    /// Notes that the oldest batch has an outcome.
+    /// Handles the outcome of the oldest batch, and retries if it failed.
     async fn acknowledge(
         &mut self,
         outcome: Result<WrittenEntry, WriteError>,
@@ -269,14 +274,14 @@ impl<W: EntryWriter> Proposer<W> {
         Ok(())
     }
 
-    /// Everything unacknowledged is proposed once more, in order, after a moment.
+    /// Proposes all unacknowledged batches again, in order, after a short backoff.
     async fn retry(&mut self, reason: &str) {
         let pause = Duration::from_millis(5 << self.failures.min(3));
         self.failures += 1;
         self.metrics.raft_proposals_retried.inc_by(self.unacknowledged.len() as u64);
         log::debug!(reason, batches = self.unacknowledged.len(), ?pause, "proposing again");
-        // What is given up here may be written all the same. The numbers keep it from counting
-        // twice, and the registry takes none of the later ones before the first.
+        // The writes that are dropped here may still commit. That is safe, because the registry
+        // applies each batch number once, and in order.
         self.in_flight = FuturesOrdered::new();
         sleep(pause).await;
         let all = self.unacknowledged.iter().map(|(batch, queued, _)| (*batch, Arc::clone(queued)));
@@ -299,7 +304,7 @@ mod tests {
         registry::{Proposal, Registry, queue::Claim},
     };
 
-    /// A log that loses entries, or their acknowledgement, by a pattern.
+    /// A fake log that loses entries or their acknowledgements, as `fault` decides for each write.
     #[derive(Clone)]
     struct Flaky {
         registry: Arc<Mutex<Registry>>,
@@ -337,7 +342,7 @@ mod tests {
         }
     }
 
-    /// Returns a flaky log, and a life of an instance that has begun there.
+    /// Returns a flaky log in which the given incarnation of instance 1 has begun.
     fn flaky(life: u64, fault: fn(u64) -> Fault) -> (Flaky, InstanceId, Incarnation) {
         let writer = Flaky { registry: Arc::default(), writes: Arc::default(), fault };
         let (instance, incarnation) = (InstanceId(1), Incarnation(life));
@@ -356,7 +361,8 @@ mod tests {
         Command::AddPeer { session, source: Source::of(source), address, candidate }
     }
 
-    /// Runs 1000 commands through a flaky log; returns the ids in the order of their application.
+    /// Runs 1000 commands through a flaky log, and checks that each takes effect once. Returns the
+    /// number of writes.
     async fn run(fault: fn(u64) -> Fault) -> u64 {
         let (writer, instance, incarnation) = flaky(1, fault);
         let (registry, writes) = (writer.registry.clone(), writer.writes.clone());
@@ -458,9 +464,8 @@ mod tests {
         }
     }
 
-    /// The registry applies a batch of the present life, for every session that it names.
-    /// So a command of an earlier life that slips in would ask for a client that no session speaks
-    /// for.
+    /// The registry applies every command in a batch of the current incarnation. So a command of an
+    /// earlier incarnation in that batch would add a client that has no session.
     #[tokio::test(start_paused = true)]
     async fn commands_of_other_lives_reach_the_log_of_none() {
         let (writer, instance, incarnation) = flaky(2, |_| Fault::None);
@@ -503,7 +508,8 @@ mod tests {
         let totals = registry.lock().unwrap().totals();
         assert_eq!((totals.clients, totals.repairs_pending, totals.peers), (0, 0, 0));
         assert_eq!(*writes.lock().unwrap(), 0, "nothing is left to write");
-        // The next life's proposer goes on with the queue, and takes what is its own.
+        // From a mixed queue, the proposer keeps the commands of its own incarnation and the
+        // commands without a session.
         let (sender, mut receiver) = mpsc::channel(64);
         for command in [vec![connect(1, 1), connect(2, 2)], vec![Command::Tick]].concat() {
             sender.send(command.into()).await.unwrap();
@@ -516,7 +522,7 @@ mod tests {
         assert_eq!(*writes.lock().unwrap(), 1, "one entry for both that are left");
     }
 
-    /// Of a batch that is proposed twice, the first one in the log counts, whole.
+    /// If a batch is proposed twice, the first copy that reaches the log is applied in full.
     #[tokio::test(start_paused = true)]
     async fn what_was_taken_back_is_left_out_of_a_batch_that_is_proposed_again() {
         let first: [fn(u64) -> Fault; 2] = [

@@ -1,9 +1,10 @@
-//! Carries signals between the instances of two clients, outside the raft log. Signals are
-//! unreliable, so any step may drop one; none waits for a disk or a quorum.
+//! Carries signals (the messages with which clients set up a link) between the instances of two
+//! clients, outside the raft log. Signals are unreliable, so any step may drop a signal; no step
+//! waits for a disk or a quorum.
 //!
 //! The sender's instance looks the recipient up in its own replica, and notes the last entry that
 //! it has applied. The recipient's instance holds the signal until it has applied that entry too,
-//! so that no signal overtakes its link's introduction.
+//! so that no signal overtakes the message that tells the recipient about the link.
 
 use std::{
     collections::BTreeMap,
@@ -28,19 +29,20 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// The signals that may wait for one instance: at most 7 MB.
+/// The most signals that may be queued for an instance. They take at most 7 MB.
 const QUEUE_MAX: usize = 4096;
 
-/// The part of that which signals between members leave to those between neighbours.
+/// The queue slots that are reserved for signals between neighbours.
 const QUEUE_RESERVED: usize = QUEUE_MAX / 4;
 
-/// A frame of signals delays heartbeats no more than a forwarded proposal does.
+/// The most signals in a frame, so that the frame delays heartbeats no more than a forwarded
+/// proposal does.
 const BATCH_MAX: usize = ENTRY_COMMANDS_MAX;
 
-/// How long a signal waits for this replica. Its sender has repeated it by then.
+/// How long a signal waits for this replica to catch up. Its sender has resent it by then.
 const HOLD_MAX: Duration = Duration::from_secs(2);
 
-/// A signal in the recipient's terms.
+/// A signal that is addressed to its recipient's session.
 #[derive(Debug)]
 pub(crate) enum RoutedSignal {
     Neighbour(LinkSignal),
@@ -68,7 +70,7 @@ impl SignalQueue {
         (Self { sender, metrics: metrics.clone() }, receiver)
     }
 
-    /// Queues what another instance has forwarded.
+    /// Queues the signals that another instance has forwarded.
     pub(in crate::cluster) fn push_batch(&self, batch: SignalBatch) {
         let SignalBatch { after, signals, member_signals } = batch;
         let members = member_signals.into_iter().map(RoutedSignal::Member);
@@ -99,7 +101,7 @@ pub(crate) struct SignalRouter {
     network: MemberNetwork,
     view: RegistryView,
     pub(in crate::cluster) local: SignalQueue,
-    /// One for each instance, so that an unreachable one delays no other.
+    /// A queue for each instance, so that an unreachable instance does not delay the rest.
     remote: Mutex<BTreeMap<InstanceId, SignalQueue>>,
 }
 
@@ -154,8 +156,8 @@ impl SignalRouter {
     }
 }
 
-/// Sends the queued signals to one instance, in order. Those that arrive while a frame is being
-/// written, or that [`gather`] finds pending, share the next one.
+/// Sends the queued signals to one instance, in order. Signals that arrive while a frame is being
+/// written, or that [`gather`] finds pending, share the next frame.
 async fn forward(
     raft: Raft<TypeConfig, StateMachine>,
     network: MemberNetwork,
@@ -189,12 +191,13 @@ pub(crate) struct SignalReceiver {
     view: RegistryView,
     metrics: Metrics,
     queue: mpsc::Receiver<QueuedSignal>,
-    /// Taken from the queue, the oldest first.
+    /// Signals that have left the queue and wait for their entry to be applied, oldest first.
     held: Vec<QueuedSignal>,
 }
 
 impl SignalReceiver {
-    /// Waits for signals whose introductions the state machine has passed on. Cancel safe.
+    /// Waits for signals whose `after` entry is applied here, so that the messages about their
+    /// links are already on the way to the clients. Cancel safe.
     pub(crate) async fn next(&mut self) -> Vec<RoutedSignal> {
         let mut states = self.raft.metrics();
         loop {

@@ -43,7 +43,7 @@ impl CommandObserver for TrackedCommand {
     }
 }
 
-/// The caller's end. Dropping it takes the command back, unless it has gone to a leader by then.
+/// The caller's end. Dropping it cancels the command, unless it has gone to a leader by then.
 #[derive(Debug)]
 pub(in crate::cluster) struct CommandTracker {
     state: Arc<Mutex<AttemptState>>,
@@ -65,7 +65,7 @@ impl CommandTracker {
         (&mut self.index).await.ok()
     }
 
-    /// Takes the command back. Returns true if it is certain never to take effect.
+    /// Cancels the command. Returns true if it is certain never to take effect.
     pub(in crate::cluster) fn cancel(&self) -> bool {
         let mut state = mutex::lock(&self.state);
         state.is_cancelled = true;

@@ -32,16 +32,17 @@ use crate::{
     },
 };
 
-/// A leader that is silent for this time, three heartbeats, is waited for.
+/// Proposals are held back once the leader has been silent for this long, which is three
+/// heartbeats.
 const HEARD_WITHIN: Duration = Duration::from_millis(300);
 
-/// Longest wait of a write for a leader.
+/// How long a write waits for a leader to be known.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a write that failed at the leader waits for a new leader before it returns the error.
 const FAILED_PAUSE: Duration = Duration::from_millis(100);
 
-/// Longest wait for the leader with a write that was passed on to it; it gives up before that.
+/// The timeout for a write that was forwarded to the leader. The leader itself times out earlier.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Writes entries to raft, stamped with log time, if this instance leads.
@@ -76,7 +77,8 @@ impl LocalWriter {
         &self.0.state.stalls
     }
 
-    /// Counts the time since this was called last, as far as it counts; see [`LogClock::look`].
+    /// Advances the log clock, and stops it while this leader cannot commit; see
+    /// [`LogClock::look`].
     pub(in crate::cluster) fn count_time(&self) {
         // A leader whose heartbeats are answered may still commit nothing.
         let is_stalled = self.stalls().of_commit() > CUT_OFF_AFTER;
@@ -121,7 +123,8 @@ impl EntryWriter for LocalWriter {
     ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>> {
         let this = self.clone();
         async move {
-            // Older members could not even read such an entry.
+            // Refuse a command of newer rules, because members of older releases could not decode
+            // its entry.
             let needed = commands.iter().map(Command::rules).max().unwrap_or(Rules::FIRST);
             if needed > this.0.view.read(Registry::rules) {
                 let why = format!("rules version {} is not in force yet", needed.0);
@@ -152,7 +155,7 @@ impl EntryWriter for LocalWriter {
     }
 }
 
-/// Writes at the leader.
+/// Sends each write to the current leader, which may be this instance.
 #[derive(Clone, Debug)]
 pub struct Router {
     local: LocalWriter,
@@ -170,7 +173,7 @@ pub(in crate::cluster) struct Leader {
 
 type ServerStates = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
-/// Returns the leader that raft knows in these states.
+/// Returns the leader according to these Raft metrics.
 fn leader_in(states: &RaftServerMetrics<TypeConfig>) -> Option<Leader> {
     let id = states.current_leader?;
     let member = states.membership_config.membership().get_node(&id)?.clone();
@@ -189,13 +192,13 @@ impl Router {
         leader_in(&self.states().borrow_watched())
     }
 
-    /// Returns the states of raft that a leader depends on. The others change with each entry, and
-    /// would wake every write that waits for a change of leader.
+    /// Subscribes to the Raft metrics that identify the leader. The full metrics change with each
+    /// entry, and would wake every write that waits for a change of leader.
     fn states(&self) -> ServerStates {
         self.local.0.raft.server_metrics()
     }
 
-    /// Waits for a leader, at most that long.
+    /// Waits up to `within` for a leader.
     pub(in crate::cluster) async fn find_leader(&self, within: Duration) -> Option<Leader> {
         timeout(within, self.any_leader()).await.ok().flatten()
     }
@@ -211,7 +214,7 @@ impl Router {
         }
     }
 
-    /// Waits until another instance leads, or the same in another term.
+    /// Waits until `leader` is no longer the known leader, or its term has changed.
     pub(in crate::cluster) async fn replaced(&self, leader: &Leader) {
         let mut states = self.states();
         while leader_in(&states.borrow_and_update()).as_ref() == Some(leader)
@@ -227,7 +230,7 @@ impl Router {
         let Some(leader) = self.find_leader(LEADER_TIMEOUT).await else {
             return Err(WriteError::Again("no instance leads".to_owned()));
         };
-        // Only the current leader can confirm the write; a replaced one may never respond.
+        // Only the current leader can confirm the write; a replaced leader may never respond.
         let writing = async {
             if leader.id.0 == *self.local.0.raft.node_id() {
                 return self.local.write(batch, commands).await;
@@ -241,7 +244,8 @@ impl Router {
             biased;
             written = writing => {
                 if matches!(written, Err(WriteError::Again(_))) {
-                    // To a leader that is gone, nothing can be written until there is another.
+                    // The leader may be gone, so wait briefly for a new leader before the caller
+                    // retries.
                     let _ = timeout(FAILED_PAUSE, replaced).await;
                 }
                 written
@@ -265,8 +269,9 @@ impl EntryWriter for Router {
     fn led(&self) -> BoxFuture<'static, ()> {
         let this = self.clone();
         async move {
-            // An unresponsive leader is still the known one, and a request to it may arrive much
-            // later, after its clients have retried elsewhere.
+            // Raft still names a leader that has stopped responding, so also wait to hear from it.
+            // Otherwise a request might arrive much later, after its clients have retried
+            // elsewhere.
             let known = this.any_leader().await;
             if known.is_some_and(|leader| leader.id.0 != *this.local.0.raft.node_id()) {
                 this.contact.heard_within(HEARD_WITHIN).await;

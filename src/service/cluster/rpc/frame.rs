@@ -18,43 +18,43 @@ use crate::base::{
     limits::RPC_FRAME_BYTES_MAX,
 };
 
-/// Length, checksum and id.
+/// The size of the header: length, checksum and id.
 const HEADER_BYTES: usize = 16;
 
-/// The bytes that the length counts beside the body.
+/// The size of the id, which the length field counts in addition to the body.
 const ID_BYTES: usize = 8;
 
-/// Where the bytes begin that length and checksum cover.
+/// The offset of the first byte that the length and the checksum cover.
 const COVERED_FROM: usize = HEADER_BYTES - ID_BYTES;
 
 /// The size of one read from the connection.
 const READ_BYTES: usize = 64 * 1024;
 
-/// A buffer that has grown beyond this is given back once it is empty.
+/// A buffer that has grown beyond this is freed once it is empty.
 const BUFFER_BYTES_KEPT: usize = 1024 * 1024;
 
 /// One message, not yet decoded.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RpcFrame {
-    /// Which request this is, or which one it answers.
+    /// The id of the request. A response carries the id of its request.
     pub id: u64,
     /// The contents.
     pub body: Vec<u8>,
 }
 
-/// Why bytes are no frame of ours.
+/// Why a frame could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcFrameError {
-    /// The checksum is not that of the bytes.
+    /// The checksum does not match the contents.
     #[error("the checksum of a frame does not match")]
     Checksum,
     /// The connection failed, or ended within a frame.
     #[error("the connection failed: {0}")]
     Io(#[from] io::Error),
-    /// Longer than a frame may be, or shorter than it can be.
+    /// The length is above the limit, or below the minimum.
     #[error("a frame of {0} bytes exceeds the limit of {RPC_FRAME_BYTES_MAX}")]
     Length(usize),
-    /// The body does not decode, or is not what may come here.
+    /// The body does not decode as the expected type of message.
     #[error("the body of a frame cannot be decoded")]
     Malformed,
     /// The body is of a rules version that this binary does not know.
@@ -65,7 +65,7 @@ pub enum RpcFrameError {
 /// Encodes a message as a frame.
 ///
 /// # Errors
-/// If it is longer than a frame may be.
+/// If the frame would exceed the size limit.
 pub(in crate::cluster) fn encode<T: Serialize>(
     id: u64,
     message: &T,
@@ -88,10 +88,10 @@ fn seal(id: u64, mut frame: Vec<u8>) -> Result<Vec<u8>, RpcFrameError> {
     Ok(frame)
 }
 
-/// Makes a frame of bytes as they are, read by `fill` into the place of the body.
+/// Builds a frame with a raw body of `length` bytes, which `fill` writes in place.
 ///
 /// # Errors
-/// If reading fails, or the frame is longer than one may be.
+/// If `fill` fails, or the frame would exceed the size limit.
 pub(in crate::cluster) fn encode_raw(
     id: u64,
     length: usize,
@@ -105,7 +105,7 @@ pub(in crate::cluster) fn encode_raw(
 /// Decodes the body of a frame.
 ///
 /// # Errors
-/// If it is not one `T` and nothing else.
+/// If the body is not exactly one encoded `T`.
 pub(in crate::cluster) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, RpcFrameError> {
     codec::decode(body).map_err(|error| match error {
         Undecodable::Newer(newer) => RpcFrameError::Newer(newer),
@@ -113,26 +113,25 @@ pub(in crate::cluster) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, 
     })
 }
 
-/// Cuts frames out of a connection.
+/// Reads frames from a byte stream.
 #[derive(Debug)]
 pub struct RpcFrameReader<R> {
     input: R,
     buffer: Vec<u8>,
-    /// The start of the bytes that are not yet given out.
+    /// The offset in `buffer` of the first byte that has not been consumed.
     from: usize,
 }
 
 impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
-    /// Reads from the beginning of a frame.
+    /// Creates a reader. `input` must be at the start of a frame.
     pub fn new(input: R) -> Self {
         Self { input, buffer: Vec::new(), from: 0 }
     }
 
-    /// Returns the next frame; `None` when the connection ends between two. May be dropped and
-    /// called again at any time; nothing is lost.
+    /// Returns the next frame; `None` if the connection ends between frames. Cancel safe.
     ///
     /// # Errors
-    /// If the connection fails, or carries something else than frames.
+    /// If the connection fails, or carries an invalid frame.
     pub async fn next(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
         loop {
             if let Some(frame) = self.take()? {
@@ -147,7 +146,7 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
         }
     }
 
-    /// Returns a frame that has come whole.
+    /// Takes the next frame from the buffer, if it has arrived completely.
     fn take(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
         let arrived = &self.buffer[self.from..];
         let Some((prefix, rest)) = arrived.split_first_chunk::<4>() else { return Ok(None) };
@@ -182,8 +181,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns all frames that come out of bytes which arrive in pieces, and whether the end was an
-    /// error.
+    /// Feeds these pieces to a reader. Returns the frames, and whether reading ended with an error.
     fn read(pieces: Vec<Vec<u8>>) -> (Vec<RpcFrame>, bool) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(async {

@@ -51,7 +51,8 @@ fn hello_of_a_stranger() {
         hello(Lane::Snapshot, Known::Removed(12)),
         [b"EMNETRFT".as_slice(), &1_u16.to_le_bytes(), &[2; 33]].concat(),
     ];
-    // A list of listeners reserves 48 bytes for each byte of the body that remains.
+    // The memory limit allows for decoding a list of listeners, which reserves 48 bytes for each
+    // remaining byte of the body.
     let target = Target::new("hello", 64 * 1024).with(corpus);
     target.run(30_000, |input, chance| {
         let mut arriving = Arriving::new(input, chance);
@@ -67,7 +68,7 @@ fn hello_of_a_stranger() {
     });
 }
 
-/// Checks that a decoded body has one encoding of its own, which decodes to the same.
+/// Decodes a body, and checks that the message's encoding is stable over a round trip.
 fn decodes<T: Serialize + DeserializeOwned>(body: &[u8]) -> Option<T> {
     let message: T = frame::decode(body).ok()?;
     let encoded = codec::encode(&message);
@@ -76,7 +77,7 @@ fn decodes<T: Serialize + DeserializeOwned>(body: &[u8]) -> Option<T> {
     Some(message)
 }
 
-/// Bytes of frames: as they are, or with this body and a checksum that is right.
+/// Randomly returns the input unchanged, or wrapped in a frame with a valid checksum.
 fn framed(input: &[u8], chance: &mut TestRng) -> Vec<u8> {
     if chance.percent(30) {
         return input.to_vec();
@@ -94,7 +95,8 @@ fn frames() {
     let bodies = ["requests.txt", "responses.txt"].map(crate::golden::all_of).concat();
     let framed_bodies: Vec<_> =
         bodies.iter().map(|body| frame::encode(7, &body.as_slice()).expect("short")).collect();
-    // A list is made with room for 1 MiB at most before its items are seen (serde).
+    // The memory limit allows for serde, which preallocates up to 1 MiB for a list before it reads
+    // the items.
     let target = Target::new("frames", 2 << 20).with(bodies).with(framed_bodies);
     target.run(20_000, |input, chance| {
         let bytes = framed(input, chance);

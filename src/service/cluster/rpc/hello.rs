@@ -7,11 +7,11 @@
 //! "EMNETRFT" | version u16 | refusal u8 | length u16 | body, in postcard
 //! ```
 //!
-//! The first body is a [`Hello`], the others are [`PeerFacts`]. The first message carries the
-//! highest version that the dialler supports; the response carries the lower of the two, which both
-//! then use. A refusal of 0 means accepted; any other value ends the connection. Readers ignore
-//! trailing fields, so later versions can add some. The first such field, in the hello and the
-//! response, is the sender's client listeners.
+//! The first body is a [`Hello`], and the other two are [`PeerFacts`]. The first message carries
+//! the highest version that the dialler supports; the response carries the lower of the two, which
+//! both then use. A refusal of 0 means accepted; any other value ends the connection. Readers
+//! ignore trailing fields, so later versions can add some. The first such field, in the hello and
+//! the response, is the sender's client listeners.
 //!
 //! This module checks only the syntax.
 //! [`Handshaker`](crate::cluster::handshake::handshaker::Handshaker) decides whether to accept the
@@ -35,48 +35,49 @@ use crate::{
 
 const MAGIC: [u8; 8] = *b"EMNETRFT";
 
-/// The highest version that is spoken here.
+/// The highest handshake version that this binary supports.
 pub const VERSION: u16 = 2;
 
 /// The lowest version that is still understood.
 const VERSION_MIN: u16 = 2;
 
-/// Magic, version, refusal and length.
+/// The size of the header: magic, version, refusal and length.
 const HEAD_BYTES: usize = 13;
 
-/// The longest body; a hello of today has about 120 bytes.
+/// The size limit of a body. A hello without listeners has about 120 bytes.
 const BODY_BYTES_MAX: usize = 1024;
 
-/// The share of a body that client listeners may take. Older readers have the same bound on the
-/// whole, so more would make them refuse the connection.
+/// The most bytes of a body that client listeners may take. Older releases enforce `BODY_BYTES_MAX`
+/// too, so a longer list could make them refuse the connection.
 const CLIENT_ADDRS_BYTES_MAX: usize = 640;
 
-/// Why a connection is not let in.
+/// Why a peer's connection is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerRefusal {
-    /// It is of another cluster.
+    /// The peer belongs to another cluster.
     Cluster,
     /// There are too many connections.
     Crowded,
-    /// Its history is another one.
+    /// The peer has a different history id, so it was bootstrapped separately.
     History,
-    /// Its certificate is not for the instance that it claims to be.
+    /// The peer's certificate is not for the instance that it claims to be.
     Identity,
-    /// It does not begin as connections between instances do.
+    /// The connection does not begin with a valid handshake.
     Preamble,
-    /// It was removed from the cluster.
+    /// The peer was removed from the cluster.
     Removed,
-    /// Its store has forgotten what it acknowledged.
+    /// The peer's store has lost votes or entries that it acknowledged.
     RolledBack,
-    /// Its number belongs to another store.
+    /// The peer's raft id belongs to another store.
     Store,
-    /// It is looking for another instance.
+    /// The peer expects another instance at this address.
     Target,
     /// The handshake timed out.
     Timeout,
-    /// It did not get through TLS: no certificate, or one of another CA, or one out of time.
+    /// The TLS handshake failed: the peer's certificate is missing, from another CA, or not valid
+    /// at this time.
     Tls,
-    /// There is no version that both speak.
+    /// The two sides have no handshake version in common.
     Version,
 }
 
@@ -96,7 +97,7 @@ impl PeerRefusal {
         Self::Version,
     ];
 
-    /// Returns its name in metrics and logs.
+    /// Returns the refusal's label in metrics and logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Cluster => "cluster",
@@ -114,7 +115,7 @@ impl PeerRefusal {
         }
     }
 
-    /// Returns the fault of the one that is refused, as the end of a sentence about it.
+    /// Returns the reason as a clause for operators, in which "it" is the refused instance.
     pub fn words(self) -> &'static str {
         match self {
             Self::Cluster => {
@@ -134,7 +135,7 @@ impl PeerRefusal {
         }
     }
 
-    /// Returns its number in an answer.
+    /// Returns the refusal's code on the wire.
     pub fn code(self) -> u8 {
         match self {
             Self::Cluster => 1,
@@ -157,58 +158,58 @@ impl PeerRefusal {
     }
 }
 
-/// The knowledge of an instance about the number of another one.
+/// The status of a peer's raft id, according to an instance's own log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Known {
-    /// No entry ever named it.
+    /// No entry has ever named the id.
     #[default]
     Unknown,
-    /// The membership names it.
+    /// The id belongs to a member.
     Named {
-        /// The store that bears it, if one is recorded.
+        /// The store that is recorded for the id, if any.
         store: Option<StoreId>,
-        /// Whether an instance under this number has served clients.
+        /// Whether an instance with this id has served clients.
         lived: bool,
     },
-    /// This entry took it out of the cluster.
+    /// The entry with this index removed the id from the cluster.
     Removed(u64),
 }
 
-/// The statements of an instance about itself and the one that it speaks to.
+/// The claims that an instance sends in a handshake, about itself and about the recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerFacts {
-    /// The history that it has; `None` if it knows of none yet.
+    /// The sender's history id; `None` if it has none yet.
     pub history: Option<HistoryId>,
-    /// Its store.
+    /// The id of the sender's store.
     pub store: StoreId,
-    /// The run of its process: drawn at random when it starts.
+    /// The id of the sender's process, chosen at random at startup.
     pub run: u64,
-    /// Its progress: the higher of its log at startup and what it has acknowledged since.
+    /// The sender's progress: the higher of its log at startup and its acknowledgements since.
     pub progress: Progress,
-    /// The progress that it has acknowledged since its start.
+    /// The progress that the sender has acknowledged since its start.
     pub acknowledged: Option<Progress>,
-    /// The newest rules that it can apply.
+    /// The newest rules version that the sender supports.
     pub rules: Rules,
-    /// Its knowledge of the number of the other one.
+    /// The status of the recipient's raft id, according to the sender.
     pub known: Known,
-    /// The progress that, as it remembers, the other one's store has acknowledged.
+    /// The progress that the recipient's store has acknowledged, as the sender remembers it.
     pub remembered: Option<Progress>,
 }
 
-/// The instance that connects, the one that it wants, and what for.
+/// The first message of a handshake, which the dialler sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The purpose of the connection.
     pub lane: Lane,
     /// The instance that connects.
     pub from: NodeName,
-    /// Which instance it wants.
+    /// The instance that the dialler expects to reach.
     pub to: InstanceId,
-    /// The statements about both.
+    /// The dialler's claims about itself and the listener.
     pub facts: PeerFacts,
 }
 
-/// A hello as it travels.
+/// The wire format of a hello.
 #[derive(Serialize, Deserialize)]
 struct Body {
     lane: u8,
@@ -222,7 +223,7 @@ impl Hello {
     /// Checks that the hello is meant for `me` and comes from the same cluster.
     ///
     /// # Errors
-    /// Its fault.
+    /// If the hello is from another cluster, is for another instance, or claims this instance's id.
     pub fn check(&self, me: NodeName) -> Result<(), PeerRefusal> {
         if self.from.cluster != me.cluster {
             Err(PeerRefusal::Cluster)
@@ -235,12 +236,12 @@ impl Hello {
         }
     }
 
-    /// Encodes it as the first message of a connection.
+    /// Encodes the hello as the first message of a connection.
     pub fn encode(&self) -> Vec<u8> {
         encode(VERSION, None, &self.body())
     }
 
-    /// Encodes it with the sender's client listeners.
+    /// Encodes the hello with the sender's client listeners.
     pub(crate) fn encode_with(&self, addrs: &ClientAddrs) -> Vec<u8> {
         encode(VERSION, None, &(self.body(), truncated(addrs)))
     }
@@ -271,10 +272,11 @@ impl Hello {
         Some((Self { lane, from, to: InstanceId(body.to), facts: body.facts }, client_addrs(rest)))
     }
 
-    /// Reads one from a new connection, and the version that its sender speaks.
+    /// Reads a hello from a new connection, and returns it with the sender's highest version.
     ///
     /// # Errors
-    /// [`PeerRefusal::Preamble`] if it is none, [`PeerRefusal::Version`] if its version is too old.
+    /// [`PeerRefusal::Preamble`] if the bytes are not a hello, [`PeerRefusal::Version`] if its
+    /// version is too old.
     pub async fn read(input: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Self), PeerRefusal> {
         Self::read_with_addrs(input).await.map(|(version, (hello, _))| (version, hello))
     }
@@ -283,8 +285,8 @@ impl Hello {
     pub(crate) async fn read_with_addrs(
         input: &mut (impl AsyncRead + Unpin),
     ) -> Result<(u16, (Self, ClientAddrs)), PeerRefusal> {
-        // The first bytes of a version 1 connection are the same up to the version, but it may send
-        // fewer in all than a head of this one has. So the version is looked at first.
+        // Check the version before reading the rest of the header. Version 1 has the same layout
+        // only up to that field, and may send fewer bytes than this version expects.
         let mut begin = [0; 10];
         input.read_exact(&mut begin).await.map_err(|_| PeerRefusal::Preamble)?;
         let (magic, version) = begin.split_at(MAGIC.len());
@@ -300,7 +302,7 @@ impl Hello {
     }
 }
 
-/// Sends facts, with a refusal or without: an answer or a verdict.
+/// Sends the listener's response or the dialler's verdict: an optional refusal, and the facts.
 ///
 /// # Errors
 /// If the connection fails.
@@ -339,7 +341,7 @@ fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
     addrs
 }
 
-/// Decodes the listeners behind the facts. An older instance sends none.
+/// Decodes the listeners that follow the facts. An older instance sends none.
 fn client_addrs(rest: &[u8]) -> ClientAddrs {
     postcard::from_bytes(rest).unwrap_or_default()
 }
@@ -347,7 +349,7 @@ fn client_addrs(rest: &[u8]) -> ClientAddrs {
 /// Reads a response or a verdict: an optional refusal, and the peer's facts.
 ///
 /// # Errors
-/// If the connection fails, or carries something else.
+/// If the connection fails, or carries an invalid message.
 pub async fn receive(
     input: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>)> {
@@ -391,7 +393,7 @@ fn encode(version: u16, refusal: Option<PeerRefusal>, body: &impl Serialize) -> 
     bytes
 }
 
-/// Reads what follows the version.
+/// Reads the refusal code and the body, which follow the version.
 async fn read_rest(input: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, Vec<u8>)> {
     let mut head = [0; 3];
     input.read_exact(&mut head).await?;
@@ -449,7 +451,7 @@ mod tests {
                 lane, from: name(cluster, from), to: InstanceId(to), facts: facts(store),
             };
             prop_assert_eq!(read(&hello.encode()), Ok((VERSION, hello)));
-            // A later version has more to say, and this one can do without it.
+            // A later version may append fields, which this version ignores.
             let mut longer = hello.encode();
             let later = &later[..later.len().min(100)];
             longer.extend(later);

@@ -31,20 +31,21 @@ use crate::{
     storage::raft_types::{Member, TypeConfig},
 };
 
-/// Requests that wait to be written; beyond it, a caller waits.
+/// The most requests that may be queued for writing. Further callers wait.
 const QUEUE_MAX: usize = 64;
 
-/// The bytes that are gathered before they are written.
+/// Requests are buffered up to this size before a write.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// The first and the longest pause before a member that could not be reached is tried again, unless
-/// it connects to this instance before.
+/// The initial and the maximum backoff before an unreachable member is dialled again. The backoff
+/// ends early if the member connects to this instance.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 
-/// A connection on which nothing moves for this time, though something should, is given up.
+/// A connection is closed if a write blocks for this long, or if nothing arrives for this long
+/// while a response is outstanding.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The number of checks until silence is believed.
+/// The idle timeout is split into this many checks, which must all find the connection silent.
 const SILENCE_CHECKS: u32 = 4;
 
 /// Why a request has no response. Unless the variant says otherwise, it may have been executed.
@@ -53,7 +54,7 @@ pub enum CallError {
     /// The other instance reports that the request failed.
     #[error("{0}")]
     Failed(String),
-    /// No answer in time.
+    /// The request timed out.
     #[error("no answer within {0:?}")]
     Late(Duration),
     /// The connection was lost before the answer.
@@ -70,7 +71,7 @@ pub enum CallError {
     Unreachable(String),
 }
 
-/// The way to one member. Dropping it closes the connection.
+/// An RPC client for a single member and lane. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct Link {
     target: InstanceId,
@@ -98,10 +99,10 @@ pub struct PendingAnswer {
 }
 
 impl PendingAnswer {
-    /// Waits for it, without a deadline.
+    /// Waits for the response, without a timeout.
     ///
     /// # Errors
-    /// If there will be none.
+    /// If the request fails, or the connection is lost.
     pub async fn answer(self) -> Result<Response, CallError> {
         match self.answer.await {
             Ok(Ok(Response::Failed(why))) => Err(CallError::Failed(why)),
@@ -130,10 +131,10 @@ impl Link {
         Self { target, queue, last_id: AtomicU64::new(0) }
     }
 
-    /// Queues a request behind the earlier ones. Waits only for space in the queue.
+    /// Queues a request behind the earlier requests. Waits only for space in the queue.
     ///
     /// # Errors
-    /// If it is too long.
+    /// If the request is too large for a frame.
     pub async fn start(&self, request: &RpcRequest) -> Result<PendingAnswer, CallError> {
         self.enqueue(request, true).await
     }
@@ -173,7 +174,7 @@ impl Link {
     }
 }
 
-/// Where a link goes.
+/// The member that a link dials, with the transport and the lane.
 struct LinkTarget {
     transport: Arc<dyn Transport>,
     target: InstanceId,
@@ -186,9 +187,9 @@ impl LinkTarget {
         let mut pause = PAUSE.0;
         while let Some(first) = queue.recv().await {
             if first.answer.is_closed() {
-                continue; // its caller waits no longer
+                continue; // the caller has stopped waiting
             }
-            // Asked before the address is looked up, so that no change is missed.
+            // Subscribe before the address is looked up, so that no change is missed.
             let moved = self.transport.moved(self.target, &self.member);
             let arrival = self.transport.arrival(self.target);
             match self.transport.connect(self.target, &self.member, self.lane).await {
@@ -201,7 +202,8 @@ impl LinkTarget {
                                 self.tell("connection lost", &error);
                             }
                         }
-                        // What is at the old address may be another instance by now.
+                        // The member has moved. Close the connection, because the old address may
+                        // belong to another instance by now.
                         () = moved => {}
                     }
                     if self.lane == Lane::Calls {
@@ -249,7 +251,7 @@ async fn fail_all(
     }
 }
 
-/// Answers that are waited for, by id.
+/// The callers that wait for a response, by request id.
 #[derive(Default)]
 struct InFlight(Mutex<BTreeMap<u64, ResponseSender>>);
 
@@ -263,8 +265,8 @@ impl InFlight {
     }
 }
 
-/// Speaks over one connection until it is lost, or no caller has a use for it. A caller that still
-/// waits for an answer then learns that there will be none.
+/// Sends requests and dispatches responses until the connection is lost or the link is dropped.
+/// Callers that still wait then get `CallError::Lost`.
 async fn run_connection(
     stream: Box<dyn Stream>,
     first: Outgoing,
@@ -309,7 +311,7 @@ async fn write(
     Ok(())
 }
 
-/// Writes what has gathered; gives up when the other end takes nothing for too long.
+/// Writes and flushes the buffer, and clears it. Fails if that takes longer than `IDLE_TIMEOUT`.
 pub(in crate::cluster) async fn write_out(
     output: &mut (impl AsyncWrite + Unpin),
     out: &mut Vec<u8>,
@@ -343,7 +345,8 @@ async fn dispatch_responses(
             Ok(Ok(None)) => return Ok(()),
             Ok(Err(error)) => return Err(error),
             Err(_) => {
-                // Nothing came; was anything waited for, and is it still the same?
+                // Nothing has arrived. That counts towards the timeout only if the same request was
+                // already outstanding at the previous check.
                 let oldest = asked.oldest();
                 let same = oldest.is_some() && oldest == silent.1;
                 silent = (if same { silent.0 + 1 } else { 0 }, oldest);
@@ -354,7 +357,7 @@ async fn dispatch_responses(
         }
     }
 }
-/// Converts an error to openraft's form, which decides after how long it tries again.
+/// Converts an error to openraft's type. The variant decides how soon openraft retries.
 pub(in crate::cluster) fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match error {
         CallError::Failed(_) | CallError::Lost | CallError::Late(_) => {

@@ -30,41 +30,41 @@ pub struct WrittenEntry {
     pub verdict: Verdict,
 }
 
-/// A change of the cluster.
+/// A change of the cluster's membership, leader or rules version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Take this instance in as a learner; of a member, change the address.
+    /// Adds an instance as a learner, or changes the address of an existing member.
     Add {
-        /// Its number, which no instance ever had.
+        /// The instance's raft id. A new instance needs an id that was never used.
         instance: InstanceId,
         /// Its address and store.
         member: Member,
     },
-    /// Let this learner vote.
+    /// Promotes this learner to voter.
     Promote(InstanceId),
-    /// This instance is no longer a member.
+    /// Removes this instance from the cluster.
     Remove(InstanceId),
-    /// Let this member lead, or the voter that has caught up furthest.
+    /// Transfers the leadership to this voter, or with `None` to the best available voter.
     TransferLeader(Option<InstanceId>),
-    /// Raise the rules to the newest that every member knows.
+    /// Upgrades to the newest rules version that every member supports.
     Upgrade,
 }
 
-/// The bootstrap state of an instance, as it reports it to one that wants to join.
+/// The bootstrap state of an instance, as it reports it to a peer that wants to join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapAnswer {
-    /// Its log is empty.
+    /// The instance's log is empty.
     Empty {
         /// Its store.
         store: StoreId,
-        /// The list that it was started with: numbers and addresses.
+        /// The member list that the instance was started with: addresses by raft id.
         list: BTreeMap<InstanceId, String>,
     },
-    /// It is in a cluster.
+    /// The instance already belongs to a cluster.
     Founded {
         /// Its store.
         store: StoreId,
-        /// What it knows about the requester's raft id.
+        /// The status of the requester's raft id, according to the instance's log.
         known: Known,
         /// The bootstrap entry's members, as long as no later entry has changed the membership.
         first: Option<BTreeMap<InstanceId, Member>>,
@@ -74,53 +74,55 @@ pub enum BootstrapAnswer {
 /// Signals for the clients of the instance that receives them.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SignalBatch {
-    /// The index of an entry that must be applied first. It includes their links' introductions.
+    /// The index of the entry that must be applied before delivery, so that the recipients already
+    /// know of the signals' links.
     pub(in crate::cluster) after: u64,
-    /// Each names its recipient's session and socket.
+    /// Signals between neighbours. Each signal names its recipient's session and socket.
     pub(in crate::cluster) signals: Vec<LinkSignal>,
-    /// Those between members that need not be neighbours.
+    /// Signals between members that need not be neighbours.
     #[serde(with = "crate::base::codec::Since::<7>")]
     pub(in crate::cluster) member_signals: Vec<AddressedSignal>,
 }
 
-/// A request to another instance. New kinds are added at the end: the encoding counts them.
+/// A request to another instance. Add new variants at the end, because they are encoded by
+/// position.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RpcRequest {
     /// Raft: entries, or a heartbeat.
     AppendEntries(AppendEntriesRequest<TypeConfig>),
-    /// Raft: would you vote for me?
+    /// Raft: a pre-vote request.
     PreVote(VoteRequest<TypeConfig>),
-    /// Write these commands of my clients, for you lead. The leader stamps the time.
+    /// Commands that a follower forwards to the leader. The leader stamps the time.
     Propose {
-        /// Their number, by which they take effect once however often they arrive.
+        /// The batch's id, which makes the commands take effect once however often they are sent.
         batch: Option<BatchId>,
         /// The commands.
         commands: Vec<Command>,
     },
-    /// Raft: here is a snapshot, with its size in bytes. They follow, as they are, in frames of
-    /// their own.
+    /// Raft: the start of a snapshot. The file's raw bytes follow in separate frames.
     Snapshot {
-        /// The leader that sends it.
+        /// The vote of the leader that sends the snapshot.
         vote: Vote,
-        /// Its length.
+        /// The size of the file.
         bytes: u64,
     },
     /// Raft: take over the leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
-    /// Raft: vote for me.
+    /// Raft: a vote request.
     Vote(VoteRequest<TypeConfig>),
-    /// My log is empty, and I want to get into the cluster: how do you stand?
+    /// Requests the recipient's bootstrap state and store id.
     Introduce,
-    /// Change the cluster, for you lead.
+    /// An operator's change, forwarded to the leader.
     Change(Change),
-    /// The sender's current facts, which update those of the handshake.
+    /// The sender's current facts, which update the facts of the handshake.
     Announce(PeerFacts),
     /// Requests the registry's digests, for the consistency check.
     Digests,
     /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
-    /// The made-up version 13: I know it too. For the leader.
+    /// Asks the leader to write a mark. It belongs to the fictitious rules version 13 of test
+    /// builds.
     #[cfg(feature = "rules-3")]
     #[serde(with = "crate::base::codec::Only::<13>")]
     Mark(crate::registry::Mark),
@@ -129,34 +131,33 @@ pub enum RpcRequest {
 /// The answer to a [`RpcRequest`] of the same name.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// To entries.
+    /// The response to entries or a heartbeat.
     AppendEntries(AppendEntriesResponse<TypeConfig>),
-    /// The request was not carried out, as far as is known; the reason is for people.
+    /// The request failed, with a human-readable reason. A failed write may still take effect.
     Failed(String),
-    /// To entries that contradict what was applied; the reason is for people. The instance that
-    /// answers ends.
+    /// The entries contradict applied entries, as the text explains. The responding instance exits.
     Contradicted(String),
-    /// To a proposal: it was applied, with this result.
+    /// The proposal was applied, with this result.
     Proposed(WrittenEntry),
-    /// To a snapshot: it is installed, unless the vote in here is a higher one.
+    /// The snapshot is installed, unless the response carries a higher vote than the sender's.
     Snapshot(SnapshotResponse<TypeConfig>),
-    /// To the transfer of the leadership.
+    /// The response to a leadership transfer.
     TransferLeader(TransferLeaderResponse<TypeConfig>),
-    /// To either kind of vote.
+    /// The response to a vote or pre-vote request.
     Vote(VoteResponse<TypeConfig>),
     /// The response to [`RpcRequest::Introduce`].
     Introduced(BootstrapAnswer),
-    /// To a change: it is made. The sentence is for people.
+    /// The change was made. The text is for the operator.
     Changed(String),
-    /// To an announcement: the same of the other one.
+    /// The response to an announcement: the responder's own facts.
     Announced(PeerFacts),
-    /// To the question what the registry has come to.
+    /// The digests of the responder's registry.
     Digests(Digests),
 }
 
 impl RpcRequest {
-    /// Returns the instance in whose name it is made, if it names one. It must be the one at the
-    /// other end.
+    /// Returns the instance that the request claims to come from, if any. The server checks that
+    /// this is the connection's peer.
     pub fn author(&self) -> Option<InstanceId> {
         let vote = match self {
             Self::AppendEntries(rpc) => &rpc.vote,

@@ -25,13 +25,13 @@ const LARGE_BYTES: usize = 2048;
 /// The listener closes a connection on which no probe has arrived for this long.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A probe, or its response. New kinds are added at the end: the encoding counts them.
+/// A probe, or its response. Add new variants at the end, because they are encoded by position.
 #[derive(Debug, Serialize, Deserialize)]
 enum ProbeMessage {
     /// A small probe, or its response: the sender's report.
     Report(PeerReport),
-    /// A large probe, or without bytes its response. The response is small, so that a loss is
-    /// attributed to the right direction.
+    /// A large probe, or its empty response. The response is small, so that a loss is attributed to
+    /// the right direction.
     Padding(Vec<u8>),
 }
 
@@ -75,7 +75,7 @@ impl<'a> ProbeConnection<'a> {
     /// Answers probes until the peer closes the connection.
     ///
     /// # Errors
-    /// If the connection fails, falls silent, or carries something else.
+    /// If the connection fails, falls silent, or carries an invalid message.
     pub(in crate::cluster) async fn serve(mut self) -> Result<(), RpcFrameError> {
         while let Some(probe) = self.receive(UNUSED_TIMEOUT).await? {
             let response = match probe {

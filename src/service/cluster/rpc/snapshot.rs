@@ -24,14 +24,14 @@ use crate::{
 /// Bytes of the file in one frame.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// Longest time for checking and installing before the sender begins again.
+/// How long the sender waits for the recipient to verify and install the snapshot.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Sends a snapshot over a connection of its own, and waits until it is installed. Dropping the
 /// future cancels it.
 ///
 /// # Errors
-/// If it did not arrive, or was not installed.
+/// If the snapshot did not arrive, or was not installed.
 pub async fn send(
     mut stream: Box<dyn Stream>,
     vote: Vote,

@@ -1,4 +1,4 @@
-//! A link over connections that the test holds in its hands.
+//! Tests of `Link` over in-memory connections whose far ends the tests control.
 
 use std::{
     io,
@@ -111,7 +111,7 @@ async fn requests_do_not_wait_for_answers_and_answers_find_their_requests() {
         assert_eq!(rpc.vote.leader_id.term, term, "in order, none answered yet");
         ids.push(frame.id);
     }
-    // One is not waited for any more; the others are answered in any order.
+    // One caller stops waiting, and the responses arrive in reverse order.
     drop(waiting.remove(7));
     for id in ids.iter().rev() {
         let answer = if *id == ids[3] { Response::Failed("no".to_owned()) } else { success() };
@@ -139,7 +139,7 @@ async fn a_lost_connection_is_said_and_the_next_request_opens_another() {
     drop(frames);
     assert_eq!(waiting.answer().await.unwrap_err(), CallError::Lost);
 
-    // Nothing listens there: said at once, and again while the pause lasts.
+    // Nothing listens, so the first call fails at once, and so do the calls during the backoff.
     for _ in 0..3 {
         let refused = link.call(&heartbeat(2), LONG).await.unwrap_err();
         assert!(matches!(refused, CallError::Unreachable(_)), "{refused:?}");
@@ -166,7 +166,7 @@ async fn a_lost_connection_is_said_and_the_next_request_opens_another() {
     assert!(matches!(response, Response::AppendEntries(AppendEntriesResponse::Success)));
 }
 
-/// It may be the leader that was elected just now, and a request for it must not fail.
+/// The member may be a newly elected leader, so requests to it must not fail because of a backoff.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_connects_is_called_without_a_pause() {
     let transport = Arc::new(Prepared::default());
@@ -192,7 +192,7 @@ async fn a_connection_on_which_nothing_comes_back_is_given_up() {
     assert_eq!(lost, CallError::Lost);
     drop(silent);
 
-    // With nothing to wait for, silence means nothing.
+    // An idle connection stays open while no response is outstanding.
     let far = transport.next();
     let (input, mut output) = tokio::io::split(far);
     let mut frames = RpcFrameReader::new(input);

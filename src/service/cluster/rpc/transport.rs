@@ -28,13 +28,13 @@ impl NodeName {
     }
 }
 
-/// The purpose of a connection. Each lane has its own, so that a snapshot or a backlog of entries
-/// delays neither heartbeats nor votes.
+/// The purpose of a connection. Each lane has its own connection, so that a snapshot or a backlog
+/// of entries delays neither heartbeats nor votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// Entries, one request after another without waiting, answered in order.
+    /// Pipelined requests with entries, which are answered in order.
     Append,
-    /// Heartbeats, votes and forwarded proposals, answered as they are done.
+    /// Heartbeats, votes and forwarded proposals, which are answered in any order.
     Calls,
     /// Probes that test the path to a member, or only the handshake, to learn which store responds
     /// at an address. It replaces no other connection.
@@ -44,7 +44,7 @@ pub enum Lane {
 }
 
 impl Lane {
-    /// Returns its name in metrics and logs.
+    /// Returns the lane's label in metrics and logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Append => "append",
@@ -55,7 +55,7 @@ impl Lane {
     }
 }
 
-/// A connection: bytes both ways, in order.
+/// A connection: an ordered byte stream in each direction.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
@@ -75,8 +75,8 @@ pub trait Transport: Send + Sync + 'static {
         lane: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>>;
 
-    /// Returns the same transport without knowledge of its own: it looks for a member exactly where
-    /// it should be. `None` if this one does so.
+    /// Returns a variant of this transport that dials exactly the given address, without consulting
+    /// the membership or a fallback. Returns `None` if this transport already does that.
     fn exactly(&self) -> Option<Arc<dyn Transport>> {
         None
     }
@@ -92,8 +92,8 @@ pub trait Transport: Send + Sync + 'static {
         false
     }
 
-    /// Takes note that a connection to `target` for calls has ended after it had been open, and
-    /// whether this instance had a use for it.
+    /// Reports that an open connection for calls to `target` has ended, and whether this instance
+    /// still needed it.
     fn ended(&self, _target: InstanceId, _is_missed: bool) {}
 
     /// Waits until `target` connects to this instance, which shows that it is back.
@@ -101,13 +101,13 @@ pub trait Transport: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
-    /// Waits until `target` is to be reached elsewhere than it would be now.
+    /// Waits until the address of `target` changes.
     fn moved(&self, _target: InstanceId, _member: &Member) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
 }
 
-/// The transport of an instance that is alone: it reaches no other.
+/// The transport of an instance without peers. Every attempt to connect fails.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Alone;
 

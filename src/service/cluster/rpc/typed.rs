@@ -19,7 +19,7 @@ pub trait Question: Sized {
     /// Sends the request over a link and waits for its response, with a timeout.
     ///
     /// # Errors
-    /// If no answer comes, or one of another kind.
+    /// If there is no response, or it has the wrong type.
     fn over(
         self,
         link: &Link,
@@ -75,7 +75,7 @@ impl Question for Change {
     }
 }
 
-/// A question for the digests of another registry.
+/// A request for the digests of another instance's registry.
 #[derive(Clone, Copy, Debug)]
 pub struct AskDigests;
 

@@ -94,12 +94,13 @@ impl RequestHandler for Appends<'_> {
         let (id, vote) = self.taken.pop_front().ok_or(ServeError::Stopped)?;
         let refused = result.is_err();
         if let Ok(last @ Some(_)) = result {
-            // It is durable, and from now on others may count on it.
+            // The entries are durable. Record that before the response lets the leader rely on
+            // them.
             self.service.0.greeter.acknowledged().note(Progress { vote, last });
         }
         let mut answers = vec![(id, Response::AppendEntries(result.into()))];
         if refused {
-            // The requests behind a rejected one cannot match either. Both sides restart the
+            // The requests after a rejected request cannot match either. Both sides restart the
             // stream.
             let behind = self.taken.drain(..);
             answers.extend(behind.map(|(id, _)| (id, failed("an earlier request was refused"))));

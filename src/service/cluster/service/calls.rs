@@ -169,7 +169,7 @@ impl Service {
             RpcRequest::Announce(facts) => {
                 if let Err(refusal) = self.0.greeter.update_peer(peer, &facts) {
                     self.0.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
-                    // The next connection is refused with the reason.
+                    // Close the peer's connections. Its next handshake tells it why it is refused.
                     self.1.close_all(peer);
                 }
                 Response::Announced(self.0.greeter.facts_for(peer))

@@ -1,6 +1,6 @@
 //! Tracks inbound connections, at most one per member and lane. A new connection replaces the old
-//! one, whose peer is usually gone. That bounds what a member can hold, and a restarted member need
-//! not wait for its old connection to time out.
+//! connection, whose peer is usually gone. That bounds the resources that a member can hold, and a
+//! restarted member need not wait for its old connection to time out.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Mutex};
 
@@ -11,15 +11,15 @@ use crate::{
     cluster::rpc::transport::Lane,
 };
 
-/// The connections that were let in.
+/// The inbound connections that have completed the handshake.
 #[derive(Debug, Default)]
 pub(super) struct OpenConnections {
-    /// By dropping the sender, the connection is ended.
+    /// Dropping a sender closes its connection.
     open: Mutex<BTreeMap<(InstanceId, Lane), oneshot::Sender<Infallible>>>,
 }
 
 impl OpenConnections {
-    /// Registers a connection. The returned channel closes when a newer one replaces it.
+    /// Registers a connection. The returned channel closes when a newer connection replaces it.
     pub(super) fn register(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
         let (place, superseded) = oneshot::channel();
         let mut open = mutex::lock(&self.open);

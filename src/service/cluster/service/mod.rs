@@ -49,7 +49,7 @@ pub struct ServiceOptions {
     pub proposals: Arc<dyn EntryWriter>,
     /// The cluster that this instance belongs to.
     pub cluster: ClusterId,
-    /// Checks what leaders send against what was applied here.
+    /// Checks the entries that leaders send against the entries applied here.
     pub guard: LogGuard,
     /// Where snapshots are received.
     pub inbox: SnapshotInbox,
@@ -134,16 +134,17 @@ impl Service {
         Self(self.0, self.1, self.2, state)
     }
 
-    /// Passes the signals of other instances to this queue. Without one, they are dropped.
+    /// Passes the signals of other instances to this queue. Without a queue, they are dropped.
     pub(super) fn with_signals(self, queue: SignalQueue) -> Self {
         Self(self.0, self.1, Some(queue), self.3)
     }
 
-    /// Performs the handshake, then serves requests until the connection closes or a newer one
-    /// replaces it. `proven` returns whether the transport has authenticated the peer under a name.
+    /// Performs the handshake, then serves requests until the connection closes or a newer
+    /// connection replaces it. `proven` returns whether the transport has authenticated the peer
+    /// under a name.
     ///
     /// # Errors
-    /// If the connection fails, or one of the two refuses the other or what it carries.
+    /// If the connection fails, either side refuses the handshake, or a request is invalid.
     pub async fn serve(
         &self,
         mut stream: Box<dyn Stream>,
@@ -156,7 +157,7 @@ impl Service {
     /// The first half of [`Self::serve`]: the handshake.
     ///
     /// # Errors
-    /// If the connection fails, or one of the two refuses the other.
+    /// If the connection fails, or either side refuses the handshake.
     pub async fn handshake(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -168,7 +169,7 @@ impl Service {
     /// The second half of [`Self::serve`]: serves requests.
     ///
     /// # Errors
-    /// If the connection fails, or what it carries is refused.
+    /// If the connection fails, or a request is invalid.
     pub async fn serve_peer(
         &self,
         stream: Box<dyn Stream>,
@@ -176,7 +177,8 @@ impl Service {
     ) -> Result<(), ServeError> {
         let VerifiedPeer { peer, lane } = guest;
         if lane == Lane::Probe {
-            // It replaces no other connection, and ends by itself when it is not used.
+            // A probe connection is not registered, because it must not replace another connection.
+            // It times out when it is unused.
             return self.serve_lane(stream, peer, lane).await;
         }
         let superseded = self.1.register(peer, lane);
@@ -199,6 +201,7 @@ impl Service {
         lane: Lane,
     ) -> Result<(), ServeError> {
         let served = match lane {
+            // A store that may have lost data must not acknowledge entries or a snapshot.
             Lane::Append | Lane::Snapshot if !self.0.greeter.gate().is_open() => Ok(()),
             Lane::Append => serve_requests(stream, peer, Appends::new(self)).await,
             Lane::Calls => return serve_requests(stream, peer, Calls::new(self, peer)).await,
@@ -208,15 +211,15 @@ impl Service {
             }
             Lane::Snapshot => snapshot::receive(&self.0, stream, peer).await,
         };
-        // These lanes carry the cluster's log, so its rules were raised; only a newer binary can
-        // go on.
+        // Entries or a snapshot in a newer format mean that the cluster has upgraded its rules.
+        // This binary cannot follow, so the instance must exit.
         if let Err(ServeError::Frame(RpcFrameError::Newer(newer))) = &served {
             self.0.faults.refuse(format!("what instance {} sends: {newer}", peer.0));
         }
         served
     }
 
-    /// Rejects entries that contradict applied ones. openraft assumes that every entry below the
+    /// Rejects entries that contradict applied entries. openraft assumes that every entry below the
     /// commit index matches, whatever its id.
     fn check(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Result<(), DataFault> {
         self.0.guard.check_leader(&rpc.vote, rpc.prev_log_id, &rpc.entries)
@@ -259,7 +262,7 @@ impl Drop for ConnectionGauge {
 ///
 /// The pinned openraft can send such a request if the sender is elected again while a replication
 /// task of its earlier term still runs. A follower in that earlier term would then apply all the
-/// entries that it has from that term, including those that were overwritten since.
+/// entries that it has from that term, including entries that were overwritten since.
 fn without_later_commit(
     mut rpc: AppendEntriesRequest<TypeConfig>,
 ) -> AppendEntriesRequest<TypeConfig> {

@@ -1,4 +1,5 @@
-//! Reads requests from a connection and writes their responses, with a bound on those in flight.
+//! Reads requests from a connection and writes their responses, with a bound on the requests in
+//! flight.
 
 use super::{ServeError, check_author};
 use crate::{

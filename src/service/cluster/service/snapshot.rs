@@ -26,13 +26,14 @@ use crate::{
     },
 };
 
-/// The most that is taken in one frame.
+/// The largest chunk of a snapshot that is accepted in a frame.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// Longest wait of the receiver for the next frame.
+/// How long the receiver waits for the next frame.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest wait of a snapshot for entries in the log to be applied: many heartbeats.
+/// How long the installation of a snapshot waits for the log's entries to be applied. It spans many
+/// heartbeats.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receives one snapshot, has it installed, and answers.
@@ -52,7 +53,8 @@ pub(super) async fn receive(
     }
     let (raft, faults) = (options.raft.clone(), options.faults.clone());
     let response = match fill(&options.inbox, peer, bytes, &mut frames).await {
-        // Raft must find the draft until it has done with it, even if the connection ends.
+        // Install in a separate task, so that the temporary file exists for as long as Raft needs
+        // it, even if the connection ends.
         Ok(draft) => match spawn(install(raft, faults, draft, vote)).await {
             Ok(response) => response,
             Err(_) => return Err(ServeError::Stopped),
@@ -66,7 +68,7 @@ pub(super) async fn receive(
     Ok(())
 }
 
-/// Why a draft could not be filled.
+/// Why a snapshot could not be received into its temporary file.
 enum Unfilled {
     Connection(RpcFrameError),
     File(io::Error),
@@ -149,7 +151,7 @@ async fn install(
     let meta = snapshot.meta().clone();
     let term = meta.last_log_id.map_or(0, |last| last.committed_leader_id().term);
     if term > vote.leader_id.term() {
-        // openraft takes that for granted.
+        // openraft assumes that a snapshot is never from a later term than its sender's vote.
         return Response::Failed("the snapshot is of a later term than its sender".to_owned());
     }
     catch_up(&raft).await;

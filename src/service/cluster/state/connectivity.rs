@@ -34,9 +34,9 @@ const FAULT_REPORTED_AFTER: Duration = Duration::from_secs(5);
 /// packet that is lost again and again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum ProbeSize {
-    /// It fits into any packet, and carries the reports.
+    /// A probe that fits into any packet, and carries the reports.
     Small,
-    /// It fills a packet of 1,500 bytes.
+    /// A probe that fills a packet of 1,500 bytes.
     Large,
 }
 
@@ -65,22 +65,22 @@ pub(in crate::cluster) enum PeerFault {
     Dns,
 }
 
-/// What an instance tells every other member about itself, twice a second.
+/// The status that an instance sends to every other member, twice a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::cluster) struct PeerReport {
-    /// The term and the id of the leader that it is, or has just heard.
+    /// The term and the id of the leader, if the instance leads or has just heard from the leader.
     pub(in crate::cluster) leader: Option<(u64, InstanceId)>,
-    /// The members that it reaches.
+    /// The members that the instance reaches.
     pub(in crate::cluster) reaches: BTreeSet<InstanceId>,
     /// The lasting faults of its paths to other members.
     pub(in crate::cluster) faults: BTreeMap<InstanceId, PeerFault>,
     /// How many instances it could serve as the leader, itself included; 0 if they are no quorum.
     pub(in crate::cluster) serves: usize,
-    /// How many of those instances have been connected to it for [`STEADY_AFTER`].
+    /// How many of the instances in `serves` have been connected to it for [`STEADY_AFTER`].
     pub(in crate::cluster) serves_steadily: usize,
-    /// Whether it may campaign, and its disk and its replica are intact.
+    /// Whether the instance may campaign, and its disk and its replica are intact.
     pub(in crate::cluster) is_eligible: bool,
-    /// Whether it has lately given way as the leader.
+    /// Whether the instance has lately given way as the leader.
     pub(in crate::cluster) is_resting: bool,
     /// How long a sync of its log takes at present.
     pub(in crate::cluster) sync_time: Duration,
@@ -145,7 +145,8 @@ impl PathState {
         ProbeSize::Small.is_fresh(Some(*at), now).then_some(report)
     }
 
-    /// Returns whether the probes' results say nothing: there are none, or none yet.
+    /// Returns whether there are no probe results to judge by, because the peer's release answers
+    /// no probes or its process has only just been seen.
     fn is_untested(&self, now: Instant) -> bool {
         self.run.is_none_or(|(_, since)| now - since < FIRST_PROBES_TIME)
     }
@@ -186,7 +187,8 @@ impl Connectivity {
 
     /// Records a peer's report, which came with its probe or with its response.
     pub(in crate::cluster) fn record_report(&self, id: InstanceId, mut report: PeerReport) {
-        // No disk is waited for longer, and larger times could overflow the timeouts.
+        // Cap the reported times, so that the timeouts derived from them cannot overflow. An
+        // instance with a slower disk exits anyway.
         report.sync_time = report.sync_time.min(DISK_WAIT_MAX);
         report.commit_time = report.commit_time.min(DISK_WAIT_MAX);
         self.with_path(id, |path| path.report = Some((report, clock::now())));
@@ -212,7 +214,7 @@ impl Connectivity {
         self.with_path(id, |path| path.has_failed_call = !is_answered);
     }
 
-    /// Returns whether a peer has lately answered a small probe, or need not have.
+    /// Returns whether a peer has lately answered a small probe, or is still untested.
     pub(in crate::cluster) fn is_responsive(&self, id: InstanceId) -> bool {
         let now = clock::now();
         self.with_path(id, |path| {
@@ -235,7 +237,7 @@ impl Connectivity {
         self.with_path(id, |path| path.connected_since.is_some() && !path.has_failed_call)
     }
 
-    /// Returns the latest report of every peer that has lately sent one.
+    /// Returns the latest report of every peer that has lately reported.
     pub(in crate::cluster) fn reports(&self) -> BTreeMap<InstanceId, PeerReport> {
         let (results, now) = (self.lock(), clock::now());
         let paths = results.paths.iter();

@@ -1,5 +1,5 @@
-//! Decides from the state digests of several replicas whether this one has diverged. The task in
-//! `node::consistency` collects the digests.
+//! Decides from the state digests of several replicas whether the local replica has diverged. The
+//! task in `node::consistency` collects the digests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,10 +13,10 @@ use crate::base::ids::InstanceId;
 /// Why an incarnation ends when its replica has diverged.
 pub const UNFIT: &str = "the registry of this instance differs from that of others";
 
-/// The agreement of this instance's registry with those of the others.
+/// Whether this instance's registry agrees with the other replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Divergence {
-    /// Nothing speaks against it.
+    /// No difference is known.
     #[default]
     Fits,
     /// Two digests differed at this entry in the last round, and neither had a quorum. That may be
@@ -30,8 +30,8 @@ pub enum Divergence {
         /// The entry.
         entry: u64,
     },
-    /// A majority of the voters has another digest at this entry. That does not mend itself, so it
-    /// holds until another registry is installed.
+    /// A majority of the voters has another digest at this entry. A replica cannot repair itself,
+    /// so this state lasts until another registry is installed.
     Differs {
         /// The entry.
         entry: u64,
@@ -71,7 +71,7 @@ impl Divergence {
     }
 }
 
-/// Remembers how this replica stands; clones share it.
+/// The divergence state of this replica; clones share it.
 #[derive(Clone, Debug, Default)]
 pub(in crate::cluster) struct SharedDivergence(
     pub(in crate::cluster) Arc<watch::Sender<Divergence>>,
@@ -80,21 +80,21 @@ pub(in crate::cluster) struct SharedDivergence(
 /// The digests of one replica, by entry.
 pub(in crate::cluster) type DigestsByEntry = BTreeMap<u64, u64>;
 
-/// The verdict on a replica from the digests of some.
+/// The result of comparing a replica's digests with the voters' digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Comparison {
-    /// They have too little in common.
+    /// Too few replicas have digests at the same entries to decide.
     Nothing,
-    /// A majority has its digest.
+    /// A majority has the same digest as the replica.
     Agrees,
-    /// At this entry others have another digest, and no majority has either.
+    /// At this entry another voter has a different digest, and no digest has a majority.
     Contested(u64),
     /// At this entry a majority has another digest.
     Differs(u64),
 }
 
-/// Judges replica `me`. The electorate is one set of voters, or two while the members change: then
-/// a majority is one of each.
+/// Compares the digests of replica `me` with the voters' digests. `electorate` holds one set of
+/// voters, or two during joint consensus, when a digest needs a majority of each set.
 pub(in crate::cluster) fn judge(
     me: InstanceId,
     known: &BTreeMap<InstanceId, DigestsByEntry>,
@@ -127,7 +127,7 @@ pub(in crate::cluster) fn judge(
         return Comparison::Differs(entry);
     }
     let agreed = mine.keys().rev().find(|entry| right.contains_key(entry));
-    // A voter that a quorum contradicts at another entry casts no suspicion on the others.
+    // A voter that a quorum contradicts at another entry casts no suspicion on other replicas.
     let sound = |id: &InstanceId| known.get(id).is_some_and(|digests| differs(digests).is_none());
     let contested = mine.iter().rev().find(|(entry, digest)| {
         let others = holders.get(entry).into_iter().flatten().filter(|(other, _)| other != digest);
@@ -144,7 +144,7 @@ pub(in crate::cluster) fn judge(
 mod tests {
     use super::*;
 
-    /// Digests by entry, from `64:a 128:b`.
+    /// Parses text such as `64:a 128:b` into digests by entry.
     fn points(text: &str) -> DigestsByEntry {
         let point = |text: &str| {
             let (entry, digest) = text.split_once(':').unwrap();

@@ -7,7 +7,8 @@ use crate::base::ids::{HistoryId, InstanceId, StoreId};
 /// Why this instance cannot go on with its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FenceReason {
-    /// Its number belongs to another store, or has lived and this store is empty.
+    /// The disk was lost or replaced: the raft id belongs to another store, or has served clients
+    /// although this store is empty.
     #[error(
         "the data directory is empty or new, but instance {by} has a different store recorded \
          for node id {me}{}: the disk was lost or replaced, and its votes with it, so node id \
@@ -21,12 +22,12 @@ pub enum FenceReason {
     Lost {
         /// This instance.
         me: InstanceId,
-        /// The instance that knows it.
+        /// The peer that reported the loss.
         by: InstanceId,
-        /// The store that bears the number.
+        /// The store that is recorded for the raft id.
         recorded: Option<StoreId>,
     },
-    /// Its store acknowledged more than it holds.
+    /// The store holds less than it has acknowledged, so it is an older copy.
     #[error(
         "the data directory is an older copy: it holds {held}, but instance {by} remembers that \
          this store ({store}) acknowledged {remembered}; it has lost acknowledged votes or \
@@ -40,7 +41,7 @@ pub enum FenceReason {
     RolledBack {
         /// This instance.
         me: InstanceId,
-        /// The instance that remembers.
+        /// The peer that remembers the acknowledgement.
         by: InstanceId,
         /// The store.
         store: StoreId,
@@ -49,27 +50,28 @@ pub enum FenceReason {
         /// The progress that it acknowledged.
         remembered: Progress,
     },
-    /// A member has another history.
+    /// A member has a different history id, so it was bootstrapped separately.
     #[error(
         "the data directory has history {mine}, and instance {by} has history {theirs} under the \
          same cluster id: they were bootstrapped separately and must not merge; stop the one \
          whose data is not wanted, and give it an empty data directory and an unused node id"
     , by = by.0)]
     History {
-        /// The instance that has the other one.
+        /// The peer with the different history id.
         by: InstanceId,
-        /// This instance's.
+        /// This instance's history id.
         mine: HistoryId,
-        /// The other one's.
+        /// The peer's history id.
         theirs: HistoryId,
     },
 }
 
-/// The facts that this instance has learnt about itself from others.
+/// The facts that this instance has learnt about itself from its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FenceState {
-    /// Why it cannot go on.
+    /// Why this instance is fenced, if it is.
     pub turned: Option<FenceReason>,
-    /// The index of the entry that removed it from the cluster, and the instance that reported it.
+    /// The index of the entry that removed this instance from the cluster, and the instance that
+    /// reported the removal.
     pub removed: Option<(u64, InstanceId)>,
 }

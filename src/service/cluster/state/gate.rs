@@ -4,13 +4,14 @@
 //! was wiped or replaced has forgotten both, and nothing in its data directory shows that. There
 //! are two safeguards:
 //!
-//! - The *gate* stays closed until the store is known to be fit: it has completed handshakes with
-//!   the others, and none of them remembers more progress than it has. A closed gate rejects votes,
-//!   entries and snapshots.
+//! - The *gate* stays closed until the store is known to be intact: it has completed handshakes
+//!   with its reachable peers, and none of them remembers more progress than it has. A closed gate
+//!   rejects votes, entries and snapshots.
 //! - With the gate open, an instance votes and campaigns only if the membership *in its own log*
-//!   records its store under its raft id ([`names`]). A wiped store has no log and can get one only
-//!   from a leader. The store of each raft id is recorded once, so that log names the lost store
-//!   and never the new one. This holds however stale the handshakes that opened the gate were.
+//!   records its store under its raft id ([`names`]). A wiped store has no log and can get a log
+//!   only from a leader. The store of each raft id is recorded once, so that log names the lost
+//!   store and never the new store. This holds however stale the handshakes that opened the gate
+//!   were.
 //!
 //! A membership counts as soon as its entry is in the log, committed or not. Raft uses it from then
 //! on too (section 6), and a vote is written to the same log after that entry, so a vote is never
@@ -28,7 +29,7 @@ use std::sync::{
 use crate::{base::ids::StoreId, storage::raft_types::Membership};
 
 /// Whether raft may receive messages. Clones share the state, which starts closed. It opens when
-/// this store is known to have lost nothing, and closes for good if it has.
+/// this store is known to have lost nothing, and closes for good if the store has lost data.
 #[derive(Clone, Debug, Default)]
 pub struct RaftGate(Arc<State>);
 
@@ -39,25 +40,25 @@ struct State {
 }
 
 impl RaftGate {
-    /// Returns whether it is open.
+    /// Returns whether the gate is open.
     pub fn is_open(&self) -> bool {
         self.0.open.load(Ordering::Acquire) && !self.0.locked.load(Ordering::Acquire)
     }
 
-    /// Opens it, unless it was locked.
+    /// Opens the gate, unless it was locked.
     pub fn open(&self) {
         self.0.open.store(true, Ordering::Release);
     }
 
-    /// Closes it for good.
+    /// Closes the gate permanently.
     pub fn lock(&self) {
         self.0.locked.store(true, Ordering::Release);
     }
 }
 
-/// Returns whether a membership names this store under this number. A cluster of one that was
-/// restored from a backup names no store at first; there is no other vote that could contradict its
-/// own.
+/// Returns whether a membership records this store under this raft id. A sole voter without a
+/// recorded store passes too, as after a restore from a backup. That is safe, because no other vote
+/// could contradict its own.
 pub fn names(membership: &Membership, instance: u64, store: StoreId) -> bool {
     let recorded = membership.membership().get_node(&instance).map(|member| member.store);
     match recorded {

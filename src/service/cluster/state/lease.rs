@@ -23,17 +23,18 @@ pub const LEASE: Duration = Duration::from_millis(650);
 /// resume grace on top.
 pub const LOST_AFTER: Duration = Duration::from_secs(3);
 
-/// A voter that has answered no heartbeat for this time is not counted on, neither to lead nor to
-/// be one of a majority; there are ten a second.
+/// A voter that has answered no heartbeat for this long counts neither as a successor nor towards a
+/// quorum. There are ten heartbeats a second.
 pub(in crate::cluster) const FRESH: Duration = Duration::from_millis(500);
 
 /// A leader without a response from a quorum for this long, or a follower without a heartbeat,
-/// cannot serve clients. It is one and a half times the longest election timeout.
+/// cannot serve clients. This is longer than the lease plus the jitter of a first campaign on a
+/// fast disk.
 pub(in crate::cluster) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
 
 const _: () = assert!(VOTE_TTL.as_millis() < LEASE.as_millis());
 
-/// Remembers the moments; clones share it.
+/// The times at which this instance last heard from a leader and a candidate; clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LeaderLease(Arc<Shared>);
 
@@ -42,7 +43,7 @@ struct Shared {
     heard: Mutex<ContactTimes>,
     /// Notified on every message from the leader.
     leader: Notify,
-    /// Told when the leader is gone.
+    /// Notified when the leader's process is found to have exited.
     gone: Notify,
 }
 
@@ -51,7 +52,7 @@ struct ContactTimes {
     leader: Option<Instant>,
     /// The last message from the leader that was a heartbeat.
     heartbeat: Option<Instant>,
-    /// Since when it is known that the leader's process is gone.
+    /// When this instance learnt that the leader's process has exited.
     gone: Option<Instant>,
     candidate: Option<Instant>,
 }
@@ -76,7 +77,7 @@ impl LeaderLease {
         self.heard().heartbeat.is_some_and(|at| clock::now() - at <= LEASE)
     }
 
-    /// The process of the leader is gone.
+    /// Records that the leader's process has exited.
     pub fn leader_is_gone(&self) {
         let mut heard = self.heard();
         if heard.gone.is_none() {
@@ -85,7 +86,8 @@ impl LeaderLease {
         }
     }
 
-    /// Returns since when it is known that the leader's process is gone; `None` if it may be there.
+    /// Returns when this instance learnt that the leader's process has exited; `None` if it may be
+    /// running.
     pub fn leader_gone(&self) -> Option<Instant> {
         self.heard().gone
     }
@@ -132,8 +134,8 @@ impl LeaderLease {
     }
 }
 
-/// Returns the time since this leader's last response from an instance; `None` without one, or if
-/// it does not lead.
+/// Returns the time since an instance last responded to this leader; `None` if it never has, or
+/// this instance does not lead.
 pub(in crate::cluster) fn silence_of(
     states: &RaftMetrics<TypeConfig>,
     id: u64,

@@ -15,23 +15,23 @@ use std::{
 
 use crate::base::{clock, ids::Timestamp, mutex};
 
-/// A gap between two looks counts as this much time at most. A leader whose other tasks keep the
-/// looks further apart lets log time go more slowly, which does no harm.
+/// The interval between two samples counts as this much time at most. If a busy leader samples less
+/// often, log time runs more slowly, which is harmless.
 const GAP_MAX: Duration = Duration::from_millis(300);
 
-/// Stamps entries in one term after another.
+/// The clock that gives a leader's entries their log time.
 #[derive(Debug)]
 pub struct LogClock(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// For how long this process has run, at the last look.
+    /// For how long this process has run, as of the last sample.
     run: Duration,
     looked_at: Instant,
     term: u64,
     /// The registry's time when the term began here, and how long this process had run then.
     base: (Timestamp, Duration),
-    /// The first entry since which log time has kept pace with real time.
+    /// The timestamp of the first entry since which log time has kept pace with real time.
     steady_since: Option<Timestamp>,
     /// Whether this instance leads without a quorum.
     is_cut_off: bool,
@@ -68,7 +68,7 @@ impl LogClock {
         log_time.plus_ms(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
 
-    /// Counts the time since the last look; to be called at each of the instance's
+    /// Samples the monotonic clock. Call this at each tick of the instance's
     /// [`Ticker`](super::ticker::Ticker).
     pub fn look(&self) {
         let now = clock::now();
@@ -90,7 +90,8 @@ impl LogClock {
     /// A longer real duration cannot be converted to log time, which stood still before that.
     ///
     /// A term's clock may start behind entries of earlier terms that were not applied yet. Until it
-    /// `has_caught_up` with them all, an age would date a fresh request before their links.
+    /// `has_caught_up` with them all, the limit is 0. Otherwise a fresh request could seem older
+    /// than the links that those entries made.
     pub(in crate::cluster) fn age_max_ms(
         &self,
         at: Timestamp,
@@ -104,7 +105,8 @@ impl LogClock {
         state.steady_since.map_or(0, |since| at.0.saturating_sub(since.0))
     }
 
-    /// A thread that panicked between two assignments left the time of some moment.
+    /// Locks the state. A poisoned lock is harmless, because a partial update still leaves a usable
+    /// time.
     fn state(&self) -> MutexGuard<'_, State> {
         mutex::lock(&self.0)
     }
@@ -115,7 +117,7 @@ impl State {
         self.is_cut_off || now.saturating_duration_since(self.looked_at) > GAP_MAX
     }
 
-    /// For how long this process has run. Between two looks it never goes back.
+    /// Returns for how long this process has run. The result never decreases between two samples.
     fn run_until(&self, now: Instant) -> Duration {
         if self.is_cut_off {
             return self.run;
@@ -147,7 +149,8 @@ mod tests {
         assert_eq!(clock.now(1, || Timestamp(5_000)), Timestamp(5_000), "the term begins now");
         run_for(&clock, Duration::from_secs(40)).await;
         assert_eq!(clock.now(1, || unreachable!("asked once a term")), Timestamp(45_000));
-        // The registry's time is less than this clock's: another one led, for less long.
+        // A new term starts from the registry's time, even if another leader has left that time
+        // behind this clock.
         assert_eq!(clock.now(2, || Timestamp(6_000)), Timestamp(6_000));
         run_for(&clock, Duration::from_secs(1)).await;
         assert_eq!(clock.now(2, || unreachable!("asked once a term")), Timestamp(7_000));

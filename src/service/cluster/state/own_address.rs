@@ -1,10 +1,10 @@
 //! Detects that this instance was started at a different address than the membership records.
 //!
-//! Such an instance reaches the others, but they cannot reach it: it receives nothing from the
-//! leader, and if it led, the others could not write. The flags alone prove nothing, because the
-//! member list may predate a move and a port may be forwarded. So the address counts as wrong only
-//! if the flags differ from the membership *and* no member has connected since startup. Members
-//! contact each other once a second.
+//! Such an instance reaches its peers, but they cannot reach it: it receives nothing from the
+//! leader, and if it led, they could not write. The flags alone prove nothing, because the member
+//! list may predate a move and a port may be forwarded. So the address counts as wrong only if the
+//! flags differ from the membership *and* no member has connected since startup. Members contact
+//! each other once a second.
 
 use std::{
     net::SocketAddr,
@@ -20,7 +20,8 @@ use crate::base::clock;
 /// How long after startup the members have to connect before the address counts as wrong.
 const CALLED_WITHIN: Duration = Duration::from_secs(4);
 
-/// Where this instance is; clones share it.
+/// This instance's listening address, and whether a member has connected to it. Clones share their
+/// state.
 #[derive(Clone, Debug)]
 pub struct OwnAddress(Arc<Inner>);
 
@@ -39,29 +40,29 @@ impl Default for OwnAddress {
 }
 
 impl OwnAddress {
-    /// Records this instance's raft listener. Without one, its address is never wrong.
+    /// Records this instance's raft listener. Without a listener, its address is never wrong.
     pub fn listens_at(&self, address: SocketAddr) {
         self.0.listening.get_or_init(|| address);
     }
 
-    /// Takes note that a member has called this instance.
+    /// Records that a member has connected to this instance.
     pub fn called(&self) {
         self.0.called.store(true, Ordering::Release);
     }
 
-    /// Returns whether a member has called this instance since it started.
+    /// Returns whether a member has connected to this instance since it started.
     pub(in crate::cluster) fn is_called(&self) -> bool {
         self.0.called.load(Ordering::Acquire)
     }
 
-    /// Returns whether members have had the time to call this instance.
+    /// Returns whether the members have had enough time since startup to connect to this instance.
     pub fn is_old(&self) -> bool {
         clock::now().saturating_duration_since(self.0.since) > CALLED_WITHIN
     }
 
-    /// Returns where this instance was started, if that is not where the members look for it
-    /// (`known`) and none has called it. `listed` is its own entry in the list that it was started
-    /// with.
+    /// Returns the address that this instance was started with, if it differs from the address in
+    /// the membership (`known`) and no member has connected. `listed` is this instance's entry in
+    /// the configured member list.
     pub fn differing(&self, listed: Option<&str>, known: &str) -> Option<String> {
         let listening = *self.0.listening.get()?;
         if self.is_called() {
@@ -79,13 +80,14 @@ fn differing(listening: SocketAddr, listed: Option<&str>, known: &str) -> Option
         return None;
     }
     match listed {
-        // A list that names a host says how others get here, unless it is older than a move.
+        // With a wildcard listener or a listed host name, only the member list says how peers reach
+        // this instance. The list may predate a move, though.
         Some(listed) if listed != known && (is_any || listed.parse::<SocketAddr>().is_err()) => {
             Some(listed.to_owned())
         }
         Some(_) if is_any => None,
         None if is_any => is_another_port.then(|| format!("HOST:{}", listening.port())),
-        // A host's name may well stand for the address where this instance listens.
+        // A host name may resolve to the listening address, so compare only the ports.
         Some(_) | None if known.parse::<SocketAddr>().is_err() => {
             is_another_port.then(|| listening.to_string())
         }
@@ -101,7 +103,7 @@ mod tests {
     fn flags_are_held_against_the_membership() {
         for (listening, listed, known, expected) in [
             ("10.0.0.2:7000", Some("10.0.0.2:7000"), "10.0.0.2:7000", None),
-            // It was moved: the list is older, or is not, or is none.
+            // The instance has moved, and its member list is outdated, updated or absent.
             ("10.0.0.2:7001", Some("10.0.0.2:7000"), "10.0.0.2:7000", Some("10.0.0.2:7001")),
             ("10.0.0.2:7001", Some("10.0.0.2:7001"), "10.0.0.2:7000", Some("10.0.0.2:7001")),
             ("10.0.0.9:7000", None, "10.0.0.2:7000", Some("10.0.0.9:7000")),
@@ -109,7 +111,7 @@ mod tests {
             ("0.0.0.0:7000", Some("new:7000"), "old:7000", Some("new:7000")),
             ("0.0.0.0:7001", None, "old:7000", Some("HOST:7001")),
             ("10.0.0.2:7001", Some("old:7000"), "old:7000", Some("10.0.0.2:7001")),
-            // The cluster was told; only the list is old.
+            // The membership has the new address, and only the member list is outdated.
             ("10.0.0.9:7000", Some("10.0.0.2:7000"), "10.0.0.9:7000", None),
             // A name or a wildcard stands for any address.
             ("10.0.0.2:7000", Some("host:7000"), "host:7000", None),

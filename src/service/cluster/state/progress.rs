@@ -5,18 +5,18 @@
 //!
 //! Progress is ordered by vote, then by last log id. A log alone may legitimately shrink, when a
 //! later leader truncates uncommitted entries (Raft, section 5.3). But then the vote is higher, and
-//! a vote never decreases. One vote has one leader, which never truncates what it has matched in a
-//! follower's log, so under one vote the acknowledged log id never decreases either. The vote's
-//! committed flag is ignored, because it need not be durable before the next entry is.
+//! a vote never decreases. One vote has one leader, which never truncates entries that it has
+//! matched in a follower's log, so under one vote the acknowledged log id never decreases either.
+//! The vote's committed flag is ignored, because it need not be durable before the next entry is.
 //!
 //! # What is recorded and compared
 //!
-//! Only what a store has *acknowledged* is recorded, because only that is known to be on its disk:
-//! entries that it reported to its leader as durable, and votes that it granted. A handshake may
-//! report more (the tail of the log may be about to be truncated), so only the vote is recorded
-//! from it. A member reports the higher of its log at startup and what it has acknowledged since
-//! ([`Acknowledged`]). That is never less than others have recorded, unless its disk was rolled
-//! back.
+//! Only progress that a store has *acknowledged* is recorded, because only that is known to be on
+//! its disk: entries that it reported to its leader as durable, and votes that it granted. A
+//! handshake may report more (the tail of the log may be about to be truncated), so only the vote
+//! is recorded from it. A member reports the higher of its log at startup and the progress that it
+//! has acknowledged since ([`Acknowledged`]). That is never less than its peers have recorded,
+//! unless its disk was rolled back.
 
 use std::{
     cmp::Ordering,
@@ -42,7 +42,7 @@ pub struct Progress {
 }
 
 impl Default for Progress {
-    /// That of an empty log.
+    /// Returns the progress of an empty log.
     fn default() -> Self {
         Self::of_vote(Vote::new(0, 0))
     }
@@ -59,7 +59,7 @@ impl Progress {
         self.compare(other) == Ordering::Less
     }
 
-    /// Returns the further of two.
+    /// Returns the greater of the two values.
     pub fn further(self, other: Self) -> Self {
         if self.is_behind(&other) { other } else { self }
     }
@@ -70,7 +70,7 @@ impl Progress {
     }
 }
 
-/// Returns what a store holds when it is opened.
+/// Reads a store's vote and last log id at startup.
 ///
 /// # Errors
 /// If the log cannot be read.
@@ -82,7 +82,7 @@ pub(in crate::cluster) async fn held(
     Ok(Progress { vote, last: log.get_log_state().await?.last_log_id })
 }
 
-/// For people: term, instance and entry.
+/// Formats the vote and the last entry for operators.
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let leader = &self.vote.leader_id;
@@ -103,14 +103,14 @@ pub struct Acknowledged(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// The highest of what the log held at the start and of all acknowledgements since.
+    /// The maximum of the log's progress at startup and all acknowledgements since.
     vouched: Progress,
     /// The highest acknowledgement since the start.
     since_start: Option<Progress>,
 }
 
 impl Acknowledged {
-    /// Begins with what the log held at the start.
+    /// Starts from the progress that the log held at startup.
     pub fn begin(held: Progress) -> Self {
         Self(Arc::new(Mutex::new(State { vouched: held, since_start: None })))
     }
@@ -120,12 +120,13 @@ impl Acknowledged {
         mutex::lock(&self.0).vouched
     }
 
-    /// Returns the highest acknowledgement since the start, to be remembered by others.
+    /// Returns the highest acknowledgement since the start, for the peers to remember.
     pub fn since_start(&self) -> Option<Progress> {
         mutex::lock(&self.0).since_start
     }
 
-    /// Takes note of an acknowledgement, before it leaves.
+    /// Records an acknowledgement. Call this before sending it, so that no peer remembers more than
+    /// this instance reports.
     pub fn note(&self, progress: Progress) {
         let mut state = mutex::lock(&self.0);
         state.vouched = state.vouched.further(progress);
@@ -155,7 +156,7 @@ mod tests {
             at((3, 1), Some((2, 9))),
             at((3, 1), Some((2, 10))),
             at((3, 1), Some((3, 10))),
-            // A leader that came later has cut off what was not committed.
+            // A later leader has truncated uncommitted entries.
             at((3, 2), Some((2, 8))),
             at((4, 1), None),
         ];

@@ -7,25 +7,25 @@ use tokio::time::sleep_until;
 
 use crate::base::clock;
 
-/// Interval between looks.
+/// The interval between ticks.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The moments of one instance.
+/// The schedule of an instance's ticks. All copies tick at the same moments.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticker {
     since: Instant,
 }
 
 impl Ticker {
-    /// Begins now; the first look is due [`LOOK_EVERY`] later.
+    /// Starts the schedule now; the first tick is due [`LOOK_EVERY`] later.
     pub fn begin() -> Self {
         Self { since: clock::now() }
     }
 
-    /// Waits for the next one.
+    /// Waits for the next tick.
     pub async fn next(self) {
         let now = clock::now();
-        // A second is a whole number of looks.
+        // A second is a whole number of ticks, so whole seconds can be ignored.
         let behind = now.duration_since(self.since).subsec_nanos() % LOOK_EVERY.subsec_nanos();
         let next = now + LOOK_EVERY - Duration::from_nanos(behind.into());
         sleep_until(next.into()).await;

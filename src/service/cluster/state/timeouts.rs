@@ -1,5 +1,5 @@
-//! The timeouts that affect elections. The simulator substitutes wrong values to show that each one
-//! matters.
+//! The timeouts that affect elections. The simulator substitutes wrong values to show that each
+//! timeout matters.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use crate::base::runtime::VOTE_MAX;
 /// A probe may have to connect first: four round trips with TLS, of up to 300 ms each.
 const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The waits of one instance for others.
+/// The timeouts of an instance's elections and leadership transfers.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// For how long, in turns, a leader that no majority answers is silent and speaks; `None` if it
-    /// always speaks. While it is silent, the leases of those that it still reaches run out, and
-    /// they can elect another one with those that it does not reach.
+    /// A leader without a quorum alternately pauses and sends its heartbeats, each for this long;
+    /// `None` if it never pauses. During a pause the leases of its remaining followers expire, so
+    /// that they can elect a new leader together with the other voters.
     pub quiet_turn: Option<Duration>,
-    /// The longest time for a vote, which the voter makes durable first.
+    /// The timeout of a vote request, which includes the voter's sync.
     pub vote: Duration,
     /// How long a voter has to respond to a probe before leadership is transferred to it; `None`
     /// skips the probe.

@@ -41,13 +41,13 @@ const A_VALID_MOMENT: Duration = Duration::from_secs(1_750_000_000);
 /// Why certificates could not be made.
 #[derive(Debug, thiserror::Error)]
 pub enum CertsError {
-    /// They could not be put together.
+    /// Generating a key or a certificate failed.
     #[error("a certificate cannot be made: {0}")]
     Build(#[from] rcgen::Error),
     /// A file that would be written is there already.
     #[error("{}: it exists already; nothing was written", .0.display())]
     Exists(PathBuf),
-    /// The CA in the directory is another.
+    /// The CA in the directory was not generated for this cluster.
     #[error("{}: it is not a CA that was made here for this cluster", .0.display())]
     ForeignCa(PathBuf),
     /// A file could not be read or written.
@@ -60,10 +60,10 @@ pub enum CertsError {
     },
 }
 
-/// Makes, in `dir`, `node-<id>.pem` and `node-<id>.key` for each instance, and a CA for them:
-/// `ca.pem` and `ca.key`, unless they are there from an earlier time. The hosts go into the
-/// certificate for the sake of other tools; instances do not look at them. Nothing is ever
-/// overwritten. Returns the files that were written.
+/// Creates `node-<id>.pem` and `node-<id>.key` in `dir` for each instance. Also creates a CA, as
+/// `ca.pem` and `ca.key`, unless these files exist. The host names go into the certificates for
+/// other tools; instances ignore them. Nothing is ever overwritten. Returns the files that were
+/// written.
 ///
 /// # Errors
 /// If a file for an instance exists, or the CA is another cluster's, or the disk fails.
@@ -77,7 +77,8 @@ pub fn make_certs(
     let mut files = Vec::new();
     let authority = if ca_pem.exists() && ca_key.exists() {
         let text = read(&ca_key)?;
-        // Unlike rcgen, this names a passphrase or an unsupported curve.
+        // Parse the key here first for a better error: unlike rcgen, this parser reports a
+        // passphrase or an unsupported curve.
         pem::parse_key(&text)
             .map_err(|why| CertsError::Io { path: ca_key, source: io::Error::other(why) })?;
         let key = KeyPair::from_pem(&text)?;
@@ -103,8 +104,8 @@ pub fn make_certs(
     Ok(files.into_iter().map(|(path, _)| path).collect())
 }
 
-/// Returns the CA of a cluster, always under the same name, so that its key alone is enough to go
-/// on.
+/// Returns the parameters of a cluster's CA. They depend only on the cluster id, so the CA's key is
+/// enough to issue more certificates later.
 fn ca_params(cluster: ClusterId) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(&format!("{cluster}.emnetchain"));
@@ -113,8 +114,8 @@ fn ca_params(cluster: ClusterId) -> CertificateParams {
     params
 }
 
-/// Returns the certificate of an instance, which it shows when it connects and when it is connected
-/// to.
+/// Returns the parameters of an instance's certificate, which serves for both client and server
+/// authentication.
 fn node_params(name: NodeName, hosts: &[String]) -> Result<CertificateParams, rcgen::Error> {
     let mut names = vec![name.dns_name()];
     names.extend(hosts.iter().cloned());
@@ -174,12 +175,12 @@ fn write_all(dir: &Path, files: &[(PathBuf, String)]) -> Result<(), CertsError> 
 
 #[cfg(test)]
 pub(super) mod forge {
-    //! Certificates as only an attacker, or a mistake, would make them.
+    //! Creates invalid certificates for tests.
 
     use super::*;
 
-    /// Files of an instance of any name, signed by the CA of `cluster` in `dir`; out of time, if
-    /// wanted.
+    /// Writes a certificate and a key for any `name`, signed by the CA of `cluster` in `dir`. With
+    /// `expired`, the certificate expired in 2001.
     pub(in super::super) fn make(
         dir: &Path,
         cluster: ClusterId,
@@ -235,7 +236,8 @@ mod tests {
         let after: Vec<String> = first.iter().map(|file| read(file).unwrap()).collect();
         assert_eq!(before, after);
 
-        // Half of a CA is never replaced: the other half may be in a safe place.
+        // If only one of the CA's two files exists, it is not replaced: the operator may keep the
+        // other file elsewhere.
         for half in ["ca.pem", "ca.key"] {
             let dir = tempfile::tempdir().unwrap();
             fs::copy(path.join(half), dir.path().join(half)).unwrap();

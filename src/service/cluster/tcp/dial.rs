@@ -24,10 +24,10 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Longest time for the resolution of a name.
+/// The timeout of a DNS lookup.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Longest time for one address to connect, before the next one is tried.
+/// The timeout for connecting to an address, after which the next address is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connects by TCP. Names are resolved at every connect, and all addresses tried.
@@ -45,7 +45,7 @@ impl TcpTransport {
         Self { me, security, sources: SourceAddresses::default(), metrics }
     }
 
-    /// Makes it fall back to these addresses when a peer's name fails.
+    /// Makes the transport fall back to these addresses when a peer's name fails.
     pub(crate) fn with_sources(self, sources: SourceAddresses) -> Self {
         Self { sources, ..self }
     }
@@ -63,7 +63,8 @@ impl TcpTransport {
                     self.sources.record_use(to, &name, is_fallback);
                     return Ok(stream);
                 }
-                // The operator needs to know why the name has failed.
+                // Keep the earlier error, because the operator needs to know why the name has
+                // failed.
                 Err(_) if is_fallback => {}
                 Err(error) => last = error,
             }
@@ -88,7 +89,7 @@ impl TcpTransport {
             Security::Insecure | Security::Loopback => Ok(Box::new(stream)),
             Security::Tls(tls) => {
                 let target = NodeName { cluster: self.me.cluster, node: to };
-                // What is proven by a CA does not outlive it.
+                // The connection must close when the CA that authenticated its peer changes.
                 let changed = Box::pin(tls.authority_changes());
                 let stream = tls.connect(stream, target).await?;
                 Ok(Box::new(AuthenticatedStream { stream, changed: Some(changed) }))
@@ -97,15 +98,15 @@ impl TcpTransport {
     }
 }
 
-/// A connection that ends with the CA that has proven what is at its other end.
+/// A TLS connection that fails once the trusted CA changes.
 struct AuthenticatedStream<S> {
     stream: S,
-    /// `None` once it is another.
+    /// Completes when the CA changes; `None` after that.
     changed: Option<BoxFuture<'static, ()>>,
 }
 
 impl<S> AuthenticatedStream<S> {
-    /// Fails if the CA is another, and has the caller wake up when it becomes that.
+    /// Fails if the CA has changed. Otherwise registers the task to be woken by a change.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let is_over =
             self.changed.as_mut().is_none_or(|changed| changed.poll_unpin(context).is_ready());
@@ -129,7 +130,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthenticatedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for AuthenticatedStream<S> {
-    // What waits to be read is woken when the CA changes, and every connection is read from.
+    // Writes need not check the CA: every connection has a reader, which a change of the CA wakes.
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -153,7 +154,8 @@ async fn resolve(name: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found.map_err(unresolved)?.collect())
 }
 
-/// The readiness report recognises this text, because the resolver's own differs between systems.
+/// Builds the error for a failed DNS lookup. The readiness report matches its prefix, because the
+/// resolver's own text differs between systems.
 fn unresolved(why: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("its name cannot be resolved: {why}"))
 }

@@ -37,7 +37,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Between two log lines on refused connections.
+/// The minimum interval between warnings about failed TLS handshakes.
 const QUIET: Duration = Duration::from_secs(10);
 
 /// The pause when the system is out of descriptors or memory.
@@ -50,7 +50,7 @@ pub struct RpcServer {
     door: AcceptChecks,
 }
 
-/// Why no more connections are taken.
+/// Why the server stopped accepting connections.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcServerError {
     /// The listener broke.
@@ -88,14 +88,15 @@ impl RpcServer {
         Self { listener, door }
     }
 
-    /// Makes it record the source address of each authenticated peer in this table.
+    /// Makes the server record the source address of each authenticated peer in this table.
     pub(crate) fn with_sources(mut self, sources: SourceAddresses) -> Self {
         self.door.sources = sources;
         self
     }
 
-    /// Advances `assigned`, which holds this instance's name, when an authenticated peer dials
-    /// this address for a replacement of it. That connection is still refused.
+    /// Makes the server update `assigned`, which holds this instance's name, when an authenticated
+    /// peer dials this address for a raft id that replaces this instance's id. That connection is
+    /// still refused.
     pub(crate) fn report_replacement(&mut self, assigned: watch::Sender<NodeName>) {
         self.door.assigned = Some(assigned);
     }
@@ -105,10 +106,12 @@ impl RpcServer {
         self.listener.local_addr().ok()
     }
 
-    /// Takes connections and serves them; ends only by failing. Dropping the future closes all.
+    /// Accepts and serves connections until an error occurs. Dropping the future closes all
+    /// connections.
     ///
     /// # Errors
-    /// If the listener breaks or a task panics: the instance must not live on as half a service.
+    /// If the listener breaks or a task panics: the instance must then exit, instead of running
+    /// without its raft port.
     pub async fn run(self, service: Service) -> Result<Infallible, RpcServerError> {
         let (door, service) = (Arc::new(self.door), Arc::new(service));
         let mut connections = JoinSet::new();
@@ -125,7 +128,7 @@ impl RpcServer {
                         let place = door.places.admit(address.ip());
                         connections.spawn(door.welcome(stream, address, place, service));
                     }
-                    // That connection is gone; the next one may be fine.
+                    // Only that connection has failed, so keep accepting.
                     Err(error) if is_of_one(&error) => {}
                     Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                         return Err(RpcServerError::Accept(error));
@@ -176,7 +179,7 @@ impl AcceptChecks {
         }
     }
 
-    /// Secures a connection and has it served, to its end.
+    /// Performs the handshakes of a connection, and serves it until it closes.
     async fn welcome(
         self: Arc<Self>,
         stream: TcpStream,
@@ -186,7 +189,7 @@ impl AcceptChecks {
     ) {
         // A connection that is broken already will fail below.
         let _ = set_options(&stream);
-        // What is accepted by a CA does not outlive it.
+        // The connection must close when the CA that authenticated its peer changes.
         let changed: BoxFuture<'_, ()> = match &self.security {
             Security::Insecure | Security::Loopback => Box::pin(pending()),
             Security::Tls(tls) => Box::pin(tls.authority_changes()),
@@ -254,8 +257,7 @@ impl AcceptChecks {
         Ok((stream, guest))
     }
 
-    /// Returns the reason under which the end of a connection is counted as a refusal, if it is
-    /// one.
+    /// Logs why a connection ended, and returns the metric label if that counts as a refusal.
     fn ended(address: SocketAddr, error: &ServeError) -> Option<&'static str> {
         log::debug!(%address, %error, "raft connection ended");
         error.refusal()

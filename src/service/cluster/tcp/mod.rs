@@ -34,11 +34,11 @@ pub use listen::{RpcServer, RpcServerError};
 pub(crate) use sources::SourceAddresses;
 pub use tls::{Tls, TlsFiles, check_files, check_readable};
 
-/// Longest time for the TLS handshake of a connection, on either side.
+/// The timeout of the TLS handshake, on either side.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// An idle connection whose other end is gone is noticed within idle + 3 intervals; one that sends,
-/// within the third.
+/// On an idle connection, a dead peer is detected within `KEEPALIVE_IDLE` plus three intervals.
+/// With data in flight, it is detected within `UNACKNOWLEDGED_MAX`.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
@@ -48,13 +48,13 @@ const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 pub enum Security {
     /// Plaintext, because the operator declares the network trusted.
     Insecure,
-    /// Nothing; but connections do not leave this machine.
+    /// Plaintext, restricted to loopback addresses.
     Loopback,
     /// TLS, each end with a certificate.
     Tls(Arc<Tls>),
 }
 
-/// The addresses of this instance can be reached from elsewhere, and nothing protects them.
+/// The error for a raft address that other machines can reach, but that has no TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the raft address {0} can be reached from other machines, and without TLS anyone who \
@@ -68,7 +68,7 @@ impl Security {
     /// loopback, or if `insecure` allows it.
     ///
     /// # Errors
-    /// If there should be TLS.
+    /// If the address is not loopback, and neither TLS nor `insecure` is set.
     pub fn choose(
         address: SocketAddr,
         tls: Option<Tls>,
@@ -91,7 +91,7 @@ impl Security {
     }
 }
 
-/// Options of every connection: small messages leave at once, and a dead end is noticed.
+/// Disables Nagle's algorithm, and sets the timeouts that detect a dead peer.
 fn set_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);

@@ -1,8 +1,8 @@
-//! Which raft ids a certificate authenticates: the one that it names, and the ids of that
-//! instance's replacements.
+//! Which raft ids a certificate authenticates: the id that it names, and the ids of that instance's
+//! replacements.
 //!
-//! A certificate identifies a machine, and outlives the machine's disk. It is not what keeps a
-//! lost disk from voting: the handshake that follows compares the store and the membership.
+//! A certificate identifies a machine, and outlives the machine's disk. So it does not keep a lost
+//! disk from voting: the handshake that follows compares the store and the membership.
 
 use std::{io, sync::Arc};
 

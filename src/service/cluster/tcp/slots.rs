@@ -1,5 +1,5 @@
 //! Connection limits of the raft port. Connections that have not completed the handshake share a
-//! few slots. When those are full, the oldest connection of the busiest address or network is
+//! few slots. When the slots are full, the oldest connection of the busiest address or network is
 //! evicted, so a flood from one address cannot lock out a returning member. Established connections
 //! are never evicted.
 
@@ -28,7 +28,8 @@ pub(super) struct Slots {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By dropping the sender, the connection is ended.
+    /// The connections that have not completed the handshake. Dropping a sender evicts its
+    /// connection.
     strangers: EvictionQueue<oneshot::Sender<Infallible>>,
     introduced: usize,
 }
@@ -50,7 +51,7 @@ enum HeldSlot {
 }
 
 impl Slots {
-    /// As many as the process has descriptors for.
+    /// Creates as many slots as the process's budget of file descriptors allows.
     pub(super) fn new() -> Arc<Self> {
         Self::with(FdBudget::of_this_process().strangers)
     }
@@ -59,18 +60,18 @@ impl Slots {
         Arc::new(Self { strangers_max, state: Mutex::default() })
     }
 
-    /// Returns whether another connection may be accepted. `connections` includes evicted ones that
-    /// still hold a descriptor.
+    /// Returns whether another connection may be accepted. `connections` includes evicted
+    /// connections that still hold a descriptor.
     pub(super) fn has_room(&self, connections: usize) -> bool {
         connections.saturating_sub(self.state().introduced) <= self.strangers_max
     }
 
-    /// Gives a new connection a slot, evicting another unauthenticated one if necessary.
+    /// Gives a new connection a slot, evicting another unauthenticated connection if necessary.
     pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> ConnectionSlot {
         let (place, needed) = oneshot::channel();
         let mut state = self.state();
         // An evicted connection holds its descriptor until its task runs. A quarter of the slots is
-        // reserved for those, so that a flood does not make the listener wait for each.
+        // reserved for such connections, so that a flood does not make the listener wait for each.
         let kept = self.strangers_max - self.strangers_max / 4;
         while state.strangers.len() >= kept
             && let Some(oldest) = state.strangers.oldest_of_largest()

@@ -15,10 +15,12 @@ use std::{
 
 use crate::base::{ids::InstanceId, log, mutex};
 
-/// Far more peers than a cluster has. Without TLS, a stranger could claim any number of ids.
+/// The size limit of the table, far above the size of a cluster. Without TLS, a stranger could
+/// claim any number of ids.
 const PEERS_MAX: usize = 64;
 
-/// The listener writes this table, and the dialler reads it; clones share it.
+/// The source address of each peer. The listener writes this table, and the dialler reads it;
+/// clones share it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SourceAddresses(Arc<Mutex<BTreeMap<InstanceId, PeerSource>>>);
 

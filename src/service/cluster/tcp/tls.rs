@@ -1,6 +1,6 @@
 //! Mutual TLS 1.3 between instances, with certificates from the cluster's own CA.
 //!
-//! Any holder of such a certificate is an instance, and its DNS name says which one
+//! Any holder of such a certificate is an instance, and its DNS name says which instance
 //! ([`NodeName::dns_name`]). Session resumption is off, so every connection is verified against the
 //! current files. [`Tls::reload`] rereads them. Open connections survive a reload unless the CA has
 //! changed; then all are closed and reopened.
@@ -38,12 +38,12 @@ use crate::{
     platform::tls_provider::tls_provider,
 };
 
-/// Where certificates and key are, in PEM.
+/// The paths of the certificates and the key, which are PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificates of the cluster's CA; more than one while it is being replaced.
     pub ca: PathBuf,
-    /// This instance's certificate, and what leads from it to the CA.
+    /// This instance's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// Its private key, readable by its owner only.
     pub key: PathBuf,
@@ -54,7 +54,7 @@ pub struct Tls {
     files: TlsFiles,
     me: NodeName,
     current: Mutex<Arc<LoadedTls>>,
-    /// Told when the CA is another one.
+    /// Notified when a reload changes the CA.
     authorities: watch::Sender<()>,
     reminder: Reminder,
 }
@@ -65,13 +65,14 @@ impl std::fmt::Debug for Tls {
     }
 }
 
-/// The files as they were read.
+/// The parsed files, and the TLS configurations built from them.
 struct LoadedTls {
     /// The certificates of the CA.
     ca: Vec<CertificateDer<'static>>,
-    /// The certificate of this instance, and what leads from it to the CA.
+    /// This instance's certificate, followed by any intermediate certificates.
     chain: Vec<CertificateDer<'static>>,
-    /// The period in which all certificates are valid; `None` if one cannot be parsed.
+    /// The period in which all certificates are valid; `None` if no certificate's dates can be
+    /// parsed.
     dates: Option<Dates>,
     client: ClientConfig,
     verifier: Arc<WebPkiServerVerifier>,
@@ -82,7 +83,7 @@ impl Tls {
     /// Reads the files of `me`.
     ///
     /// # Errors
-    /// If one of them is of no use, or the key is exposed.
+    /// If a file is unusable, or the key file's permissions are too open.
     pub fn load(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFileError> {
         let loaded = read(&files, me)?;
         Ok(Self::new(files, me, loaded))
@@ -102,11 +103,11 @@ impl Tls {
         Ok(Self::new(files, me, loaded))
     }
 
-    /// Reads the files again, for the connections from now on; returns whether they are others than
-    /// before.
+    /// Reloads the files for future connections. Returns whether the certificates have changed.
     ///
     /// # Errors
-    /// As for [`Tls::load`], or if they are out of date; what was read before stays in use.
+    /// As for [`Tls::load`], or if a certificate is not valid now. The previous certificates then
+    /// stay in use.
     pub fn reload(&self) -> Result<bool, CertificateFileError> {
         check_dates(&self.files)?;
         let loaded = Arc::new(read(&self.files, self.me)?);
@@ -125,7 +126,7 @@ impl Tls {
         self.current().dates.map_or(0, |dates| dates.until)
     }
 
-    /// Says in the log until when the certificates are good, or why they are not.
+    /// Logs when the certificates expire, or why they are not valid now.
     pub fn log_validity(&self) {
         match check_dates(&self.files) {
             Ok(()) => self.reminder.begin(self.current().dates),
@@ -133,7 +134,7 @@ impl Tls {
         }
     }
 
-    /// Says in the log when the certificates come to their end, as long as the instance runs.
+    /// Logs reminders as the certificates approach their expiry. Runs until it is dropped.
     pub async fn watch_dates(self: Arc<Self>) -> Infallible {
         self.reminder.keep(|| self.current().dates).await
     }
@@ -144,7 +145,7 @@ impl Tls {
         self.reminder.due(self.current().dates, now)
     }
 
-    /// Waits until the CA is another than it was at the call.
+    /// Waits for the first change of the CA after this call.
     pub(super) fn authority_changes(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut changes = self.authorities.subscribe();
         async move {
@@ -158,7 +159,7 @@ impl Tls {
         Arc::clone(&mutex::lock(&self.current))
     }
 
-    /// Makes a connection secure that we opened, and sure that `target` is at its other end.
+    /// Performs the client's side of the TLS handshake, and verifies that the peer is `target`.
     pub(super) async fn connect(
         &self,
         stream: TcpStream,
@@ -172,7 +173,8 @@ impl Tls {
         TlsConnector::from(Arc::new(client)).connect(name, stream).await
     }
 
-    /// Makes a connection secure that we accepted, and returns the certificate of its other end.
+    /// Performs the server's side of the TLS handshake, and returns the stream and the peer's
+    /// certificate.
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
@@ -186,18 +188,18 @@ impl Tls {
     }
 }
 
-/// Looks whether the files hold certificates and a key, whosever they are.
+/// Checks that the files hold certificates and a key, without checking whom they name.
 ///
 /// # Errors
-/// If one of them is of no use, or the key is exposed.
+/// If a file is unusable, or the key file's permissions are too open.
 pub fn check_readable(files: &TlsFiles) -> Result<(), CertificateFileError> {
     read_certificates(&files.certificate)?;
     read_certificates(&files.ca)?;
     read_key(&files.key).map(drop)
 }
 
-/// Looks whether the files of an instance are what they should be, and good now. Without a name
-/// it is not known whose they should be.
+/// Checks that the files are usable by instance `me`, and valid now. Without `me`, checks only that
+/// they are readable and valid now.
 ///
 /// # Errors
 /// As for [`Tls::load`], or if a certificate is out of date.
@@ -209,13 +211,13 @@ pub fn check_files(files: &TlsFiles, me: Option<NodeName>) -> Result<(), Certifi
     check_dates(files)
 }
 
-/// Looks whether the certificates of an instance and of its CA are good now.
+/// Checks that the certificates of an instance and of its CA are valid now.
 ///
 /// # Errors
-/// If one of them has expired or is not valid yet, or a file cannot be read.
+/// If a certificate has expired or is not valid yet, or a file cannot be read.
 fn check_dates(files: &TlsFiles) -> Result<(), CertificateFileError> {
     check_chain_dates(&files.certificate, &read_certificates(&files.certificate)?)?;
-    // Of several CAs, as while one is being replaced, one that is good is enough.
+    // The file holds several CAs during a rotation, and a single valid CA is enough.
     let authorities = read_certificates(&files.ca)?;
     let checked = authorities.chunks(1).map(|ca| check_chain_dates(&files.ca, ca));
     checked.reduce(Result::or).unwrap_or(Ok(()))

@@ -52,7 +52,8 @@ async fn the_listed_wait_for_each_other_and_found_one_cluster() {
     }
 }
 
-/// A leader cuts away an entry that it has under another id. A power cut then leaves no members.
+/// If the ids differed, the leader would truncate a follower's bootstrap entry. A power cut at that
+/// moment would leave the follower without a membership.
 #[tokio::test(start_paused = true)]
 async fn the_founding_entry_has_one_id_wherever_it_is_written() {
     for (seed, order) in (40..).zip([[1, 2, 3], [3, 2, 1], [2, 1, 3], [3, 1, 2]]) {
@@ -124,7 +125,7 @@ async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_s
     }
 }
 
-/// Each of these would have forgotten votes that count, or mix two histories.
+/// Accepting any of these data directories would lose votes, or merge two histories.
 #[tokio::test(start_paused = true)]
 async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
     runtime::follow_seed(4);
@@ -156,7 +157,7 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
             assert!(other.serves() && other.unready_reason().is_none(), "it did no harm: {words}");
         }
     }
-    // A list that names what this history never knew is of another cluster than the data.
+    // A member list that names an instance which this cluster never had is refused too.
     let founding = Given::with(3, &[1, 2, 3, 9]).founding;
     let it = Instance::start(&wires, Given { founding, ..Given::with(3, &[]) }.on(disk)).await;
     until("it is refused", || it.why_ended().is_some()).await;
@@ -167,7 +168,7 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
     until("the right one is taken", || it.serves()).await;
 }
 
-/// Its own log names no other member yet, so only its list leads it to them.
+/// The newcomer's log is empty, so it finds the members only through its configured list.
 #[tokio::test(start_paused = true)]
 async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without_a_vote() {
     runtime::follow_seed(5);
@@ -184,7 +185,8 @@ async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without
     assert_eq!(newcomer.status().role, "learner");
     assert!(!newcomer.may_vote(), "its store is not recorded yet");
     let disk = newcomer.stop();
-    // A disk that is lost takes no vote with it, but what it acknowledged counted.
+    // A learner with an empty disk is refused: it has lost no vote, but it has lost acknowledged
+    // entries.
     let empty = Instance::start(&wires, Given::with(4, &[1, 2, 3])).await;
     until("it is refused", || empty.why_ended().is_some()).await;
     empty.stop();

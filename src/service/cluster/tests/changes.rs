@@ -32,7 +32,8 @@ fn transfer(id: u64) -> Change {
     Change::TransferLeader(Some(InstanceId(id)))
 }
 
-/// Asks for a change, and expects that it is made, or refused, in words that have these parts.
+/// Requests a change, and asserts that it is made or refused as `made` says, with a message that
+/// contains all `parts`.
 async fn expect(by: &Instance, change: Change, made: bool, parts: &[&str]) {
     let what = format!("{change:?} at {}", by.id.0);
     let text = match by.change(change).await {
@@ -66,7 +67,7 @@ async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_bac
     let (first, second) = (lead(&three, 1).await, &three[1]);
     let leader = &three[first];
 
-    // The leader and a follower say the same.
+    // The leader and a follower give the same responses.
     for by in [leader, second] {
         expect(by, promote(4), false, &["4 is not a member; members are 1, 2, 3"]).await;
         expect(by, add(4, "host-2:7000"), false, &["host-2:7000 is the address of instance 2"])
@@ -106,7 +107,7 @@ async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_bac
         &["was removed from the cluster by entry", "id 4"],
     );
     expect(second, add(4, "host-4:7000"), false, &["instance 4 was a member before"]).await;
-    // A learner goes as well.
+    // A learner can be removed too.
     expect(second, add(5, "host-5:7000"), true, &["instance 5 at host-5:7000"]).await;
     expect(second, remove(5), true, &["instance 5 is no longer a member"]).await;
 }
@@ -133,7 +134,7 @@ async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
     assert_eq!(members(&three[now]).len(), 2);
     gone.stop();
 
-    // One of two voters that is away can neither take the leadership nor be done without.
+    // While one of two voters is down, the leadership cannot move and neither voter can be removed.
     let away = three.remove(1 - now);
     let (id, disk) = (away.id.0, away.stop());
     let only = three.remove(0);
@@ -196,7 +197,7 @@ async fn a_new_leader_commits_an_entry_before_it_changes_the_membership() {
     tokio::join!(expect(leader, remove(3), true, &["instance 3 is no longer a member"]), unblock);
 }
 
-/// Leaves the cluster in joint consensus.
+/// Interrupts the removal of a voter, which leaves the cluster in joint consensus.
 async fn break_off_removal(leader: &Instance, id: u64) {
     let mut states = leader.raft.metrics();
     let removing = leader.raft.change_membership(ChangeMembers::RemoveVoters([id].into()), false);
@@ -222,7 +223,8 @@ async fn a_leader_whose_removal_was_broken_off_hands_over_before_the_next_change
     let three = found(&wires, &[1, 2, 3]).await;
     let leader = &three[lead(&three, 1).await];
     break_off_removal(leader, 1).await;
-    // It is asked directly if the handover has failed, or if it was elected after that.
+    // The leaving leader refuses a change itself. It gets such a request if the handover has
+    // failed, or if it was elected again.
     let refused = apply(&leader.raft, ChangeMembers::RemoveVoters([3].into())).await.unwrap_err();
     assert_says(&refused.to_string(), &["the leader, instance 1, is being removed"]);
     expect(&three[1], add(4, "host-4:7000"), true, &["instance 4 at host-4:7000"]).await;
@@ -265,7 +267,7 @@ async fn a_member_is_moved_when_it_is_not_well_where_it_is() {
     .await;
     expect(&three[1], add(3, "host-3:7000"), true, &["instance 3 is now reached at host-3:7000"])
         .await;
-    // It listens there as well.
+    // The move is allowed once the member also listens at the new address.
     wires.listen_also("host-3:7000", "also:7000");
     expect(&three[1], add(3, "also:7000"), true, &["instance 3 is now reached at also:7000"]).await;
     assert_eq!(three[first].member(3).unwrap().raft_addr, "also:7000");
@@ -333,7 +335,7 @@ async fn rules_are_raised_once_every_member_knows_them() {
     assert_eq!(known, [Some(newer.newest), Some(newer.newest), Some(Rules::NEWEST)]);
     seconds(12.0).await;
     assert_eq!(three[0].status().rules, Rules::NEWEST, "not while one cannot follow");
-    // One whose program was changed says so from its next start on.
+    // After a restart with the older binary, an instance reports the older rules version.
     for id in [1, 2] {
         let disk = three.remove(0).stop();
         let given = Given::with(id, &ids).on(disk);
@@ -346,7 +348,7 @@ async fn rules_are_raised_once_every_member_knows_them() {
     }
 }
 
-/// Takes note of what is to be written.
+/// A writer that only records the commands.
 #[derive(Default)]
 struct Recorder(Mutex<Vec<Command>>);
 
@@ -361,7 +363,7 @@ impl EntryWriter for Recorder {
     }
 }
 
-/// No program of today can apply newer rules, so it is seen what would be written.
+/// This binary cannot apply newer rules, so the test records the command instead of committing it.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_for_long_enough() {
@@ -400,7 +402,7 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
     let keeping = async {
         seconds(32.0).await;
         assert!(at_leader.0.lock().unwrap().is_empty(), "not yet");
-        // One that does not answer may run an older program next.
+        // An unreachable member restarts the delay, because it may return with an older binary.
         [1, 2].into_iter().for_each(|id| wires.set_apart(id, 3, true));
         seconds(8.0).await;
         [1, 2].into_iter().for_each(|id| wires.set_apart(id, 3, false));
@@ -417,7 +419,7 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
     }
 }
 
-/// A new connection closes the old one at the member, which fails the calls in flight on it.
+/// A new connection closes the old connection at the member, which fails the calls in flight on it.
 #[tokio::test(start_paused = true)]
 async fn the_leader_keeps_its_connection_to_a_promoted_or_moved_member() {
     runtime::follow_seed(72);

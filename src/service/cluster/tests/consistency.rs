@@ -1,4 +1,4 @@
-//! A diverged replica leaves service, and no other does.
+//! Tests that a diverged replica leaves service, and that correct replicas keep serving.
 
 use super::*;
 use crate::cluster::{

@@ -10,7 +10,7 @@ use crate::{
     storage::sim_disk::Pace,
 };
 
-/// Lag and whether it was heard lately, by number.
+/// Returns each member's lag and whether it was heard lately, in the order of the ids.
 fn seen(status: &ClusterStatus) -> Vec<(Option<u64>, Option<bool>)> {
     let lately = |silence: Duration| silence < Duration::from_millis(1500);
     status.members.values().map(|member| (member.lag, member.silence.map(lately))).collect()
@@ -93,7 +93,7 @@ async fn those_that_are_not_reached_are_named_with_the_reason_and_the_way_out() 
     assert_eq!(three[1].status().leader, None, "it led when it was heard last");
     assert_eq!(three[1].no_quorum_reason(), three[1].unready_reason());
 
-    // What clients ask for is not done, and it is said why.
+    // Without a quorum, requests fail with an explanation.
     let refused = three[0].change(Change::Remove(InstanceId(3))).await.unwrap_err();
     assert!(matches!(&refused, ChangeError::NoMajority(why) if why.contains(gone)), "{refused}");
     assert!(matches!(three[1].backup().await, Err(BackupError::Behind)));
@@ -122,7 +122,7 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     let three = found_without_reports(&wires, &[1, 2, 3]).await;
     lead(&three, 1).await;
     let says = |it: &Instance| it.unready_reason().unwrap_or_default();
-    // The leader cannot open connections to it, and is reached from there.
+    // The leader cannot connect to the follower, but the follower can connect to the leader.
     wires.set_cut(1, 2, true);
     until("it says so", || {
         says(&three[1])
@@ -155,7 +155,7 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     wires.set_apart(1, 2, false);
     until("it hears its leader", || three[1].unready_reason().is_none()).await;
 
-    // A learner elects none.
+    // A learner does not vote, so it does not report an election.
     let (instance, member) = (InstanceId(4), Member::at(address(4)));
     three[0].change(Change::Add { instance, member }).await.unwrap();
     let learner = Instance::start(&wires, Given::with(4, &[1, 2, 3])).await;
@@ -164,14 +164,15 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
     let unheard =
         "the cluster has no leader that contacts this instance: 1 (host-1:7000): no answer";
     until("it says so", || says(&learner).starts_with(unheard)).await;
-    // A majority that is gone counts for more.
+    // An unreachable majority takes precedence in the message.
     wires.set_apart(2, 4, true);
     let no_majority =
         "the cluster has no leader, because no majority of its 3 voters is reachable: 1 (host";
     until("it says so", || says(&learner).starts_with(no_majority)).await;
 }
 
-/// Nothing that its clients ask for is written, and the age of a request would help no operator.
+/// The follower cannot forward any request. The operator needs the cause, not just the age of the
+/// oldest request.
 #[tokio::test(start_paused = true)]
 async fn one_that_the_living_leader_refuses_says_why() {
     runtime::follow_seed(26);
@@ -194,14 +195,14 @@ async fn one_that_the_living_leader_refuses_says_why() {
     let waits = "the oldest request has waited for 1 s to be written";
     assert_eq!(three[1].proposal_stall().unwrap(), format!("{refuses}; {waits}"));
 
-    // Then the leader is not heard either, and leads on.
+    // Now the follower stops hearing the leader too, which keeps leading.
     wires.set_cut(1, 2, true);
     until("it is cut off", || three[1].unready_reason().is_some()).await;
     assert_eq!(three[1].unready_reason().unwrap(), refuses);
     assert_eq!(three[0].status().role, "leader");
 }
 
-/// Once members have had the time to call it.
+/// The instance reports the wrong address only after the members have had time to connect.
 #[tokio::test(start_paused = true)]
 async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not_stand() {
     runtime::follow_seed(24);
@@ -228,7 +229,7 @@ async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not
     );
     assert!(!three[2].serves() && three[2].may_vote());
     let term = three[0].status().term;
-    // The leader is away: an election without the third would come to nothing, with it as well.
+    // While instance 3 reaches no member, it reports the missing majority instead of its address.
     wires.set_apart(1, 3, true);
     wires.set_apart(2, 3, true);
     until("the majority is missing too", || {

@@ -1,4 +1,4 @@
-//! Elections: the time until another instance leads when the leader is gone, and when none does.
+//! Tests of how soon a dead leader is replaced, and that a live leader is not.
 
 use super::*;
 use crate::cluster::state::lease::LEASE;
@@ -27,7 +27,7 @@ async fn a_voter_that_alone_cannot_reach_the_leader_topples_nothing() {
     lead(&three, 1).await;
     seconds(2.0).await;
     let term = three[0].status().term;
-    // What it has opened to the leader breaks, and new connections there are refused.
+    // Instance 2 loses its connections to the leader, and its new connections are refused.
     wires.0.lock().unwrap().listeners.remove(&address(1));
     wires.set_cut(2, 1, true);
     wires.set_cut(2, 1, false);

@@ -27,7 +27,7 @@ fn progress(term: u64, entry: u64) -> Progress {
     Progress { vote: Vote::new(term, 1), last }
 }
 
-/// Returns a greeter of number 1 with this store, that knows what `of` has applied.
+/// Returns a handshaker for instance 1 with this store, which reads the registry of `of`.
 fn greets(of: &Instance, store: StoreId, held: Progress) -> Handshaker {
     let me = NodeName { cluster: CLUSTER, node: InstanceId(1) };
     Handshaker::new(me, store, held, Rules::NEWEST, of.view().clone())
@@ -50,7 +50,8 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
         (PeerFacts { history: None, ..said }, Ok(())),
         (strange, Err(PeerRefusal::History)),
         (PeerFacts { store: other, ..said }, Err(PeerRefusal::Store)),
-        // What another run of the process has forgotten counts; facts of this one may be old.
+        // Lower progress means a rollback only after a restart. Facts from the same process may
+        // merely be stale.
         (PeerFacts { progress: Progress::default(), ..said }, Ok(())),
         (
             PeerFacts { progress: Progress::default(), run: said.run + 1, ..said },
@@ -68,7 +69,8 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     assert_eq!(me.learnt().borrow().turned, None, "one that serves ignores what is said");
     assert!(me.gate().is_open());
 
-    // A number that no entry names may come with any store, until entries of it count.
+    // An unknown raft id is accepted with any store, until a store has acknowledged entries under
+    // it.
     let (unknown, known) = (InstanceId(7), Known::Unknown);
     let newcomer = PeerFacts {
         known,
@@ -85,7 +87,7 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     let behind = PeerFacts { store: other, progress: progress(9, 7), run: 4, ..newcomer };
     assert_eq!(judged(unknown, behind), Err(PeerRefusal::RolledBack));
 
-    // And one that was removed is refused by all.
+    // A removed instance is refused.
     let third = three[(by + 2) % 3].id;
     three[by].change(Change::Remove(third)).await.unwrap();
     let removed = three[(by + 2) % 3].handshaker.facts_for(three[by].id);
@@ -105,7 +107,8 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
         |store: Option<StoreId>, lived| PeerFacts { known: Known::Named { store, lived }, ..told };
     let remembers = |entry| PeerFacts { remembered: Some(progress(3, entry)), ..told };
     let strange = PeerFacts { history: Some(HistoryId(1)), ..told };
-    // What is said, what the store holds, whether that ends it, and whether the gate opens.
+    // Each row has the peer's facts, the store's progress, the expected reason for fencing, and
+    // whether the gate opens.
     for (facts, held, ends, opens) in [
         (told, empty, None, false),
         (named(None, false), empty, None, true),
@@ -133,7 +136,8 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
         assert_eq!(greeter.gate().is_open(), ends.is_none(), "{facts:?}");
         assert_eq!(learnt.removed, None);
     }
-    // One that serves already is not ended by a stranger; and removal is learnt once.
+    // A different history id does not fence an instance that already serves. Only the first report
+    // of a removal is kept.
     let greeter = greets(&one, mine, progress(3, 7));
     greeter.settled();
     assert_eq!(greeter.update_peer(by, &strange), Err(PeerRefusal::History));
@@ -169,7 +173,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
     assert_eq!((greeted, heard), (Ok(()), Ok(VerifiedPeer { peer: first, lane: Lane::Calls })));
     assert_eq!(mine.peers().reach(second), Reachability::Reached);
 
-    // What is not proven, the one that is asked refuses; what has another store, it refuses too.
+    // The listener refuses an unauthenticated peer, and a peer with the wrong store.
     let (greeted, heard) = shake(mine.clone(), yours.clone(), false).await;
     assert_says(
         &greeted.unwrap_err(),
@@ -188,7 +192,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
         yours.peers().reach(first),
         Reachability::Refused(PeerRefusal::Store.words().to_owned())
     );
-    // And one that finds another store where it called declines.
+    // The dialler refuses a listener with the wrong store.
     let me = name(2);
     let replaced =
         Handshaker::new(me, StoreId(9), Progress::default(), Rules::NEWEST, two[1].view().clone());
@@ -200,8 +204,8 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
         Reachability::Refused(PeerRefusal::Store.words().to_owned())
     );
 
-    // A connection that was let in says that a member calls, and a stranger's does not.
-    // That holds as well for a call before the bootstrap.
+    // A member's connection confirms the listener's address, and a non-member's connection does
+    // not. That also holds for a connection before the bootstrap.
     for (from, is_early) in [(9, false), (1, false), (9, true), (1, true)] {
         let view = two[0].view().clone();
         let caller = Handshaker::new(
@@ -242,7 +246,8 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     drop(far);
     assert_eq!(near.read(&mut [0; 9]).await.unwrap(), 0, "no byte reaches it");
 
-    // What speaks the first version is told so in its words; what is no instance, nothing.
+    // A peer with handshake version 1 gets a refusal marked with that version. Garbage gets no
+    // response.
     let facts = two[1].handshaker.facts_for(InstanceId(1));
     let from = NodeName { cluster: CLUSTER, node: InstanceId(2) };
     let mut old = Hello { lane: Lane::Calls, from, to: InstanceId(1), facts }.encode();
@@ -260,7 +265,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
         assert_eq!(answer.len(), answered, "{answer:?}");
         assert!(answer.get(10).is_none_or(|code| *code == refusal.code()));
     }
-    // The other way: what listens there says nothing.
+    // The dialler times out too if the listener never responds.
     let silent = Silent;
     let greeted = VerifiedTransport::new(Arc::new(silent), greeter.clone());
     let begun = clock::now();
@@ -273,7 +278,7 @@ async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
     );
 }
 
-/// A listener that takes connections and says nothing.
+/// A transport whose connections open, but never receive anything.
 struct Silent;
 
 impl Transport for Silent {

@@ -9,7 +9,8 @@ use crate::{
     registry::queue::{Claim, Queued},
 };
 
-/// Says, for a client of the third instance says that the partner of this socket is gone.
+/// Returns a RECONNECT in which a client of instance 3 reports that this socket has lost its
+/// partner.
 fn reconnect(connection: u64, orphan: &str) -> Command {
     let (instance, incarnation) = (InstanceId(3), Incarnation(1));
     Command::Reconnect {
@@ -20,7 +21,8 @@ fn reconnect(connection: u64, orphan: &str) -> Command {
     }
 }
 
-/// Carried out late, it would end a link that another instance has told its client of meanwhile.
+/// If such a request were applied late, it would end a link that the client has meanwhile obtained
+/// through another instance.
 #[tokio::test(start_paused = true)]
 async fn what_a_cut_off_instance_was_asked_is_forgotten_with_the_client() {
     runtime::follow_seed(35);

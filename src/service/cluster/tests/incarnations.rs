@@ -7,7 +7,7 @@ use crate::{
     registry::{Profile, SecretHash, Serial, SignIn},
 };
 
-/// Returns the life of an instance as the registry of another one has it.
+/// Returns the incarnation of instance `of`, according to the registry of instance `at`.
 fn life(at: &Instance, of: u64) -> u64 {
     at.view().read(|registry| registry.incarnation(InstanceId(of))).0
 }
@@ -48,7 +48,8 @@ async fn the_life_of_an_instance_that_is_lost_ends_if_its_clients_still_ask() {
     until("it serves", || third.serves()).await;
     assert_eq!(third.life(), 3);
 
-    // One that runs, and was cut off, finds that its life was ended.
+    // A running instance that was cut off learns on its return that the leader has ended its
+    // incarnation.
     for other in [1, 3, 5] {
         wires.set_apart(2, other, true);
     }
@@ -61,8 +62,9 @@ async fn the_life_of_an_instance_that_is_lost_ends_if_its_clients_still_ask() {
     assert_eq!(five[1].was_over(), "the leader declared this instance lost");
 }
 
-/// A member of instance 1 reports one of instance 3, which never answers its probe. Instance 3 is
-/// paused for a time from then on. Returns for how many seconds the second stays a member.
+/// A client of instance 1 reports its neighbour, a client of instance 3 that never answers its
+/// probe. Instance 3 is then paused for `pause` seconds. Returns for how many seconds the neighbour
+/// stays a member.
 async fn membership_after_a_report(pause: f64) -> f64 {
     runtime::follow_seed(35);
     let wires = Wires::default();
@@ -87,7 +89,7 @@ async fn membership_after_a_report(pause: f64) -> f64 {
         three[0].write(commands).await;
         sessions.push(session);
     }
-    seconds(7.0).await; // the founding's recovery
+    seconds(7.0).await; // wait out the recovery period after the bootstrap
     let view = three[0].view();
     let members = || view.read(|it| it.chain_members(&ChainName::default(), Serial(0)).count());
     let (session, part) = (sessions[0], Part::Head);
@@ -119,7 +121,8 @@ async fn a_probed_member_of_a_lost_instance_has_the_grace() {
     assert!(lasted >= 3.0 + grace, "{lasted} s");
 }
 
-/// It has not heard those that were away before, and they may be on their way to it.
+/// A new leader has not heard from any instance yet, so it must give each the full timeout to
+/// respond.
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_listens_before_it_gives_another_one_up() {
     runtime::follow_seed(34);
@@ -156,7 +159,7 @@ async fn a_leader_judges_only_what_it_has_listened_for() {
     for of in 1..=3 {
         assert_eq!(life(&three[0], of), 1, "instance {of} was well all the time");
     }
-    // One that is removed can never answer its clients.
+    // A removed instance can never answer its clients, so its incarnation ends without the timeout.
     let by = leader(&three).await;
     let last = if by == 2 { 1 } else { 2 };
     let gone = three.remove(last);
@@ -165,7 +168,7 @@ async fn a_leader_judges_only_what_it_has_listened_for() {
     let removed = clock::now();
     until("its life is over", || life(&three[by], gone.id.0) == 2).await;
     assert!(clock::now() - removed < Duration::from_millis(1500), "that is not waited for");
-    // And one that stops says so itself.
+    // An instance that shuts down ends its own incarnation.
     let other = &three[1 - by];
     let before = life(other, other.id.0);
     other.end_incarnation().await;

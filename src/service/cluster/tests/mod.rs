@@ -57,10 +57,10 @@ use crate::{
 
 const CLUSTER: ClusterId = ClusterId(0x7e57);
 
-/// The longest that anything may take, in the time of the test.
+/// The timeout of every wait, in simulated time.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Returns the policy of the instances, which differs from the one that the registry begins with.
+/// Returns the policy of the instances, which differs from the registry's default.
 fn policy() -> Policy {
     Policy { resume_grace_ms: 4321, retention_ms: 20_000, ..Policy::default() }
 }
@@ -70,12 +70,12 @@ fn address(id: u64) -> String {
     format!("host-{id}:7000")
 }
 
-/// Returns a list to start instances with.
+/// Returns a member list to start instances with.
 fn list(ids: &[u64]) -> BTreeMap<InstanceId, Member> {
     ids.iter().map(|id| (InstanceId(*id), Member::at(address(*id)))).collect()
 }
 
-/// Waits until something is the case.
+/// Polls until a condition holds, and panics on a timeout.
 #[track_caller]
 fn until<'a>(what: &'a str, mut is: impl FnMut() -> bool + 'a) -> impl Future<Output = ()> + 'a {
     let caller = std::panic::Location::caller();
@@ -99,7 +99,7 @@ fn assert_says(text: &str, parts: &[&str]) {
     }
 }
 
-/// Asks, for a client of an instance's first life, for a partner.
+/// Returns a CONNECT from a client of the instance's first incarnation.
 fn connect(instance: u64, connection: u64) -> Command {
     let (instance, incarnation) = (InstanceId(instance), Incarnation(1));
     let socket = |port| Socket::parse(&format!("10.0.{}.{connection}:{port}", instance.0)).unwrap();
@@ -112,7 +112,7 @@ fn connect(instance: u64, connection: u64) -> Command {
     }
 }
 
-/// Keeps a long text under an id.
+/// Returns a command that stores a 200-byte EMNet entry.
 fn add_peer(connection: u64) -> Command {
     let session = SessionId { instance: InstanceId(1), incarnation: Incarnation(1), connection };
     let (source, address) = (Source::of([10, 0, 0, 1].into()), format!("{connection:0>200}"));
@@ -121,7 +121,7 @@ fn add_peer(connection: u64) -> Command {
 
 type Incoming = (Box<dyn Stream>, InstanceId, oneshot::Receiver<()>);
 
-/// From one instance to another.
+/// A direction between two instances: the dialler and the listener.
 type Way = (InstanceId, InstanceId);
 
 type Listening = (InstanceId, mpsc::UnboundedSender<Incoming>);
@@ -133,9 +133,9 @@ struct Wires(Arc<Mutex<Wired>>);
 #[derive(Default)]
 struct Wired {
     listeners: BTreeMap<String, Listening>,
-    /// Ways on which no connection is opened.
+    /// The directions in which attempts to connect time out.
     cut: BTreeSet<Way>,
-    /// Ways on which the far end does not believe the name of the near one.
+    /// The directions in which the listener fails to authenticate the dialler.
     distrusted: BTreeSet<Way>,
     /// Whether new connections for entries fail, while votes and heartbeats get through.
     blocks_entries: bool,
@@ -146,7 +146,8 @@ struct Wired {
 }
 
 impl Wires {
-    /// Breaks what one instance has opened to another, and lets it open nothing; or heals that.
+    /// Closes the connections that `from` has opened to `to`, and blocks new connections. Unblocks
+    /// them if `cut` is false.
     fn set_cut(&self, from: u64, to: u64, cut: bool) {
         let (mut wired, way) = (self.0.lock().unwrap(), (InstanceId(from), InstanceId(to)));
         if cut {
@@ -157,21 +158,21 @@ impl Wires {
         }
     }
 
-    /// Breaks what one instance has opened to another, which refuses it from now on: its
-    /// certificate is no longer good there.
+    /// Closes the connections that `from` has opened to `to`, and makes `to` reject the certificate
+    /// of `from`.
     fn distrust(&self, from: u64, to: u64) {
         self.0.lock().unwrap().distrusted.insert((InstanceId(from), InstanceId(to)));
         self.set_cut(from, to, true);
         self.set_cut(from, to, false);
     }
 
-    /// Cuts or heals both ways.
+    /// Cuts or heals both directions.
     fn set_apart(&self, a: u64, b: u64, cut: bool) {
         self.set_cut(a, b, cut);
         self.set_cut(b, a, cut);
     }
 
-    /// Finds the listener at an address, and whether the way from an instance to it is cut.
+    /// Finds the listener at an address, and whether `from` is cut off from it.
     fn find(&self, from: InstanceId, address: &str) -> (Option<Listening>, bool) {
         let wired = self.0.lock().unwrap();
         let found = wired.listeners.get(address).cloned();
@@ -179,7 +180,7 @@ impl Wires {
         (found, is_cut)
     }
 
-    /// Has what listens at one address listen at another one as well.
+    /// Makes the listener at `at` listen at `also` too.
     fn listen_also(&self, at: &str, also: &str) {
         let mut wired = self.0.lock().unwrap();
         let listening = wired.listeners[at].clone();
@@ -193,7 +194,7 @@ impl Wires {
     }
 }
 
-/// The way of one instance to the others.
+/// An instance's transport over the test network.
 struct Wire(Wires, InstanceId);
 
 impl Transport for Wire {
@@ -230,12 +231,12 @@ impl Transport for Wire {
     }
 }
 
-/// The parts that an instance is started with.
+/// The configuration and the disk that an instance is started with.
 struct Given {
     id: u64,
     founding: Bootstrap,
     address: String,
-    /// The address on which it says that it listens.
+    /// The address to pass to `set_listen_addr`.
     listens: Option<SocketAddr>,
     disk: SimDisk,
     rules: RulesOptions,
@@ -243,7 +244,7 @@ struct Given {
 }
 
 impl Given {
-    /// One of several, whose disk is empty.
+    /// Returns the settings for an instance with an empty disk and the member list `ids`.
     fn with(id: u64, ids: &[u64]) -> Self {
         Self {
             id,
@@ -270,11 +271,11 @@ struct Instance {
     id: InstanceId,
     cluster: Cluster,
     disk: SimDisk,
-    /// Its sentences while it gets into the cluster.
+    /// The status message that the instance shows while it joins the cluster.
     progress: watch::Receiver<String>,
-    /// Its present life, and why its last one was over.
+    /// The current incarnation, and why the previous incarnation ended.
     life: watch::Receiver<(Option<Incarnation>, &'static str)>,
-    /// Why it ended by itself.
+    /// The error with which the instance exited, if any.
     ended: watch::Receiver<Option<String>>,
     process: runtime::Process,
     wires: Wires,
@@ -301,23 +302,23 @@ impl Instance {
         tokio::spawn(process.run(async move {
             let lived = Box::pin(live(given, transport, network, starts, said, lives)).await;
             ends.send_replace(lived.err());
-            std::future::pending::<()>().await; // what it has shows for as long as it is looked at
+            std::future::pending::<()>().await; // keep the state alive for the test to inspect
         }));
         let cluster = started.await.expect("it starts");
         Self { id, cluster, disk, progress, life, ended, process, wires }
     }
 
-    /// Returns whether it serves, or would if it had clients.
+    /// Returns whether the instance has an active incarnation.
     fn serves(&self) -> bool {
         self.life.borrow().0.is_some()
     }
 
-    /// Returns its life, as a number.
+    /// Returns the number of the active incarnation, or 0 if there is none.
     fn life(&self) -> u64 {
         self.life.borrow().0.map_or(0, |life| life.0)
     }
 
-    /// Returns why its last life was over.
+    /// Returns why the previous incarnation ended.
     fn was_over(&self) -> &'static str {
         self.life.borrow().1
     }
@@ -330,7 +331,7 @@ impl Instance {
         self.ended.borrow().clone()
     }
 
-    /// Kills it; the disk is as the kernel leaves it.
+    /// Kills the instance, and returns its disk as a killed process leaves it.
     fn stop(self) -> SimDisk {
         self.wires.silence(self.id);
         let disk = self.disk.after_kill();
@@ -347,7 +348,7 @@ impl Instance {
         }
     }
 
-    /// Returns the number of addresses kept here.
+    /// Returns the number of EMNet entries in this instance's registry.
     fn peers(&self) -> u64 {
         self.view().read(|registry| registry.totals().peers)
     }
@@ -411,7 +412,7 @@ async fn live(
     ended.map(drop)
 }
 
-/// Has no clients; records the current incarnation, and why the last one ended.
+/// Has no clients; records the current incarnation, and why the previous incarnation ended.
 struct RecordedSessions(watch::Sender<(Option<Incarnation>, &'static str)>);
 
 impl ClientSessions for RecordedSessions {
@@ -457,7 +458,7 @@ async fn serve(
     std::future::pending().await
 }
 
-/// Starts these, all of one list, and waits until they serve.
+/// Bootstraps a cluster of these instances, and waits until they all serve.
 async fn found(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
     found_with(wires, ids, |given| given).await
 }
@@ -478,7 +479,7 @@ async fn found_with(wires: &Wires, ids: &[u64], change: impl Fn(Given) -> Given)
     instances
 }
 
-/// Returns the place of the leader, once all of these know the same one.
+/// Returns the leader's index in `instances`, once they all agree on the leader.
 async fn leader(instances: &[Instance]) -> usize {
     let mut at = None;
     until("all know the same leader", || {
@@ -490,7 +491,7 @@ async fn leader(instances: &[Instance]) -> usize {
     at.unwrap()
 }
 
-/// Has the instance of this number lead.
+/// Transfers the leadership to instance `id`, and returns its index in `instances`.
 async fn lead(instances: &[Instance], id: u64) -> usize {
     use super::membership::change::Change;
     let id = InstanceId(id);

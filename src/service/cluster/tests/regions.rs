@@ -85,7 +85,8 @@ async fn a_far_cluster_bootstraps_and_replaces_a_killed_or_frozen_leader() {
     }
 }
 
-/// Each change follows the last at once, so it meets a leader that knows nothing of the others yet.
+/// Each change follows the last at once, so it meets a leader that knows nothing of its followers
+/// yet.
 #[tokio::test(start_paused = true)]
 async fn changes_of_a_far_cluster_succeed_at_the_first_attempt() {
     runtime::follow_seed(71);

@@ -1,4 +1,4 @@
-//! Snapshot transfer: its frames, the invalid ones, and the responses.
+//! Snapshot transfer: its frames, invalid input, and the responses.
 
 use openraft::raft::SnapshotResponse;
 use tokio::io::AsyncWriteExt as _;
@@ -22,7 +22,7 @@ fn bytes_of(file: &SnapshotFile) -> Vec<u8> {
     bytes
 }
 
-/// One instance with so much in it that its snapshot takes several frames.
+/// Starts an instance and returns it with a snapshot that is large enough for several frames.
 async fn one() -> (Instance, SnapshotFile) {
     let one = Instance::start(&Wires::default(), Given::alone(1)).await;
     until("it serves", || one.serves()).await;
@@ -74,7 +74,7 @@ async fn a_file_is_sent_in_frames_of_a_quarter_of_a_mebibyte_and_the_answer_is_h
     }
 }
 
-/// A sender that makes mistakes is refused.
+/// The receiver refuses invalid sizes, invalid contents and forged requests.
 #[tokio::test(start_paused = true)]
 async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
     runtime::follow_seed(62);
@@ -94,7 +94,8 @@ async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
         frame::encode_raw(0, length, fill).unwrap()
     };
     let mib = 1024 * KIB;
-    // What is said, and for what reason it is refused at once; `None` if more is waited for.
+    // Each row has the announced size, the sizes of the chunks, and the reason for an immediate
+    // refusal; `None` if the receiver waits for more.
     for (bytes, chunks, reason) in [
         (SNAPSHOT_BYTES_MAX, vec![], None),
         (SNAPSHOT_BYTES_MAX + 1, vec![], Some("frame")),
@@ -113,12 +114,13 @@ async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
         let answer = tokio::time::timeout(PATIENCE, frames.next()).await.expect("it ends");
         assert!(!matches!(answer, Ok(Some(_))), "it is not answered: {answer:?}");
         let took = (clock::now() - begun).as_secs();
-        // What is waited for is waited for ten seconds.
+        // The receiver waits ten seconds for a missing chunk.
         assert_eq!(took, if reason.is_some() { 0 } else { 10 }, "{bytes} {chunks:?}");
         let count = refused("frame") - before;
         assert_eq!(count, u64::from(reason.is_some()), "{bytes} {chunks:?}");
     }
-    // All of it came, and is no snapshot. It is said, and the connection has done its work.
+    // A complete file that is not a snapshot gets an error response, and then the connection
+    // closes.
     let mut stream = open().await.unwrap();
     let said = [announce(100), chunk(60), chunk(40)].concat();
     stream.write_all(&said).await.unwrap();
@@ -127,7 +129,7 @@ async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
     assert_eq!(answer.id, 7);
     assert!(matches!(frame::decode(&answer.body), Ok(Response::Failed(_))));
     assert!(frames.next().await.unwrap().is_none());
-    // In the name of another; and of something else.
+    // A snapshot in another instance's name is refused, and so is a request of another type.
     let another = RpcRequest::Snapshot { vote: Vote::new_committed(99, 1), bytes: 1 };
     for (request, reason) in [(another, "forged"), (RpcRequest::Introduce, "frame")] {
         let (mut stream, before) = (open().await.unwrap(), refused(reason));

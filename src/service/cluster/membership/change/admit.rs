@@ -18,7 +18,7 @@ use crate::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Leading<'_> {
-    /// Takes an instance in as a learner, or changes where a member is reached.
+    /// Adds an instance as a learner. If it is already a member, changes its address instead.
     pub(super) async fn add(
         &self,
         instance: InstanceId,
@@ -61,7 +61,8 @@ impl Leading<'_> {
         Ok(added(id, &address))
     }
 
-    /// Returns the other member that is reached at this address, and how the cluster spells it.
+    /// Returns the id of another member that has this address, and that member's address as it is
+    /// written in the membership.
     async fn taken_by(&self, instance: InstanceId, address: &str) -> Option<(u64, String)> {
         let mut members: BTreeMap<String, u64> = {
             let states = self.raft.metrics();
@@ -74,7 +75,7 @@ impl Leading<'_> {
         members.remove_entry(&other).map(|(address, id)| (id, address))
     }
 
-    /// Changes where a member is reached.
+    /// Changes a member's address.
     async fn move_to(
         &self,
         instance: InstanceId,
@@ -115,11 +116,12 @@ impl Leading<'_> {
         ))
     }
 
-    /// Checks whether a recently active member is at its new address already, or has been stopped
-    /// since. Returns whether it runs.
+    /// Probes a recently active member before its address changes. Returns true if it already
+    /// responds at the new address, and false if it has been stopped.
     ///
     /// # Errors
-    /// If it is at its old one: an address where it is not would cut off a member that is well.
+    /// If the member may still run at its old address only. The change would then cut off a healthy
+    /// member.
     async fn is_to_stay(
         &self,
         instance: InstanceId,
@@ -133,7 +135,8 @@ impl Leading<'_> {
             Ok(_) => "another store answers there".to_owned(),
             Err(error) => error.to_string(),
         };
-        // Only a refused connection proves that it is gone; one that does not respond may be slow.
+        // Only a refused connection proves that the member has stopped. After a timeout it may
+        // merely be slow.
         let gone = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionAborted];
         let still = self.network.probe_store(instance, known, PROBE_TIMEOUT).await;
         if still.is_err_and(|error| gone.contains(&error.kind())) {
@@ -146,7 +149,7 @@ impl Leading<'_> {
         )))
     }
 
-    /// Lets a learner vote.
+    /// Promotes a learner to voter, if it is reachable and has caught up.
     pub(super) async fn promote(&self, instance: InstanceId) -> Result<String, ChangeError> {
         let (id, raft) = (instance.0, self.raft);
         match find(raft, id) {
@@ -171,7 +174,7 @@ impl Leading<'_> {
             }
         }
         let store = self.record_store(instance).await?;
-        // The store that is recorded must be the one that responded.
+        // The recorded store must still be the store of the learner's latest handshake.
         if self.peers.store(instance) != Some(store) {
             return Err(ChangeError::Refused(format!(
                 "another store answers as instance {id} now; remove it, and add it under an \
@@ -211,7 +214,7 @@ impl Leading<'_> {
     }
 }
 
-/// Says that an instance without data was added.
+/// Returns the operator's message for a new learner that has no data yet.
 fn added(id: u64, address: &str) -> String {
     format!(
         "instance {id} at {address} is a learner; {START_EMPTY}, and `EMNetChain cluster promote \

@@ -33,10 +33,10 @@ use crate::{
     },
 };
 
-/// Longest time for a change at the leader.
+/// The timeout of a change at the leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause while another change is being made.
+/// The delay between retries or polls, for example while another change is in progress.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// How long a new leader waits for responses before it reports members as unreachable. It learns
@@ -46,8 +46,7 @@ const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The advice in the answer to an addition when the instance has no data yet.
 pub const START_EMPTY: &str = "start it with an empty data directory";
 
-/// The most entries that a learner may lag behind and still be promoted, and a voter and still be
-/// given the leadership.
+/// The most entries that a member may lag behind if it is to be promoted or made the leader.
 pub const PROMOTE_LAG_MAX: u64 = 1000;
 
 /// Why a change was not made, with the remedy for the operator.
@@ -59,13 +58,13 @@ pub enum ChangeError {
          of the voters runs (`EMNetChain cluster status` on each tells which do)"
     )]
     NoLeader,
-    /// This instance reaches no leader that could write it, for this reason.
+    /// This instance cannot reach a leader that could commit the change. The text says why.
     #[error("nothing can be changed now: {0}")]
     NoMajority(String),
-    /// It is not possible like this.
+    /// The change was refused. The text says why.
     #[error("{0}")]
     Refused(String),
-    /// It may have been made or not.
+    /// The change may or may not have taken effect.
     #[error("{0}{UNKNOWN_ADVICE}")]
     Unknown(String),
 }
@@ -84,7 +83,7 @@ impl ChangeError {
     }
 }
 
-/// The tools for a change where the leader is.
+/// The handles that the leader needs to carry out a change.
 pub(in crate::cluster) struct Leading<'a> {
     pub(in crate::cluster) raft: &'a Raft<TypeConfig, StateMachine>,
     pub(in crate::cluster) view: &'a RegistryView,
@@ -122,6 +121,7 @@ impl Leading<'_> {
                 )));
             }
             Some(true) => {
+                // The remaining voters need a reachable majority, or nothing could commit again.
                 let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
                 let count = || rest.iter().filter(|voter| self.is_heard(**voter, FRESH)).count();
                 wait_until(|| 2 * count() > rest.len()).await;
@@ -182,14 +182,14 @@ async fn wait_until(condition: impl Fn() -> bool) {
     drop(timeout(FIRST_CONTACT_TIMEOUT, listen).await);
 }
 
-/// Returns a member as the membership has it.
+/// Looks up a member's address and store in the current membership.
 fn node(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<Member> {
     let states = raft.metrics();
     let now = states.borrow_watched();
     now.membership_config.membership().get_node(&id).cloned()
 }
 
-/// Returns whether a member votes; `None` if it is none.
+/// Returns whether a member is a voter; `None` if `id` is not a member.
 fn find(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<bool> {
     let states = raft.metrics();
     let now = states.borrow_watched();
@@ -245,7 +245,8 @@ pub(in crate::cluster) async fn apply(
     let (me, deadline) = (*raft.node_id(), clock::now() + FIRST_CONTACT_TIMEOUT);
     let is_own_removal = matches!(&change, ChangeMembers::RemoveVoters(ids) if ids.contains(&me));
     loop {
-        // A change may take two entries, and openraft expects a member to write the second.
+        // A change may take two entries, and openraft requires the leader to still be a member when
+        // it writes the second entry.
         if find(raft, me).is_none() || is_leaving(raft, me) && !is_own_removal {
             return Err(ChangeError::Refused(format!(
                 "the leader, instance {me}, is being removed; repeat this when another one leads"

@@ -42,7 +42,7 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(1500);
 /// What a transfer does if the successor does not get the leader's whole log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cluster) enum Urgency {
-    /// It is abandoned.
+    /// The transfer is abandoned.
     Orderly,
     /// The successor campaigns with the log that it has, because this leader cannot do its job. If
     /// another voter has a longer log, the campaign fails, but its term still deposes this leader.
@@ -68,7 +68,8 @@ impl Leading<'_> {
         let me = InstanceId(*self.raft.node_id());
         let to = match to {
             Some(to) if to == me => return Ok(format!("instance {} leads", me.0)),
-            // The new leader would give way again to an instance that serves more.
+            // Refuse a target that could serve fewer instances, because it would soon hand the
+            // leadership on again.
             Some(to) => self.fit_to_lead(to, true).await?,
             None => self.best_successor().await.ok_or_else(|| {
                 self.refusal("no other voter is reachable and caught up".to_owned())
@@ -86,7 +87,8 @@ impl Leading<'_> {
     ) -> Result<(), ChangeError> {
         let (raft, id) = (self.raft, to.0);
         let vote = raft.metrics().borrow_watched().vote;
-        // If another transfer or an election has come first, it may have had the same result.
+        // If this leader has been replaced meanwhile, the target may lead after all, so the refusal
+        // is not final.
         if let Err(refusal) = self.start_campaign(to, vote, urgency).await
             && self.leads_under(vote)
         {
@@ -108,7 +110,8 @@ impl Leading<'_> {
         })
     }
 
-    /// Pauses writes, and has a voter campaign. Returns a refusal if the voter surely does not.
+    /// Pauses writes, and asks a voter to campaign. Returns a refusal only if it is certain that
+    /// the voter will not campaign.
     async fn start_campaign(
         &self,
         to: InstanceId,
@@ -217,7 +220,8 @@ impl Leading<'_> {
         objection().map_or(Ok(to), |why| Err(self.refusal(format!("instance {id} {why}"))))
     }
 
-    /// Returns why a voter's own report speaks against it. An earlier release sends no report.
+    /// Returns why a voter should not lead, according to its own report. A voter of an earlier
+    /// release sends no report, and so meets no objection.
     fn objection(&self, to: InstanceId, must_serve_as_many: bool) -> Option<String> {
         let connectivity = self.peers.connectivity();
         let (report, own) = (connectivity.reports().remove(&to)?, connectivity.own_report());
@@ -239,7 +243,7 @@ impl Leading<'_> {
         let Some(within) = self.network.patience().heir else { return true };
         let probe = || self.network.ask(InstanceId(id), &member, Introduce, within);
         match probe().await {
-            // Only the connection may be gone, as after a restart of the member.
+            // The connection may have been stale, as after a restart of the member, so retry once.
             Err(CallError::Lost) => probe().await.is_ok(),
             response => response.is_ok(),
         }

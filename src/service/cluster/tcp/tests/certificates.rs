@@ -1,4 +1,4 @@
-//! The protection of a connection, and its renewal.
+//! Tests of loading, checking and renewing TLS certificates.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use crate::{
 async fn certificates_are_renewed_while_instances_run() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
-    // A second CA, and what the second instance will show after the change.
+    // Create a second CA, and the certificate that instance 2 will present after the renewal.
     let later = tempfile::tempdir().unwrap();
     make_certs(later.path(), CLUSTER, &[(InstanceId(1), vec![]), (InstanceId(2), vec![])]).unwrap();
     let files = world.files(2);
@@ -22,7 +22,7 @@ async fn certificates_are_renewed_while_instances_run() {
     let connect = || transport.connect(node.id, &Member::default(), Lane::Calls);
     let mut open = connect().await.unwrap();
 
-    // What is broken is not taken, and what was there before goes on.
+    // A broken file is rejected, and the previous certificate stays in use.
     let certificate = fs::read(&files.certificate).unwrap();
     for broken in [&b""[..], b"no certificate", &certificate[..100]] {
         fs::write(&files.certificate, broken).unwrap();
@@ -30,8 +30,7 @@ async fn certificates_are_renewed_while_instances_run() {
     }
     connect().await.unwrap();
 
-    // A new certificate of a CA that the first instance does not know is refused by it, until
-    // the old one is back.
+    // Instance 1 refuses the new certificate, because it does not trust the second CA yet.
     let both = |ca: &str| {
         [fs::read(world.certs.path().join(ca)), fs::read(later.path().join(ca))]
             .map(Result::unwrap)
@@ -44,12 +43,12 @@ async fn certificates_are_renewed_while_instances_run() {
     assert!(connect().await.is_err());
     until("it is refused", || node.refused("tls") == 1).await;
 
-    // The open connection did not care, for as long as no other took its place.
+    // The first connection is closed by now, because the second `connect` above replaced it.
     use tokio::io::AsyncReadExt as _;
     let end = tokio::time::timeout(PATIENCE, open.read(&mut [0])).await;
     assert!(end.is_ok(), "another took its place, further up");
 
-    // Once the first instance knows both, all is well.
+    // Once instance 1 trusts both CAs, it accepts the new certificate.
     let Security::Tls(first) = &node.security else { unreachable!() };
     first.reload().unwrap();
     connect().await.unwrap();
@@ -62,7 +61,7 @@ async fn certificates_that_are_out_of_date_are_told_and_not_taken() {
     let Security::Tls(tls) = &node.security else { unreachable!() };
     assert!(tls.good_until() > 60_000_000_000, "those that we make end in a distant century");
     assert!(check_files(&world.files(1), None).is_ok());
-    // The files of an instance whose certificate ended in 2001.
+    // The files of an instance whose certificate expired in 2001.
     let (certificate, key) = certs::forge::make(world.certs.path(), CLUSTER, name(1), true);
     let files = TlsFiles { certificate, key, ..world.files(1) };
     let told = check_files(&files, None).unwrap_err().to_string();
@@ -75,7 +74,7 @@ async fn certificates_that_are_out_of_date_are_told_and_not_taken() {
     assert!(tls.good_until() > 60_000_000_000, "what was there goes on");
 }
 
-/// A connection that a CA let in ends with that CA.
+/// An accepted connection is closed when the listener's CA changes.
 #[tokio::test]
 async fn another_ca_ends_what_the_old_one_let_in() {
     use tokio::io::AsyncReadExt as _;
@@ -84,7 +83,7 @@ async fn another_ca_ends_what_the_old_one_let_in() {
     let transport = world.greeted(2, world.security(2), &node.view);
     let mut open = transport.connect(node.id, &Member::default(), Lane::Calls).await.unwrap();
     let Security::Tls(tls) = &node.security else { unreachable!() };
-    // Read again, and nothing is another.
+    // Reloading unchanged files keeps the connection open.
     tls.reload().unwrap();
     let quiet = tokio::time::timeout(Duration::from_millis(300), open.read(&mut [0])).await;
     assert!(quiet.is_err(), "it goes on");
@@ -99,7 +98,7 @@ async fn another_ca_ends_what_the_old_one_let_in() {
     assert!(!matches!(ended, Ok(1..)), "nothing more is said on it");
 }
 
-/// As above, seen by the side that opened the connection and whose CA changes.
+/// A dialled connection is closed when the dialler's CA changes.
 #[tokio::test]
 async fn another_ca_ends_what_was_opened_under_the_old_one() {
     use tokio::io::AsyncReadExt as _;
@@ -112,7 +111,7 @@ async fn another_ca_ends_what_was_opened_under_the_old_one() {
     assert!(!tls.reload().unwrap(), "they are the same");
     let quiet = tokio::time::timeout(Duration::from_millis(300), open.read(&mut [0])).await;
     assert!(quiet.is_err(), "it goes on");
-    // A second CA beside the first: both ends can still prove themselves.
+    // Add a second CA to the first, so that both certificates stay valid.
     let later = tempfile::tempdir().unwrap();
     make_certs(later.path(), CLUSTER, &[(InstanceId(2), vec![])]).unwrap();
     let ca = world.files(2).ca;
@@ -126,7 +125,7 @@ async fn another_ca_ends_what_was_opened_under_the_old_one() {
     assert!(connect().await.is_ok(), "it is opened again");
 }
 
-/// An instance announces the end of its certificates, each stage once.
+/// An instance warns before its certificates expire, once at each stage.
 #[test]
 fn the_end_of_certificates_is_told_in_time() {
     let world = World::new(1);
@@ -135,7 +134,7 @@ fn the_end_of_certificates_is_told_in_time() {
     let tls = Tls::load(files.clone(), name(1)).unwrap();
     let (day, until) = (86_400, tls.good_until());
     let told = |tls: &Tls| {
-        // Every hour from 40 days before to 3 days after.
+        // Check every hour, from 40 days before the expiry to 3 days after it.
         let hours = (-40 * 24..3 * 24).filter_map(|hour| tls.due(until + hour * 3600));
         hours.map(|stage| stage.to_string()).collect::<Vec<_>>()
     };
@@ -144,7 +143,7 @@ fn the_end_of_certificates_is_told_in_time() {
     assert!(lines[0].contains("within 30 days") && lines[1].contains("in 6 days"), "{lines:#?}");
     assert!(lines[7].contains("within a day") && lines[8].contains("have expired"), "{lines:#?}");
     assert!(lines.iter().all(|line| line.contains("SIGHUP")), "{lines:#?}");
-    // What was told at the start is not told again by the watch.
+    // The periodic check does not repeat a warning that was logged at startup.
     let tls = Tls::load(files, name(1)).unwrap();
     assert!(tls.due(until - 3 * day).is_some() && tls.due(until - 3 * day).is_none());
 }
@@ -162,7 +161,7 @@ fn files_that_do_not_protect_are_refused() {
     ));
     let mixed = TlsFiles { key: world.files(2).key, ..files.clone() };
     assert!(matches!(Tls::load(mixed, name(1)), Err(CertificateFileError::Unusable { .. })));
-    // The CA of another cluster, alone and beside our own.
+    // An unrelated CA is refused on its own, but accepted together with the right CA.
     let other = tempfile::tempdir().unwrap();
     make_certs(other.path(), CLUSTER, &[(InstanceId(1), vec![])]).unwrap();
     let strange = TlsFiles { ca: other.path().join("ca.pem"), ..files.clone() };

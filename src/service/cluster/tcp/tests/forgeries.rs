@@ -1,5 +1,4 @@
-//! A stranger to this cluster gets nowhere: each attempt is closed and counted by its
-//! reason, and raft never hears of it.
+//! Tests that unauthorised connections are closed and counted by reason, and never reach Raft.
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -22,7 +21,7 @@ use crate::{
     storage::raft_types::Vote,
 };
 
-/// Returns a vote that would end every leadership, if an instance listened to it.
+/// Returns a vote request with a huge term, which would depose any leader if it were accepted.
 fn greatest_vote(node: u64) -> Vec<u8> {
     let rpc = openraft::raft::VoteRequest::new(Vote::new(1 << 63, node), None);
     frame::encode(1, &RpcRequest::Vote(rpc)).unwrap()
@@ -55,9 +54,9 @@ fn verdict() -> Vec<u8> {
     bytes
 }
 
-/// Says all of it, and returns what is answered until the connection is closed.
+/// Sends the bytes, and returns everything that is received until the connection closes.
 async fn say(mut stream: impl Stream, bytes: &[u8]) -> Vec<u8> {
-    // The other end may close before everything is said.
+    // The other end may close before everything is written.
     let _ = stream.write_all(bytes).await;
     let _ = stream.flush().await;
     let mut answer = Vec::new();
@@ -100,7 +99,8 @@ impl Victim {
         (files.certificate, files.key)
     }
 
-    /// Expects that one more connection was refused for the reason, and that nothing came of it.
+    /// Asserts that `count` connections were refused for `reason`, and that the term and the leader
+    /// are unchanged.
     async fn unmoved(&self, reason: &str, count: u64) {
         until(reason, || self.node.refused(reason) >= count).await;
         assert_eq!(self.node.refused(reason), count, "{reason}");
@@ -113,12 +113,12 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
     let victim = Box::pin(Victim::new()).await;
     let attack = [hello(name(2), 1), greatest_vote(2)].concat();
 
-    // In plain, on a port that wants TLS.
+    // Plaintext is refused on a TLS port.
     let answer = say(victim.tcp().await, &attack).await;
     assert!(answer.len() < 20, "at most an alert: {answer:?}");
     victim.unmoved("tls", 1).await;
 
-    // With TLS, but nothing to show.
+    // TLS without a client certificate is refused.
     let mut roots = rustls::RootCertStore::empty();
     use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
     roots.add(CertificateDer::from_pem_file(victim.world.files(1).ca).unwrap()).unwrap();
@@ -133,7 +133,7 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
     assert_eq!(say(stream.unwrap(), &attack).await, b"");
     victim.unmoved("tls", 2).await;
 
-    // With a certificate of the right name, of another CA.
+    // A certificate with the right name from another CA is refused.
     let other = World::new(3);
     let files = other.files(2);
     if let Some(stream) = victim.tls((files.certificate, files.key), name(2)).await {
@@ -141,21 +141,21 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
     }
     victim.unmoved("tls", 3).await;
 
-    // With one of the right CA whose time is over.
+    // An expired certificate from the right CA is refused.
     let expired = forge::make(victim.world.certs.path(), CLUSTER, name(2), true);
     if let Some(stream) = victim.tls(expired, name(2)).await {
         assert_eq!(say(stream, &attack).await, b"");
     }
     victim.unmoved("tls", 4).await;
 
-    // With the very bytes of a connection that was let in.
+    // A replay of an accepted connection is refused.
     let recorded = Box::pin(record(&victim)).await;
     assert!(recorded.len() > 500);
     say(victim.tcp().await, &recorded).await;
     victim.unmoved("tls", 5).await;
 }
 
-/// Returns the bytes that a rightful instance sends on a connection.
+/// Returns the bytes that a legitimate instance sends on a connection.
 async fn record(victim: &Victim) -> Vec<u8> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -196,13 +196,14 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     let dir = victim.world.certs.path();
     let elsewhere = NodeName { cluster: ClusterId(99), node: InstanceId(2) };
 
-    // The certificate of another instance than it says it is.
+    // The peer claims to be instance 2, but has the certificate of instance 3.
     let stream = victim.tls(victim.certificate(3), name(3)).await.unwrap();
     let attack = [hello(name(2), 1), greatest_vote(2)].concat();
     assert_eq!(say(stream, &attack).await.get(10), Some(&3));
     victim.unmoved("identity", 1).await;
 
-    // Of another cluster, openly and hidden.
+    // The peer has a certificate for another cluster. Its hello first names that cluster, and then
+    // this cluster.
     let foreign = forge::make(dir, CLUSTER, elsewhere, false);
     let stream = victim.tls(foreign.clone(), elsewhere).await.unwrap();
     assert_eq!(
@@ -214,7 +215,8 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     say(stream, &attack).await;
     victim.unmoved("identity", 2).await;
 
-    // Looking for another instance; without a word; with another protocol.
+    // Three more peers are refused: the first expects another instance, the second sends nothing,
+    // and the third uses another protocol.
     let tls = || async { victim.tls(victim.certificate(2), name(2)).await.unwrap() };
     say(tls().await, &[hello(name(2), 3), greatest_vote(2)].concat()).await;
     victim.unmoved("target", 1).await;
@@ -223,7 +225,8 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     say(tls().await, &[b'G'; 100]).await;
     victim.unmoved("preamble", 1).await;
 
-    // Let in, but then: a vote for another, a frame that has no end, a changed byte.
+    // After a valid handshake, the peer sends a vote in another instance's name, an oversized
+    // frame, or a corrupt frame.
     let [request, rest @ ..] = [greatest_vote(3), u32::MAX.to_le_bytes().to_vec(), {
         let mut changed = greatest_vote(2);
         *changed.last_mut().unwrap() ^= 1;
@@ -236,7 +239,7 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
         victim.unmoved("frame", count).await;
     }
 
-    // After all that, an instance in its own name is answered.
+    // A valid request still gets a response afterwards.
     let mut stream = tls().await;
     let rpc = openraft::raft::VoteRequest::new(Vote::new(0, 2), None);
     let request = frame::encode(5, &RpcRequest::Vote(rpc)).unwrap();
@@ -247,8 +250,8 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     victim.unmoved("frame", 2).await;
 }
 
-/// Strangers have few places and make room for each other: a flood from one address keeps no member
-/// out, not even one that is slow to introduce itself, and ends none that has.
+/// Unauthenticated connections share a few slots, and evict each other. A flood from one address
+/// evicts neither a member with a slow handshake nor an established connection.
 #[tokio::test]
 async fn a_flood_of_strangers_makes_room_for_itself_and_keeps_no_member_out() {
     let victim = Box::pin(Victim::new()).await;

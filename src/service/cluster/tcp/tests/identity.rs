@@ -1,4 +1,4 @@
-//! Which connections are let in: the gate, the stores behind the numbers, and disks that went back.
+//! Tests of which peers are accepted: the gate, the store of each raft id, and rolled-back disks.
 
 use openraft::{raft::VoteRequest, vote::RaftLeaderIdExt as _};
 
@@ -30,7 +30,7 @@ fn link(transport: &Arc<dyn Transport>, lane: Lane) -> Link {
     Link::new(Arc::clone(transport), InstanceId(1), Member::default(), lane)
 }
 
-/// One instance that runs, and a way to it as instance 2 has it.
+/// Starts instance 1, and returns it with a transport that connects as instance 2.
 async fn one(world: &World, dir: &TempDir) -> (Node, Arc<dyn Transport>) {
     let node = world.start(1, dir.path()).await;
     let transport = Arc::new(world.greeted(2, world.security(2), &node.view));
@@ -63,7 +63,7 @@ async fn a_closed_gate_hears_no_vote_no_entry_and_no_snapshot() {
     let request = RpcRequest::Snapshot { vote: Vote::new_committed(9, 2), bytes: 10 };
     assert_eq!(snapshots.call(&request, PATIENCE).await.unwrap_err(), CallError::Lost);
     assert_eq!(node.term(), term, "raft heard nothing of it");
-    // Only a newcomer's question is answered.
+    // A request for the bootstrap state is still answered.
     let answer = calls.call(&RpcRequest::Introduce, PATIENCE).await;
     assert!(matches!(answer, Ok(Response::Introduced(_))), "{answer:?}");
 }
@@ -89,7 +89,7 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     until("it is known", || node.greeter.peers().store(InstanceId(2)).is_some()).await;
     node.greeter.peers().acknowledged(InstanceId(2), acknowledged);
 
-    // The same store, which has forgotten that.
+    // The same store is refused when it returns without the acknowledged entries.
     let back =
         Handshaker::new(name(2), StoreId(2), Progress::default(), Rules::NEWEST, node.view.clone());
     let greeted =
@@ -103,14 +103,14 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     back.gate().open();
     assert!(!back.gate().is_open(), "it never votes again");
 
-    // Another store, under a number whose acknowledgements count.
+    // A different store is refused, because entries were acknowledged under this raft id.
     let other =
         Handshaker::new(name(2), StoreId(3), acknowledged, Rules::NEWEST, node.view.clone());
     let greeted = VerifiedTransport::new(Arc::new(world.transport(2, world.security(2))), other);
     assert!(greeted.connect(InstanceId(1), &Member::default(), Lane::Calls).await.is_err());
     until("the refusal is counted", || node.refused("store") == 1).await;
 
-    // What it holds is enough.
+    // The original store is accepted if it holds everything that it acknowledged.
     let same = Handshaker::new(name(2), StoreId(2), acknowledged, Rules::NEWEST, node.view.clone());
     let greeted =
         VerifiedTransport::new(Arc::new(world.transport(2, world.security(2))), same.clone());
@@ -118,7 +118,7 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
     assert_eq!(same.learnt().borrow().turned, None);
 }
 
-/// A removed one learns that it was removed, even if it has forgotten more.
+/// A removed instance reports its removal, even if its disk was also rolled back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
@@ -140,13 +140,13 @@ async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
     let learnt = back.learnt().borrow().clone();
     assert_eq!((learnt.turned, learnt.removed), (None, Some((9, InstanceId(1)))));
     assert!(!back.gate().is_open(), "it votes no more");
-    // One that was not removed learns that its copy is older.
+    // An instance that is still a member reports the rollback.
     let named = Known::Named { store: Some(StoreId(2)), lived: false };
     assert_eq!(back.update_peer(InstanceId(1), &PeerFacts { known: named, ..facts }), Ok(()));
     assert!(back.learnt().borrow().turned.is_some());
 }
 
-/// A look at an address leaves alone what is open, at both ends.
+/// A probe does not close the open connection for calls at either end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_probe_takes_no_connections_place() {
     use tokio::io::AsyncReadExt as _;
@@ -165,7 +165,8 @@ async fn a_probe_takes_no_connections_place() {
     assert_eq!(calls.get(), 1);
 }
 
-/// No other instance acknowledges what a candidate or leader wrote for itself, but all hear of it.
+/// A candidate or leader never acknowledges its own vote, but its peers remember that vote from its
+/// requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_forgot_that_it_stood_or_led_is_refused() {
     for request in [RpcRequest::Vote(vote_request()), entries()] {
@@ -182,7 +183,7 @@ async fn a_disk_that_forgot_that_it_stood_or_led_is_refused() {
     }
 }
 
-/// A vote that is durable without the founding entry would keep that out of the log.
+/// If a leader's vote were synced first, the instance could no longer write the bootstrap entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_founder_hears_no_leader_before_it_holds_the_founding_entry() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
@@ -203,7 +204,8 @@ fn at(port: u16) -> Membership {
     Membership::new(None, openraft::Membership::new(voters, BTreeMap::from([(1, member)])).unwrap())
 }
 
-/// openraft keeps the address that a member had when it first spoke to it.
+/// openraft keeps the address that a member had at first contact, so the transport must follow a
+/// move.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_open_connection_is_given_up_when_the_member_has_moved() {
     let world = World::new(2);

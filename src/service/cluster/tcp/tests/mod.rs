@@ -50,14 +50,14 @@ use crate::{
 
 const CLUSTER: ClusterId = ClusterId(0x00c1_0575);
 
-/// The longest that anything may take before a test gives up; long, because machines can be busy.
+/// The timeout of every wait in these tests. It is long because the machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn name(node: u64) -> NodeName {
     NodeName { cluster: CLUSTER, node: InstanceId(node) }
 }
 
-/// Waits until something is the case.
+/// Polls until a condition holds, and panics on a timeout.
 async fn until(what: &str, mut is: impl FnMut() -> bool) {
     let begun = clock::now();
     while !is() {
@@ -70,7 +70,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
-/// The present addresses of all, and the certificates of all.
+/// The current addresses and the certificates of all instances in a test.
 struct World {
     certs: TempDir,
     addresses: Arc<Mutex<BTreeMap<InstanceId, String>>>,
@@ -97,13 +97,13 @@ impl World {
         Security::Tls(Arc::new(Tls::load(self.files(node), name(node)).unwrap()))
     }
 
-    /// Returns a way to the others as `node` has it, with the given certificates.
+    /// Returns a transport that connects as `node`, with the given certificates.
     fn transport(&self, node: u64, security: Security) -> Routed {
         let tcp = TcpTransport::new(name(node), security, Metrics::new());
         Routed { tcp, addresses: Arc::clone(&self.addresses) }
     }
 
-    /// As [`Self::transport`], introduced as a member that has no data yet.
+    /// As [`Self::transport`], with the handshake of a member that has no data yet.
     fn greeted(&self, node: u64, security: Security, view: &RegistryView) -> VerifiedTransport {
         let store = StoreId(u128::from(node));
         let greeter =
@@ -111,7 +111,7 @@ impl World {
         VerifiedTransport::new(Arc::new(self.transport(node, security)), greeter)
     }
 
-    /// Starts an instance over its directory.
+    /// Starts an instance with `dir` as its data directory.
     async fn start(&self, node: u64, dir: &Path) -> Node {
         let security = self.security(node);
         let metrics = Metrics::new();
@@ -177,7 +177,7 @@ impl World {
     }
 }
 
-/// Finds members where they are now, not where the membership says.
+/// A transport that dials the addresses in the test's table, and ignores the membership.
 struct Routed {
     tcp: TcpTransport,
     addresses: Arc<Mutex<BTreeMap<InstanceId, String>>>,
@@ -239,7 +239,7 @@ impl Node {
         self.greeter.store()
     }
 
-    /// Founds a cluster of these, on each of them, and waits for a leader.
+    /// Initialises each of these instances with a membership that lists them all.
     async fn found(nodes: &[&Self]) {
         let member = |node: &Self| Member { store: Some(node.store()), ..Member::default() };
         let members: BTreeMap<u64, Member> =
@@ -249,13 +249,13 @@ impl Node {
         }
     }
 
-    /// Founds a cluster of its own and waits until it leads.
+    /// Bootstraps a cluster of only this instance, and waits until it leads.
     async fn found_alone(&self) {
         Self::found(&[self]).await;
         until("a leader", || self.leader().is_some()).await;
     }
 
-    /// Writes entries with a hundred addresses each, over and over while there is no leader.
+    /// Writes entries with a hundred addresses each, and retries while there is no leader.
     async fn write(&self, entries: std::ops::Range<u64>) {
         for entry in entries {
             let commands: Vec<Command> = (0..100).map(|n| add(self.id, entry * 100 + n)).collect();
@@ -278,7 +278,7 @@ impl Node {
     }
 }
 
-/// Writes where it stands, or not at all.
+/// Writes to the local Raft, and never forwards to a leader.
 struct LocalWriter(Raft<TypeConfig, StateMachine>);
 
 impl EntryWriter for LocalWriter {
@@ -300,7 +300,7 @@ impl EntryWriter for LocalWriter {
     }
 }
 
-/// Keeps a long text under an id.
+/// Returns a command that stores a 200-byte EMNet entry.
 fn add(instance: InstanceId, connection: u64) -> Command {
     let session = SessionId { instance, incarnation: Incarnation(1), connection };
     let address = format!("{connection:0>200}");

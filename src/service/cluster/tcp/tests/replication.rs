@@ -28,7 +28,7 @@ fn dirs(count: usize) -> Vec<TempDir> {
     (0..count).map(|_| tempfile::tempdir().unwrap()).collect()
 }
 
-/// Returns the index of the leader, once all know the same one.
+/// Returns the index of the leader, once all instances agree on it.
 async fn leader(nodes: &[Node]) -> usize {
     let mut at = None;
     until("all know the same leader", || {
@@ -53,7 +53,8 @@ async fn three_elect_replicate_and_forward_and_one_that_was_gone_catches_up() {
     let leads = leader(&nodes).await;
     nodes[leads].write(0..20).await;
 
-    // A follower's batch is applied through the leader; another follower passes nothing on.
+    // The leader applies a follower's proposal. Another follower refuses it instead of forwarding
+    // it.
     let (from, to) = (&nodes[(leads + 1) % 3], &nodes[(leads + 2) % 3]);
     let instance = from.id;
     let propose = |target: &Node| {
@@ -67,7 +68,7 @@ async fn three_elect_replicate_and_forward_and_one_that_was_gone_catches_up() {
     assert_eq!(propose(&nodes[leads]).await.unwrap().verdict, Verdict::Applied);
     all_alike(&nodes, 2001).await;
 
-    // One is gone and comes back, elsewhere; then the leader goes.
+    // A follower stops and returns on another port. Then the leader stops.
     let gone = (leads + 1) % 3;
     let id = nodes[gone].id;
     let at = nodes.remove(gone);
@@ -174,8 +175,8 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
     assert_eq!(drafts(), 0);
 }
 
-/// A leader of another history: raft would take its first entry for the one that was applied, or
-/// cut the applied one away.
+/// The leader has a different history. Without the check, Raft would mistake its first entry for
+/// the applied entry, or truncate the applied entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_contradicts_what_was_applied_is_refused_before_raft_hears_it() {
     let vote = Vote::new_committed(99, 2);
@@ -216,7 +217,7 @@ async fn a_newer_connection_takes_the_place_of_the_older() {
     let link = |lane| Link::new(Arc::clone(&transport), node.id, Member::default(), lane);
     let propose = RpcRequest::Propose { batch: None, commands: Vec::new() };
     for _ in 0..3 {
-        // Each is kept, and each asks over a connection of its own.
+        // Each link opens its own connection and is never dropped, so only the server can close it.
         let link = std::mem::ManuallyDrop::new(link(Lane::Calls));
         assert!(link.call(&propose, PATIENCE).await.is_err(), "it does not lead");
         until("the earlier one is closed", || open("calls") == 1).await;
