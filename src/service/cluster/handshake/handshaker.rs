@@ -225,13 +225,13 @@ impl Handshaker {
             *known = roster;
             is_new
         });
-        self.confirm_place(None);
+        self.confirm_own_address(None);
     }
 
     /// Marks this instance's address as correct once a member has connected to it. A peer may
     /// connect before the log here lists it as a member, and may keep that connection for good. So
     /// inbound peers are remembered, and checked again when the membership changes.
-    fn confirm_place(&self, caller: Option<InstanceId>) {
+    fn confirm_own_address(&self, caller: Option<InstanceId>) {
         let mut callers = mutex::lock(&self.0.callers);
         callers.extend(caller);
         if self.0.roster.borrow().keys().any(|member| callers.contains(member)) {
@@ -336,16 +336,16 @@ impl Handshaker {
         {
             // An instance that already serves keeps running, and only refuses the peer.
             if !self.0.settled.load(Ordering::Acquire) {
-                self.turn(FenceReason::History { by, mine, theirs });
+                self.fence(FenceReason::History { by, mine, theirs });
             }
             return;
         }
         match facts.known {
             Known::Named { store: Some(recorded), .. } if recorded != self.0.store => {
-                self.turn(FenceReason::Lost { me, by, recorded: Some(recorded) });
+                self.fence(FenceReason::Lost { me, by, recorded: Some(recorded) });
             }
             Known::Named { lived: true, .. } if self.is_empty() => {
-                self.turn(FenceReason::Lost { me, by, recorded: None });
+                self.fence(FenceReason::Lost { me, by, recorded: None });
             }
             // No store is recorded, so this instance was added after the bootstrap. A founding
             // member must write the bootstrap entry before its gate opens; see `node::bootstrap`.
@@ -372,11 +372,11 @@ impl Handshaker {
         if let Some(remembered) = facts.remembered
             && held.is_behind(&remembered)
         {
-            self.turn(FenceReason::RolledBack { me, by, store: self.0.store, held, remembered });
+            self.fence(FenceReason::RolledBack { me, by, store: self.0.store, held, remembered });
         }
     }
 
-    fn turn(&self, turned: FenceReason) {
+    fn fence(&self, turned: FenceReason) {
         self.0.gate.lock();
         self.0.learnt.send_if_modified(|learnt| {
             let is_new = learnt.turned.is_none();
@@ -439,8 +439,8 @@ impl Handshaker {
         }
         let facts = facts.ok_or(io::ErrorKind::InvalidData)?;
         let judged = self.evaluate(to, &facts);
-        let said = self.facts(to, Some(facts.store));
-        hello::send(stream, hello::VERSION, judged.err(), Some(&said)).await?;
+        let own_facts = self.facts(to, Some(facts.store));
+        hello::send(stream, hello::VERSION, judged.err(), Some(&own_facts)).await?;
         match judged {
             Ok(()) => {
                 self.accept(to, &facts, addrs);
@@ -468,8 +468,8 @@ impl Handshaker {
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<VerifiedPeer, HandshakeError> {
-        let hearing = timeout(HANDSHAKE_TIMEOUT, self.complete_handshake(stream, proven));
-        hearing.await.unwrap_or(Err(HandshakeError::Refused(PeerRefusal::Timeout)))
+        let handshake = timeout(HANDSHAKE_TIMEOUT, self.complete_handshake(stream, proven));
+        handshake.await.unwrap_or(Err(HandshakeError::Refused(PeerRefusal::Timeout)))
     }
 
     async fn complete_handshake(
@@ -489,16 +489,17 @@ impl Handshaker {
             }
         };
         let peer = hello.from.node;
-        let is_its = || if proven(hello.from) { Ok(()) } else { Err(PeerRefusal::Identity) };
-        if let Err(refusal) = hello.check(self.0.me).and_then(|()| is_its()) {
+        let check_identity =
+            || if proven(hello.from) { Ok(()) } else { Err(PeerRefusal::Identity) };
+        if let Err(refusal) = hello.check(self.0.me).and_then(|()| check_identity()) {
             // An unauthenticated peer learns nothing about this instance.
             hello::send(stream, version, Some(refusal), None).await.map_err(broken)?;
             return Err(refuse(refusal));
         }
         let judged = self.evaluate(peer, &hello.facts);
-        let said = self.facts(peer, Some(hello.facts.store));
+        let own_facts = self.facts(peer, Some(hello.facts.store));
         self.learn(peer, &hello.facts);
-        let answer = hello::encode_answer(version, judged.err(), &said, self.own_addrs());
+        let answer = hello::encode_answer(version, judged.err(), &own_facts, self.own_addrs());
         stream.write_all(&answer).await.map_err(broken)?;
         stream.flush().await.map_err(broken)?;
         if let Err(refusal) = judged {
@@ -515,7 +516,7 @@ impl Handshaker {
         }
         self.accept(peer, &hello.facts, addrs);
         self.0.peers.arrived(peer);
-        self.confirm_place(Some(peer));
+        self.confirm_own_address(Some(peer));
         Ok(VerifiedPeer { peer, lane: hello.lane })
     }
 }

@@ -57,9 +57,9 @@ struct PeerEntry {
     /// The causes of failure that have been logged since the peer was last reachable.
     reasons: BTreeSet<String>,
     /// The refusal that was logged last.
-    told: Option<PeerRefusal>,
+    logged: Option<PeerRefusal>,
     /// Notified when the peer connects to this instance.
-    arrives: Arc<Notify>,
+    inbound: Arc<Notify>,
     /// The time of the peer's last accepted handshake or announcement.
     last_seen: Option<Instant>,
     /// When this instance first sent the peer an announcement.
@@ -99,7 +99,7 @@ impl Peers {
         }
         peer.run = Some(facts.run);
         peer.rules = Some(facts.rules);
-        peer.told = None;
+        peer.logged = None;
         peer.last_seen = Some(clock::now());
         // The tail of the peer's log may still be truncated, so remember only the vote from
         // `facts.progress`.
@@ -111,13 +111,13 @@ impl Peers {
 
     /// Records that a peer has connected to this instance.
     pub fn arrived(&self, id: InstanceId) {
-        self.guard().entry(id).or_default().arrives.notify_waiters();
+        self.guard().entry(id).or_default().inbound.notify_waiters();
     }
 
     /// Waits until a peer connects to this instance. Any connection after this call counts, even if
     /// the future has not been polled yet.
     pub fn arrival(&self, id: InstanceId) -> impl Future<Output = ()> + Send + 'static {
-        Arc::clone(&self.guard().entry(id).or_default().arrives).notified_owned()
+        Arc::clone(&self.guard().entry(id).or_default().inbound).notified_owned()
     }
 
     /// Records a new call connection to a peer. Its end must be reported to [`Self::ended`].
@@ -178,10 +178,10 @@ impl Peers {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         peer.reach = Reachability::Refused(refusal.words().to_owned());
-        if peer.told != Some(refusal) {
+        if peer.logged != Some(refusal) {
             log::warn!(peer = id.0, "peer refused: {}", refusal.words());
         }
-        peer.told = Some(refusal);
+        peer.logged = Some(refusal);
     }
 
     /// Records that a peer refuses this instance.
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn how_a_peer_is_reached_is_what_was_found_out_last() {
+    fn reachability_follows_the_latest_event() {
         let peers = Peers::default();
         assert_eq!(peers.reach(ID), Reachability::Untried);
         peers.not_reached(ID, "nothing listens");
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_store_has_acknowledged_is_remembered_for_it_alone() {
+    fn acknowledged_progress_is_remembered_per_store() {
         let (peers, first, second) = (Peers::default(), StoreId(10), StoreId(20));
         assert_eq!((peers.store(ID), peers.run(ID), peers.newest_rules(ID)), (None, None, None));
         peers.acknowledged(ID, at(9, 9));
@@ -361,16 +361,16 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_of_an_outage_is_told_once_and_no_more_than_some() {
+    fn each_cause_of_an_outage_is_logged_once_up_to_a_limit() {
         let peers = Peers::default();
-        let told = || peers.guard()[&ID].reasons.len();
+        let logged = || peers.guard()[&ID].reasons.len();
         for why in ["one", "two", "one"] {
             peers.not_reached(ID, why);
         }
-        assert_eq!(told(), 2);
+        assert_eq!(logged(), 2);
         (0..20).for_each(|number| peers.not_reached(ID, &format!("reason {number}")));
-        assert_eq!(told(), REASONS_MAX);
+        assert_eq!(logged(), REASONS_MAX);
         peers.reached(ID);
-        assert_eq!(told(), 0, "the next outage is another one");
+        assert_eq!(logged(), 0, "the next outage is another one");
     }
 }

@@ -16,28 +16,28 @@ use crate::{
 /// A transport that performs the handshake on each connection.
 pub struct VerifiedTransport {
     transport: Arc<dyn Transport>,
-    greeter: Handshaker,
+    handshaker: Handshaker,
     /// Whether it dials members at their addresses in the current membership.
-    follows: bool,
+    follows_membership: bool,
 }
 
 impl std::fmt::Debug for VerifiedTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Greeted").field("greeter", &self.greeter).finish()
+        f.debug_struct("Greeted").field("greeter", &self.handshaker).finish()
     }
 }
 
 impl VerifiedTransport {
     /// Wraps `transport`, so that each of its connections begins with the handshake.
-    pub fn new(transport: Arc<dyn Transport>, greeter: Handshaker) -> Self {
-        Self { transport, greeter, follows: true }
+    pub fn new(transport: Arc<dyn Transport>, handshaker: Handshaker) -> Self {
+        Self { transport, handshaker, follows_membership: true }
     }
 
     fn current(&self, target: InstanceId, member: &Member) -> Member {
-        if !self.follows {
+        if !self.follows_membership {
             return member.clone();
         }
-        let roster = self.greeter.roster();
+        let roster = self.handshaker.roster();
         let roster = roster.borrow();
         roster.get(&target).unwrap_or(member).clone()
     }
@@ -52,22 +52,22 @@ impl Transport for VerifiedTransport {
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let member = self.current(target, member);
         let connecting = self.transport.connect(target, &member, lane);
-        let (greeter, follows) = (self.greeter.clone(), self.follows);
+        let (handshaker, follows_membership) = (self.handshaker.clone(), self.follows_membership);
         Box::pin(async move {
             let late = || io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake");
             let opening = async {
                 let mut stream = connecting.await?;
-                let greeted =
-                    timeout(HANDSHAKE_TIMEOUT, greeter.initiate(&mut stream, target, lane));
-                greeted.await.unwrap_or_else(|_| Err(late()))?;
+                let initiated =
+                    timeout(HANDSHAKE_TIMEOUT, handshaker.initiate(&mut stream, target, lane));
+                initiated.await.unwrap_or_else(|_| Err(late()))?;
                 Ok(stream)
             };
             let opened: io::Result<Box<dyn Stream>> = opening.await;
             if let Err(error) = &opened
-                && follows
+                && follows_membership
                 && error.kind() != io::ErrorKind::ConnectionAborted
             {
-                greeter.peers().not_reached(target, &error.to_string());
+                handshaker.peers().not_reached(target, &error.to_string());
             }
             opened
         })
@@ -75,7 +75,11 @@ impl Transport for VerifiedTransport {
 
     fn exactly(&self) -> Option<Arc<dyn Transport>> {
         let transport = self.transport.exactly().unwrap_or_else(|| Arc::clone(&self.transport));
-        Some(Arc::new(Self { transport, greeter: self.greeter.clone(), follows: false }))
+        Some(Arc::new(Self {
+            transport,
+            handshaker: self.handshaker.clone(),
+            follows_membership: false,
+        }))
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, Vec<SocketAddr>> {
@@ -87,16 +91,16 @@ impl Transport for VerifiedTransport {
     }
 
     fn ended(&self, target: InstanceId, is_missed: bool) {
-        self.greeter.peers().ended(target, is_missed);
+        self.handshaker.peers().ended(target, is_missed);
     }
 
     fn arrival(&self, target: InstanceId) -> BoxFuture<'static, ()> {
-        Box::pin(self.greeter.peers().arrival(target))
+        Box::pin(self.handshaker.peers().arrival(target))
     }
 
     fn moved(&self, target: InstanceId, member: &Member) -> BoxFuture<'static, ()> {
         let before = self.current(target, member);
-        let mut roster = self.greeter.roster();
+        let mut roster = self.handshaker.roster();
         Box::pin(async move {
             let is_elsewhere = |roster: &Roster| {
                 roster.get(&target).is_some_and(|now| now.raft_addr != before.raft_addr)

@@ -69,7 +69,7 @@ pub struct Upgrades(Arc<Inner>);
 struct Inner {
     raft: Raft<TypeConfig, StateMachine>,
     network: MemberNetwork,
-    greeter: Handshaker,
+    handshaker: Handshaker,
     writer: Arc<dyn EntryWriter>,
     view: RegistryView,
     raise_after: Duration,
@@ -123,7 +123,7 @@ impl RulesSurvey {
         let answers = |id: &InstanceId, known: &Option<Rules>| known.is_some() && self.votes(id);
         let there = self.members.iter().filter(|(id, _, known)| answers(id, known)).count();
         let has_majority = 2 * there > self.voters.len();
-        let way_out = |id: u64| match has_majority {
+        let remedy = |id: u64| match has_majority {
             true => format!("start it, or remove it by `EMNetChain cluster remove {id}`"),
             false => "start it".to_owned(),
         };
@@ -141,7 +141,7 @@ impl RulesSurvey {
             let id = id.0;
             let _ = match known {
                 None => {
-                    write!(text, "; instance {id} ({raft_addr}) is not reached: {}", way_out(id))
+                    write!(text, "; instance {id} ({raft_addr}) is not reached: {}", remedy(id))
                 }
                 Some(known) if *known < newest => write!(
                     text,
@@ -161,13 +161,13 @@ impl Upgrades {
     pub fn new(
         raft: Raft<TypeConfig, StateMachine>,
         network: MemberNetwork,
-        greeter: Handshaker,
+        handshaker: Handshaker,
         writer: Arc<dyn EntryWriter>,
         view: RegistryView,
         raise_after: Duration,
     ) -> Self {
         let overdue = OnceLock::new();
-        Self(Arc::new(Inner { raft, network, greeter, writer, view, raise_after, overdue }))
+        Self(Arc::new(Inner { raft, network, handshaker, writer, view, raise_after, overdue }))
     }
 
     /// Lets the upgrade from these rules happen as soon as all members respond, without the delay.
@@ -206,11 +206,11 @@ impl Upgrades {
     /// # Errors
     /// If raft has stopped.
     pub(in crate::cluster) async fn keep(&self) -> Result<(), WriteError> {
-        let mut able: Option<(Rules, Instant)> = None;
+        let mut supported_since: Option<(Rules, Instant)> = None;
         loop {
             sleep(POLL_INTERVAL.min(self.0.raise_after)).await;
             if !self.leads() {
-                able = None;
+                supported_since = None;
                 continue;
             }
             // An earlier leader may have failed after the upgrade, but before it wrote the key for
@@ -220,12 +220,12 @@ impl Upgrades {
             }
             let survey = self.survey().await;
             let RaiseDecision::Raise(rules) = survey.judge() else {
-                able = None;
+                supported_since = None;
                 continue;
             };
             let is_overdue = self.0.overdue.get() == Some(&survey.in_force);
             let raise_after = if is_overdue { Duration::ZERO } else { self.0.raise_after };
-            let (_, since) = *able.insert(match able {
+            let (_, since) = *supported_since.insert(match supported_since {
                 Some(before @ (same, _)) if same == rules => before,
                 Some(_) | None => {
                     let seconds = raise_after.as_secs();
@@ -266,9 +266,9 @@ impl Upgrades {
         let me = InstanceId(*self.0.raft.node_id());
         let asking = members.into_iter().map(|(id, member)| async move {
             let known = if id == me {
-                Some(self.0.greeter.newest_rules())
+                Some(self.0.handshaker.newest_rules())
             } else {
-                self.respond(id, &member).await
+                self.poll_member(id, &member).await
             };
             (id, member, known)
         });
@@ -277,11 +277,11 @@ impl Upgrades {
 
     /// Returns the newest rules that a member can apply; `None` if it does not answer, or is
     /// refused.
-    async fn respond(&self, id: InstanceId, member: &Member) -> Option<Rules> {
-        let Inner { network, greeter, .. } = &*self.0;
-        let facts = network.ask(id, member, greeter.facts_for(id), POLL_TIMEOUT).await.ok()?;
-        greeter.update_peer(id, &facts).ok()?;
-        greeter.peers().newest_rules(id)
+    async fn poll_member(&self, id: InstanceId, member: &Member) -> Option<Rules> {
+        let Inner { network, handshaker, .. } = &*self.0;
+        let facts = network.ask(id, member, handshaker.facts_for(id), POLL_TIMEOUT).await.ok()?;
+        handshaker.update_peer(id, &facts).ok()?;
+        handshaker.peers().newest_rules(id)
     }
 
     async fn write(&self, rules: Rules) -> Result<(), WriteError> {
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_cannot_follow_are_named_with_what_to_do() {
+    fn a_blocked_upgrade_names_the_members_and_the_remedy() {
         let older = "instance 2 (host-2:7000) knows versions up to 2: install the newer";
         assert_blocked(&[Some(3), Some(2), Some(3)], &["version 3 is not raised", older]);
         let away = "instance 1 (host-1:7000) is not reached: start it, or remove it by \

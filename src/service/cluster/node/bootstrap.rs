@@ -235,7 +235,7 @@ impl Cluster {
             if let Some(first) = self.bootstrap_entry(&members, &answers) {
                 return self.initialise(first).await;
             }
-            if names_later(self.handshaker.store(), &answers) {
+            if is_in_later_membership(self.handshaker.store(), &answers) {
                 self.handshaker.gate().open();
             }
             let fence = self.fence_state().borrow().clone();
@@ -262,7 +262,7 @@ impl Cluster {
         answers: &Answers,
     ) -> Option<BTreeMap<InstanceId, Member>> {
         let mine = (self.instance, self.handshaker.store());
-        entry_to_copy(mine, answers).or_else(|| entry_to_decide(mine, members, answers))
+        entry_to_copy(mine, answers).or_else(|| entry_to_create(mine, members, answers))
     }
 }
 
@@ -282,7 +282,7 @@ fn entry_to_copy(
 
 /// Returns whether a member's log names this store in a membership later than the bootstrap entry.
 /// This instance then cannot copy that entry, and receives the whole log from the leader.
-fn names_later(store: StoreId, answers: &Answers) -> bool {
+fn is_in_later_membership(store: StoreId, answers: &Answers) -> bool {
     answers.values().any(|answer| match answer {
         Ok(BootstrapAnswer::Founded {
             known: Known::Named { store: Some(named), .. },
@@ -295,7 +295,7 @@ fn names_later(store: StoreId, answers: &Answers) -> bool {
 
 /// Creates the bootstrap entry, if this instance has the lowest id in its list and every other
 /// listed instance reports an empty log and the same list.
-fn entry_to_decide(
+fn entry_to_create(
     (me, store): (InstanceId, StoreId),
     members: &BTreeMap<InstanceId, Member>,
     answers: &Answers,
@@ -350,15 +350,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_lowest_number_decides_when_all_are_there_and_empty() {
+    fn the_lowest_id_bootstraps_once_all_members_report_an_empty_log() {
         let (three, ids) = (list(&[1, 2, 3]), [1, 2, 3]);
         let all = answers(&[(2, empty(20, &ids)), (3, empty(30, &ids))]);
-        let entry = entry_to_decide(mine(1), &three, &all).unwrap();
+        let entry = entry_to_create(mine(1), &three, &all).unwrap();
         let stores: Vec<_> = entry.values().map(|member| member.store.unwrap().0).collect();
         assert_eq!(stores, [10, 20, 30]);
         assert_eq!(entry[&InstanceId(2)].raft_addr, "host-2:7000");
 
-        assert_eq!(entry_to_decide(mine(2), &three, &all), None, "only the lowest decides");
+        assert_eq!(entry_to_create(mine(2), &three, &all), None, "only the lowest decides");
         for short in [
             answers(&[(2, empty(20, &ids))]),
             answers(&[(2, empty(20, &ids)), (3, Err(CallError::Lost))]),
@@ -366,13 +366,13 @@ pub(super) mod tests {
             answers(&[(2, empty(20, &ids)), (3, founded(None))]),
             answers(&[(2, empty(20, &ids)), (3, empty(20, &ids))]),
         ] {
-            assert_eq!(entry_to_decide(mine(1), &three, &short), None, "{short:?}");
+            assert_eq!(entry_to_create(mine(1), &three, &short), None, "{short:?}");
         }
-        assert_eq!(entry_to_decide(mine(4), &three, &all), None, "it is not on its list");
+        assert_eq!(entry_to_create(mine(4), &three, &all), None, "it is not on its list");
     }
 
     #[test]
-    fn an_entry_that_was_decided_on_is_copied_by_the_stores_that_it_names() {
+    fn the_bootstrap_entry_is_copied_only_by_the_stores_that_it_names() {
         let named = |stores: [u128; 2]| {
             let members = list(&[1, 2]).into_iter().zip(stores);
             let with =
@@ -393,9 +393,18 @@ pub(super) mod tests {
             let known = Known::Named { store: Some(StoreId(store)), lived: false };
             answers(&[(1, Ok(BootstrapAnswer::Founded { store: StoreId(10), known, first }))])
         };
-        assert!(names_later(StoreId(20), &says(20, None)));
-        assert!(!names_later(StoreId(20), &says(20, Some(list(&[1, 2])))), "it copies that");
-        assert!(!names_later(StoreId(20), &says(21, None)), "another store bears the number");
-        assert!(!names_later(StoreId(20), &answers(&[(1, founded(None))])), "it is not named");
+        assert!(is_in_later_membership(StoreId(20), &says(20, None)));
+        assert!(
+            !is_in_later_membership(StoreId(20), &says(20, Some(list(&[1, 2])))),
+            "it copies that"
+        );
+        assert!(
+            !is_in_later_membership(StoreId(20), &says(21, None)),
+            "another store bears the number"
+        );
+        assert!(
+            !is_in_later_membership(StoreId(20), &answers(&[(1, founded(None))])),
+            "it is not named"
+        );
     }
 }

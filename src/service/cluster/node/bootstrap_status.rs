@@ -108,7 +108,7 @@ mod tests {
     use crate::cluster::node::bootstrap::tests::{answers, empty, list};
 
     #[test]
-    fn what_is_waited_for_is_named_with_the_way_out() {
+    fn the_bootstrap_status_names_the_obstacle_and_the_remedy() {
         let members = list(&[1, 2, 3]);
         let text = |me: u64, answers: &Answers, fence: &FenceState, is_known: bool| {
             let me = InstanceId(me);

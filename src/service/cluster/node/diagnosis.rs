@@ -39,7 +39,7 @@ impl Cluster {
         let is_heard = self.members().keys().any(|id| self.is_reached(*id));
         let mismatch = self.local_member().address_mismatch().filter(|_| is_heard);
         let Some((known, started)) = mismatch else {
-            return Some(self.unfound_reason(&voters).unwrap_or(reason));
+            return Some(self.no_inbound_reason(&voters).unwrap_or(reason));
         };
         let me = self.instance.0;
         let text = if self.handshaker.place().is_old() {
@@ -60,7 +60,7 @@ impl Cluster {
 
     /// Describes an instance that reaches a quorum, while no member reaches it. Such an instance
     /// hears no leader, however healthy the cluster is.
-    fn unfound_reason(&self, voters: &[InstanceId]) -> Option<String> {
+    fn no_inbound_reason(&self, voters: &[InstanceId]) -> Option<String> {
         let is_reaching = self.reaches_quorum(voters) && voters != [self.instance];
         (is_reaching && !self.handshaker.place().is_called()).then(|| {
             format!(
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn the_systems_reasons_are_put_in_an_operators_words() {
+    fn os_and_tls_errors_are_explained_for_operators() {
         for (why, expected) in [
             ("Connection refused (os error 111)", "nothing listens there"),
             ("invalid peer certificate: certificate expired: verification", "has expired"),

@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn the_claims_of_others_and_the_own_campaign_are_waited_for() {
+    fn a_campaign_waits_for_the_lease_and_for_earlier_campaigns() {
         let (start, ms) = (clock::now(), Duration::from_millis);
         let at = |time| start + ms(time);
         for (lease, candidate, own, sync, expected) in [

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_directory_that_cannot_be_gone_on_with_is_refused() {
+    fn only_fencing_and_a_foreign_member_list_refuse_the_data_directory() {
         let (id, address) = (InstanceId(9), String::new());
         let turned = FenceReason::Lost { me: id, by: id, recorded: None };
         for (error, expected) in [

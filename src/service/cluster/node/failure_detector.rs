@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_lost_when_it_was_silent_for_as_long_as_the_leader_has_listened() {
+    fn only_silence_within_the_observation_window_makes_a_member_lost() {
         let (least, more) = (LOST_AFTER, LOST_AFTER + Duration::from_millis(1));
         for (silence, observed, expected) in [
             (Some(least), more, false),

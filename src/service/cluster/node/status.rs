@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_fail_is_what_is_heard_beyond_a_majority() {
+    fn failure_tolerance_counts_responsive_voters_beyond_the_quorum() {
         let (here, late, never) = ((true, Some(1500)), (true, Some(1501)), (true, None));
         let learner = (false, Some(0));
         for (members, expected) in [

@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_takes_what_ready_tasks_queue_within_its_bounds() {
+    async fn gather_collects_pending_items_up_to_its_limits() {
         assert_eq!(gathered(0, 64).await, 0);
         assert_eq!(gathered(3, 64).await, 3);
         assert_eq!(gathered(5, 2).await, 2);

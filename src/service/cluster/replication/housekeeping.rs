@@ -63,9 +63,9 @@ impl LogBounds {
 ///
 /// # Errors
 /// Never; it runs until it is dropped.
-pub async fn count_time(writer: LocalWriter, looks: Ticker) -> Result<(), WriteError> {
+pub async fn count_time(writer: LocalWriter, ticker: Ticker) -> Result<(), WriteError> {
     loop {
-        looks.next().await;
+        ticker.next().await;
         writer.count_time();
     }
 }
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_is_made_of_a_long_log_and_of_one_that_is_large_beside_the_last() {
+    fn a_snapshot_is_due_by_entry_count_or_by_log_size() {
         let bounds = LogBounds { snapshot_after_entries: 20, entries_kept: 10 };
         const LARGE: u64 = SNAPSHOT_AFTER_LOG_BYTES;
         for (entries, bytes, snapshot_bytes, expected) in [

@@ -453,7 +453,7 @@ mod tests {
     use crate::cluster::rpc::tests::Prepared;
 
     #[tokio::test]
-    async fn calls_to_a_member_share_a_way_until_it_is_elsewhere_or_given_up() {
+    async fn calls_share_a_link_until_the_member_moves_or_is_forgotten() {
         let (peers, acknowledged) = (Peers::default(), Acknowledged::default());
         let network = MemberNetwork::new(Arc::new(Prepared::default()), peers, acknowledged);
         let (one, two, at) = (InstanceId(1), InstanceId(2), Member::at("host:1"));

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_stream_without_waiting_and_end_at_the_first_that_does_not_fit() {
+    async fn appends_are_pipelined_and_stop_at_the_first_rejection() {
         let success = || Response::AppendEntries(AppendEntriesResponse::Success);
         let results = stream(0, success()).await;
         assert_eq!(results.len(), 100);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn entries_that_are_never_answered_are_given_up() {
+    async fn unanswered_appends_time_out() {
         let transport = Arc::new(Prepared::default());
         let _silent = transport.next();
         let mut network =

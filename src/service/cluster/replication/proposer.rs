@@ -46,7 +46,7 @@ pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 const PACE: Duration = Duration::from_millis(5);
 
 /// Returns how long a command may wait for another to share its entry, even on an idle instance.
-fn patience(command: &Command) -> Duration {
+fn batching_delay(command: &Command) -> Duration {
     if matches!(command, Command::ReportPath(_)) {
         // No client waits for a response to a path report.
         20 * PACE
@@ -190,7 +190,7 @@ impl<W: EntryWriter> Proposer<W> {
                     gather(queue, &mut batch, ENTRY_COMMANDS_MAX).await;
                     // Drop the commands of other incarnations, because the registry would attribute
                     // their sessions to this incarnation.
-                    batch.retain(|queued| self.is_of_this_life(&queued.command));
+                    batch.retain(|queued| self.is_of_this_incarnation(&queued.command));
                 }
                 () = sleep(pause), if room && !batch.is_empty() => {}
             }
@@ -204,14 +204,17 @@ impl<W: EntryWriter> Proposer<W> {
         if batch.len() == ENTRY_COMMANDS_MAX {
             return Duration::ZERO;
         }
-        let pace = self.unacknowledged.back().map(|(.., beat)| PACE.saturating_sub(beat.elapsed()));
-        let patience = batch.iter().map(|queued| patience(&queued.command)).min();
+        let pace = self
+            .unacknowledged
+            .back()
+            .map(|(.., stall_guard)| PACE.saturating_sub(stall_guard.elapsed()));
+        let batching_delay = batch.iter().map(|queued| batching_delay(&queued.command)).min();
         let now = clock::now();
-        let pause = pace.max(patience.map(|it| it.saturating_sub(now - begun)));
+        let pause = pace.max(batching_delay.map(|it| it.saturating_sub(now - begun)));
         pause.unwrap_or_default().max(self.linger.pause(batch.len(), now))
     }
 
-    fn is_of_this_life(&self, command: &Command) -> bool {
+    fn is_of_this_incarnation(&self, command: &Command) -> bool {
         command.session().is_none_or(|session| session.incarnation == self.incarnation)
     }
 
@@ -258,9 +261,9 @@ impl<W: EntryWriter> Proposer<W> {
                     self.metrics.requests_taken_back.inc_by(left_out as u64);
                 }
                 self.metrics.raft_proposals_committed.inc();
-                if let Some((_, commands, beat)) = self.unacknowledged.pop_front() {
+                if let Some((_, commands, stall_guard)) = self.unacknowledged.pop_front() {
                     commands.iter().for_each(|queued| queued.mark_committed(index));
-                    self.pulse.took(beat.elapsed());
+                    self.pulse.took(stall_guard.elapsed());
                 }
                 self.failures = 0;
                 return Ok(());
@@ -386,7 +389,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_path_and_a_leave_wait_for_company_and_other_commands_do_not() {
+    async fn only_path_and_leave_commands_wait_to_share_a_batch() {
         use crate::{
             base::ids::Part,
             registry::{PathReport, Serial},
@@ -467,7 +470,7 @@ mod tests {
     /// The registry applies every command in a batch of the current incarnation. So a command of an
     /// earlier incarnation in that batch would add a client that has no session.
     #[tokio::test(start_paused = true)]
-    async fn commands_of_other_lives_reach_the_log_of_none() {
+    async fn commands_of_other_incarnations_are_not_proposed() {
         let (writer, instance, incarnation) = flaky(2, |_| Fault::None);
         let (registry, writes) = (writer.registry.clone(), writer.writes.clone());
         let (sender, mut receiver) = mpsc::channel(64);
@@ -524,7 +527,7 @@ mod tests {
 
     /// If a batch is proposed twice, the first copy that reaches the log is applied in full.
     #[tokio::test(start_paused = true)]
-    async fn what_was_taken_back_is_left_out_of_a_batch_that_is_proposed_again() {
+    async fn a_retried_batch_omits_cancelled_requests() {
         let first: [fn(u64) -> Fault; 2] = [
             |write| if write == 1 { Fault::EntryLost } else { Fault::None },
             |write| if write == 1 { Fault::AnswerLost } else { Fault::None },

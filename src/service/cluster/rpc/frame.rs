@@ -227,7 +227,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(200))]
 
         #[test]
-        fn frames_come_out_as_they_went_in_however_they_are_cut(
+        fn rpc_frames_round_trip_however_the_stream_is_split(
             messages in prop::collection::vec((any::<u64>(), bytes(300)), 0..8),
             sizes in prop::collection::vec(0_usize..200, 0..12),
         ) {
@@ -243,7 +243,7 @@ mod tests {
         }
 
         #[test]
-        fn a_changed_byte_never_goes_through(
+        fn a_corrupt_rpc_frame_is_rejected(
             body in bytes(200), at in any::<prop::sample::Index>(),
             flip in 1_u8..,
         ) {
@@ -255,7 +255,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_at_all_is_read_without_harm(bytes in bytes(400)) {
+        fn arbitrary_bytes_do_not_panic_the_frame_reader(bytes in bytes(400)) {
             let _ = read(vec![bytes.clone()]);
             let _ = decode::<super::super::RpcRequest>(&bytes);
             let _ = decode::<super::super::Response>(&bytes);
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_takes_no_memory() {
+    fn a_frame_length_alone_allocates_no_memory() {
         let most = u32::try_from(RPC_FRAME_BYTES_MAX).unwrap().to_le_bytes();
         let mut reader = RpcFrameReader::new(tokio::io::empty());
         reader.buffer.extend(most);

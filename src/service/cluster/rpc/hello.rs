@@ -443,7 +443,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_hello_comes_out_as_it_went_in(
+        fn a_hello_round_trips_and_ignores_trailing_fields(
             lane in 0_usize..4, cluster: u128, from: u64, to: u64, store: u128, later: Vec<u8>,
         ) {
             let lane = [Lane::Append, Lane::Calls, Lane::Snapshot, Lane::Probe][lane];
@@ -461,12 +461,12 @@ mod tests {
         }
 
         #[test]
-        fn other_beginnings_are_refused(bytes: Vec<u8>) {
+        fn a_hello_without_the_magic_is_refused(bytes: Vec<u8>) {
             prop_assert_eq!(read(&bytes), Err(PeerRefusal::Preamble));
         }
 
         #[test]
-        fn what_follows_the_magic_is_read_without_harm(rest: Vec<u8>) {
+        fn arbitrary_bytes_after_the_magic_do_not_panic(rest: Vec<u8>) {
             let _ = read(&[MAGIC.as_slice(), &rest].concat());
         }
     }
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn every_refusal_has_a_number_of_its_own() {
+    fn every_peer_refusal_has_a_unique_code() {
         for refusal in PeerRefusal::ALL {
             assert_eq!(PeerRefusal::of(refusal.code()), Some(refusal));
         }
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_says_the_lower_version_and_the_reason() {
+    async fn a_handshake_response_carries_the_lower_version_and_the_refusal() {
         for (version, refusal, expected) in [
             (VERSION, None, Ok(None)),
             (VERSION + 7, None, Ok(None)),

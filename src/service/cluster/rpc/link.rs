@@ -126,8 +126,8 @@ impl Link {
         lane: Lane,
     ) -> Self {
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
-        let way = LinkTarget { transport, target, member, lane };
-        runtime::spawn(way.keep(outgoing));
+        let dialler = LinkTarget { transport, target, member, lane };
+        runtime::spawn(dialler.run(outgoing));
         Self { target, queue, last_id: AtomicU64::new(0) }
     }
 
@@ -183,7 +183,7 @@ struct LinkTarget {
 }
 
 impl LinkTarget {
-    async fn keep(self, mut queue: mpsc::Receiver<Outgoing>) {
+    async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
         let mut pause = PAUSE.0;
         while let Some(first) = queue.recv().await {
             if first.answer.is_closed() {
@@ -199,7 +199,7 @@ impl LinkTarget {
                         biased;
                         ended = run_connection(stream, first, &mut queue) => {
                             if let Err(error) = ended {
-                                self.tell("connection lost", &error);
+                                self.log_failure("connection lost", &error);
                             }
                         }
                         // The member has moved. Close the connection, because the old address may
@@ -211,7 +211,7 @@ impl LinkTarget {
                     }
                 }
                 Err(error) => {
-                    self.tell("cannot connect", &error);
+                    self.log_failure("cannot connect", &error);
                     refuse(first, &error);
                     fail_all(&mut queue, &error, (pause, arrival)).await;
                     pause = (pause * 2).min(PAUSE.1);
@@ -220,7 +220,7 @@ impl LinkTarget {
         }
     }
 
-    fn tell(&self, what: &str, error: &dyn std::error::Error) {
+    fn log_failure(&self, what: &str, error: &dyn std::error::Error) {
         let (target, address, lane) =
             (self.target.0, self.member.raft_addr.as_str(), self.lane.as_str());
         log::debug!(target, address, lane, %error, "{what}");
@@ -273,11 +273,11 @@ async fn run_connection(
     queue: &mut mpsc::Receiver<Outgoing>,
 ) -> Result<(), RpcFrameError> {
     let (input, output) = tokio::io::split(stream);
-    let asked = InFlight::default();
+    let in_flight = InFlight::default();
     tokio::select! {
         biased;
-        ended = dispatch_responses(input, &asked) => ended,
-        ended = write(output, first, queue, &asked) => ended.map_err(RpcFrameError::Io),
+        ended = dispatch_responses(input, &in_flight) => ended,
+        ended = write(output, first, queue, &in_flight) => ended.map_err(RpcFrameError::Io),
     }
 }
 
@@ -285,7 +285,7 @@ async fn write(
     mut output: impl AsyncWrite + Unpin,
     first: Outgoing,
     queue: &mut mpsc::Receiver<Outgoing>,
-    asked: &InFlight,
+    in_flight: &InFlight,
 ) -> io::Result<()> {
     let mut next = Some(first);
     let mut out = Vec::new();
@@ -293,7 +293,7 @@ async fn write(
         if !answer.is_closed() {
             out.extend(frame);
             match has_response {
-                true => drop(asked.guard().insert(id, answer)),
+                true => drop(in_flight.guard().insert(id, answer)),
                 false => drop(answer),
             }
         }
@@ -328,7 +328,7 @@ pub(in crate::cluster) async fn write_out(
 
 async fn dispatch_responses(
     input: impl AsyncRead + Unpin,
-    asked: &InFlight,
+    in_flight: &InFlight,
 ) -> Result<(), RpcFrameError> {
     let mut frames = RpcFrameReader::new(input);
     let mut silent = (0, None);
@@ -337,7 +337,7 @@ async fn dispatch_responses(
             Ok(Ok(Some(frame))) => {
                 silent = (0, None);
                 let response = frame::decode(&frame.body)?;
-                if let Some(answer) = asked.guard().remove(&frame.id) {
+                if let Some(answer) = in_flight.guard().remove(&frame.id) {
                     // The caller may have stopped waiting.
                     let _ = answer.send(Ok(response));
                 }
@@ -347,7 +347,7 @@ async fn dispatch_responses(
             Err(_) => {
                 // Nothing has arrived. That counts towards the timeout only if the same request was
                 // already outstanding at the previous check.
-                let oldest = asked.oldest();
+                let oldest = in_flight.oldest();
                 let same = oldest.is_some() && oldest == silent.1;
                 silent = (if same { silent.0 + 1 } else { 0 }, oldest);
                 if silent.0 >= SILENCE_CHECKS {

@@ -94,7 +94,7 @@ async fn a_request_without_a_response_waits_for_no_other_traffic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn requests_do_not_wait_for_answers_and_answers_find_their_requests() {
+async fn requests_are_pipelined_and_responses_are_matched_by_id() {
     let transport = Arc::new(Prepared::default());
     let far = transport.next();
     let link = link(&transport);
@@ -129,7 +129,7 @@ async fn requests_do_not_wait_for_answers_and_answers_find_their_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_connection_is_said_and_the_next_request_opens_another() {
+async fn a_lost_connection_fails_its_calls_and_the_next_request_reconnects() {
     let transport = Arc::new(Prepared::default());
     let far = transport.next();
     let link = link(&transport);
@@ -168,7 +168,7 @@ async fn a_lost_connection_is_said_and_the_next_request_opens_another() {
 
 /// The member may be a newly elected leader, so requests to it must not fail because of a backoff.
 #[tokio::test(start_paused = true)]
-async fn a_member_that_connects_is_called_without_a_pause() {
+async fn an_inbound_connection_ends_the_dial_backoff() {
     let transport = Arc::new(Prepared::default());
     let link = link(&transport);
     let refused = link.call(&heartbeat(1), LONG).await.unwrap_err();
@@ -182,7 +182,7 @@ async fn a_member_that_connects_is_called_without_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_connection_on_which_nothing_comes_back_is_given_up() {
+async fn a_silent_connection_times_out_only_with_a_call_in_flight() {
     let transport = Arc::new(Prepared::default());
     let silent = transport.next();
     let link = link(&transport);
@@ -209,7 +209,7 @@ async fn a_connection_on_which_nothing_comes_back_is_given_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_that_is_none_ends_the_connection() {
+async fn a_malformed_response_closes_the_connection() {
     let transport = Arc::new(Prepared::default());
     let mut far = transport.next();
     let link = link(&transport);
@@ -219,7 +219,7 @@ async fn an_answer_that_is_none_ends_the_connection() {
 }
 
 #[test]
-fn what_a_peer_did_wrong_is_counted_and_what_happens_to_connections_is_not() {
+fn protocol_violations_count_as_refusals_and_disconnects_do_not() {
     let lost = io::Error::from(io::ErrorKind::ConnectionReset);
     for (error, expected) in [
         (RpcFrameError::Io(lost).into(), None),

@@ -153,15 +153,15 @@ impl Service {
 
     async fn handle(&self, request: RpcRequest, peer: InstanceId) -> Response {
         let raft = &self.0.raft;
-        let is_before = matches!(request, RpcRequest::Introduce | RpcRequest::Announce(_));
-        if !self.0.greeter.gate().is_open() && !is_before {
+        let bypasses_gate = matches!(request, RpcRequest::Introduce | RpcRequest::Announce(_));
+        if !self.0.greeter.gate().is_open() && !bypasses_gate {
             return failed("this instance is not in the cluster yet");
         }
-        let is_of_voters = matches!(
+        let is_for_voters = matches!(
             request,
             RpcRequest::PreVote(_) | RpcRequest::Vote(_) | RpcRequest::TransferLeader(_)
         );
-        if is_of_voters && !self.may_vote() {
+        if is_for_voters && !self.may_vote() {
             return failed("this store is not recorded as a member, so it does not vote");
         }
         match request {

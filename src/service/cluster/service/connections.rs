@@ -21,9 +21,9 @@ pub(super) struct OpenConnections {
 impl OpenConnections {
     /// Registers a connection. The returned channel closes when a newer connection replaces it.
     pub(super) fn register(&self, peer: InstanceId, lane: Lane) -> oneshot::Receiver<Infallible> {
-        let (place, superseded) = oneshot::channel();
+        let (closer, superseded) = oneshot::channel();
         let mut open = mutex::lock(&self.open);
-        open.insert((peer, lane), place);
+        open.insert((peer, lane), closer);
         superseded
     }
 
@@ -36,7 +36,7 @@ impl OpenConnections {
     /// Forgets the connections that have ended.
     pub(super) fn remove_closed(&self) {
         let mut open = mutex::lock(&self.open);
-        open.retain(|_, place| !place.is_closed());
+        open.retain(|_, closer| !closer.is_closed());
     }
 }
 
@@ -46,23 +46,27 @@ mod tests {
 
     #[test]
     fn a_connection_ends_when_a_newer_one_takes_its_place_or_its_peer_is_shut_out() {
-        let (door, one, two) = (OpenConnections::default(), InstanceId(1), InstanceId(2));
+        let (connections, one, two) = (OpenConnections::default(), InstanceId(1), InstanceId(2));
         let is_over = |it: &mut oneshot::Receiver<Infallible>| {
             matches!(it.try_recv(), Err(oneshot::error::TryRecvError::Closed))
         };
-        let mut first = door.register(one, Lane::Calls);
-        let mut append = door.register(one, Lane::Append);
-        let mut other = door.register(two, Lane::Calls);
-        let mut newer = door.register(one, Lane::Calls);
+        let mut first = connections.register(one, Lane::Calls);
+        let mut append = connections.register(one, Lane::Append);
+        let mut other = connections.register(two, Lane::Calls);
+        let mut newer = connections.register(one, Lane::Calls);
         assert!(is_over(&mut first));
         drop(first);
-        door.remove_closed();
-        assert_eq!(door.open.lock().unwrap().len(), 3, "the newer one is none that has ended");
+        connections.remove_closed();
+        assert_eq!(
+            connections.open.lock().unwrap().len(),
+            3,
+            "the newer one is none that has ended"
+        );
         assert!(![&mut append, &mut other, &mut newer].into_iter().any(is_over));
-        door.close_all(one);
+        connections.close_all(one);
         assert!(is_over(&mut append) && is_over(&mut newer) && !is_over(&mut other));
         drop(other);
-        door.remove_closed();
-        assert!(door.open.lock().unwrap().is_empty());
+        connections.remove_closed();
+        assert!(connections.open.lock().unwrap().is_empty());
     }
 }

@@ -52,7 +52,7 @@ pub(super) async fn receive(
         return Err(RpcFrameError::Length(usize::try_from(bytes).unwrap_or(usize::MAX)).into());
     }
     let (raft, faults) = (options.raft.clone(), options.faults.clone());
-    let response = match fill(&options.inbox, peer, bytes, &mut frames).await {
+    let response = match receive_draft(&options.inbox, peer, bytes, &mut frames).await {
         // Install in a separate task, so that the temporary file exists for as long as Raft needs
         // it, even if the connection ends.
         Ok(draft) => match spawn(install(raft, faults, draft, vote)).await {
@@ -80,7 +80,7 @@ impl From<io::Error> for Unfilled {
     }
 }
 
-async fn fill(
+async fn receive_draft(
     inbox: &SnapshotInbox,
     peer: InstanceId,
     bytes: u64,

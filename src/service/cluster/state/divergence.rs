@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_majority_all_that_contradict_each_other_are_in_doubt() {
+    fn conflicting_digests_without_a_majority_are_contested() {
         for me in [1, 3] {
             let two = [(1, "64:a"), (3, "64:x")];
             assert_eq!(verdict(me, THREE, &two), Comparison::Contested(64));
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_from_entries_that_are_not_shared() {
+    fn digests_are_compared_only_at_shared_entries() {
         assert_eq!(verdict(1, THREE, &[(1, "64:a")]), Comparison::Nothing);
         let apart = [(1, "64:a 70:b"), (2, "128:x 130:y"), (3, "128:x 131:z")];
         assert_eq!(verdict(1, THREE, &apart), Comparison::Nothing, "one that lags");
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_was_found_wrong_raises_no_doubt_later() {
+    fn a_diverged_voter_cannot_contest_later_digests() {
         let all = [(1, "64:a 70:b"), (2, "64:a 71:c"), (3, "64:x 70:y")];
         assert_eq!(verdict(1, THREE, &all), Comparison::Agrees);
         assert_eq!(verdict(3, THREE, &all), Comparison::Differs(64));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_must_last_and_a_difference_stays() {
+    fn a_conflict_must_repeat_and_divergence_is_permanent() {
         let doubt = Divergence::Fits.after(Comparison::Contested(64));
         assert_eq!((doubt, doubt.trouble()), (Divergence::Suspect { entry: 64 }, None));
         assert_eq!(doubt.after(Comparison::Agrees), Divergence::Fits);

@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_votes_only_under_the_number_that_its_own_log_gives_it() {
+    fn a_store_votes_only_under_the_id_that_its_own_log_records() {
         let mine = StoreId(7);
         assert!(!names(&Membership::default(), 1, mine), "an empty log names nothing");
         let three = membership(&[1, 2, 3], &[(1, Some(7)), (2, Some(8)), (3, Some(9))]);

@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_and_a_candidate_are_heard_each_for_itself() {
+    async fn contact_with_the_leader_and_a_candidate_is_tracked_separately() {
         let (contact, start) = (LeaderLease::default(), clock::now());
         assert_eq!((contact.leader_heard(), contact.candidate_heard()), (None, None));
         assert_eq!(contact.silence(), None);
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_is_gone_from_the_first_word_of_it_until_one_is_heard() {
+    async fn a_leader_stays_marked_as_gone_until_a_leader_is_heard() {
         let contact = LeaderLease::default();
         contact.record_leader();
         assert_eq!(contact.leader_gone(), None);

@@ -27,7 +27,7 @@ pub struct LogClock(Mutex<State>);
 struct State {
     /// For how long this process has run, as of the last sample.
     run: Duration,
-    looked_at: Instant,
+    sampled_at: Instant,
     term: u64,
     /// The registry's time when the term began here, and how long this process had run then.
     base: (Timestamp, Duration),
@@ -43,7 +43,7 @@ impl Default for LogClock {
         let (run, now) = (Duration::ZERO, clock::now());
         Self(Mutex::new(State {
             run,
-            looked_at: now,
+            sampled_at: now,
             term: 0,
             base,
             steady_since: None,
@@ -77,7 +77,7 @@ impl LogClock {
             state.steady_since = None;
         }
         state.run = state.run_until(now);
-        state.looked_at = now;
+        state.sampled_at = now;
     }
 
     /// Stops the clock while this instance leads without a quorum.
@@ -114,7 +114,7 @@ impl LogClock {
 
 impl State {
     fn is_paused(&self, now: Instant) -> bool {
-        self.is_cut_off || now.saturating_duration_since(self.looked_at) > GAP_MAX
+        self.is_cut_off || now.saturating_duration_since(self.sampled_at) > GAP_MAX
     }
 
     /// Returns for how long this process has run. The result never decreases between two samples.
@@ -122,7 +122,7 @@ impl State {
         if self.is_cut_off {
             return self.run;
         }
-        self.run + now.saturating_duration_since(self.looked_at).min(GAP_MAX)
+        self.run + now.saturating_duration_since(self.sampled_at).min(GAP_MAX)
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_term_goes_on_from_the_registrys_time_and_from_nothing_else() {
+    async fn each_term_starts_at_the_registrys_time() {
         let clock = LogClock::default();
         run_for(&clock, Duration::from_secs(60)).await;
         assert_eq!(clock.now(1, || Timestamp(5_000)), Timestamp(5_000), "the term begins now");

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_are_held_against_the_membership() {
+    fn the_configured_address_is_compared_with_the_membership() {
         for (listening, listed, known, expected) in [
             ("10.0.0.2:7000", Some("10.0.0.2:7000"), "10.0.0.2:7000", None),
             // The instance has moved, and its member list is outdated, updated or absent.
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_a_member_calls_is_where_it_is_looked_for() {
+    fn a_connection_from_a_member_confirms_the_own_address() {
         let place = OwnAddress::default();
         assert_eq!(place.differing(None, "127.0.0.1:1"), None, "it listens nowhere");
         place.listens_at("127.0.0.1:2".parse().unwrap());

@@ -104,7 +104,7 @@ pub struct Acknowledged(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// The maximum of the log's progress at startup and all acknowledgements since.
-    vouched: Progress,
+    reported: Progress,
     /// The highest acknowledgement since the start.
     since_start: Option<Progress>,
 }
@@ -112,12 +112,12 @@ struct State {
 impl Acknowledged {
     /// Starts from the progress that the log held at startup.
     pub fn begin(held: Progress) -> Self {
-        Self(Arc::new(Mutex::new(State { vouched: held, since_start: None })))
+        Self(Arc::new(Mutex::new(State { reported: held, since_start: None })))
     }
 
     /// Returns the highest progress that this instance reports in handshakes.
     pub fn now(&self) -> Progress {
-        mutex::lock(&self.0).vouched
+        mutex::lock(&self.0).reported
     }
 
     /// Returns the highest acknowledgement since the start, for the peers to remember.
@@ -129,7 +129,7 @@ impl Acknowledged {
     /// this instance reports.
     pub fn note(&self, progress: Progress) {
         let mut state = mutex::lock(&self.0);
-        state.vouched = state.vouched.further(progress);
+        state.reported = state.reported.further(progress);
         let before = state.since_start.unwrap_or_default();
         state.since_start = Some(before.further(progress));
     }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_vote_counts_before_the_log() {
+    fn progress_is_ordered_by_vote_and_then_by_log_id() {
         let ascending = [
             at((0, 0), None),
             at((3, 1), None),
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_vouched_for_never_goes_back() {
+    fn reported_progress_never_decreases() {
         let acknowledged = Acknowledged::begin(at((3, 1), Some((2, 9))));
         assert_eq!(acknowledged.since_start(), None);
         acknowledged.note(at((3, 1), Some((2, 4))));

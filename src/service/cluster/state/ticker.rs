@@ -39,18 +39,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn all_loops_of_an_instance_look_at_the_same_moments() {
-        let looks = Ticker::begin();
+    async fn copies_of_a_ticker_tick_at_the_same_moments() {
+        let ticker = Ticker::begin();
         let since = clock::now();
         for (wait, next) in [(0, 100), (1, 200), (1_099, 1_300), (99, 1_400)] {
             advance(Duration::from_millis(wait)).await;
-            let (one, other) = tokio::join!(at(looks), at(looks));
+            let (one, other) = tokio::join!(at(ticker), at(ticker));
             assert_eq!((one - since, other), (Duration::from_millis(next), one));
         }
     }
 
-    async fn at(looks: Ticker) -> Instant {
-        looks.next().await;
+    async fn at(ticker: Ticker) -> Instant {
+        ticker.next().await;
         clock::now()
     }
 }

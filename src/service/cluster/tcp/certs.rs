@@ -211,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_are_made_once_and_more_of_them_later() {
+    fn make_certs_reuses_the_ca_and_overwrites_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("certs");
         let cluster = ClusterId(7);

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// The minimum interval between warnings about failed TLS handshakes.
-const QUIET: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The pause when the system is out of descriptors or memory.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -47,7 +47,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub struct RpcServer {
     listener: TcpListener,
-    door: AcceptChecks,
+    checks: AcceptChecks,
 }
 
 /// Why the server stopped accepting connections.
@@ -65,9 +65,9 @@ pub enum RpcServerError {
 #[derive(Debug)]
 struct AcceptChecks {
     security: Security,
-    places: Arc<Slots>,
+    connection_slots: Arc<Slots>,
     /// When a refusal was last logged.
-    told: Mutex<Option<Instant>>,
+    last_warning: Mutex<Option<Instant>>,
     metrics: Metrics,
     /// See [`RpcServer::report_replacement`].
     assigned: Option<watch::Sender<NodeName>>,
@@ -77,20 +77,20 @@ struct AcceptChecks {
 impl RpcServer {
     /// Makes a server. Connections wait until [`RpcServer::run`].
     pub fn new(listener: TcpListener, security: Security, metrics: Metrics) -> Self {
-        let door = AcceptChecks {
+        let checks = AcceptChecks {
             security,
-            places: Slots::new(),
-            told: Mutex::default(),
+            connection_slots: Slots::new(),
+            last_warning: Mutex::default(),
             metrics,
             assigned: None,
             sources: SourceAddresses::default(),
         };
-        Self { listener, door }
+        Self { listener, checks }
     }
 
     /// Makes the server record the source address of each authenticated peer in this table.
     pub(crate) fn with_sources(mut self, sources: SourceAddresses) -> Self {
-        self.door.sources = sources;
+        self.checks.sources = sources;
         self
     }
 
@@ -98,7 +98,7 @@ impl RpcServer {
     /// peer dials this address for a raft id that replaces this instance's id. That connection is
     /// still refused.
     pub(crate) fn report_replacement(&mut self, assigned: watch::Sender<NodeName>) {
-        self.door.assigned = Some(assigned);
+        self.checks.assigned = Some(assigned);
     }
 
     /// Returns the listener's address, if the system reports it.
@@ -113,7 +113,7 @@ impl RpcServer {
     /// If the listener breaks or a task panics: the instance must then exit, instead of running
     /// without its raft port.
     pub async fn run(self, service: Service) -> Result<Infallible, RpcServerError> {
-        let (door, service) = (Arc::new(self.door), Arc::new(service));
+        let (checks, service) = (Arc::new(self.checks), Arc::new(service));
         let mut connections = JoinSet::new();
         let mut warned = false;
         loop {
@@ -121,15 +121,15 @@ impl RpcServer {
                 biased;
                 Some(ended) = connections.join_next() => ended.map_err(RpcServerError::Connection)?,
                 accepted = self.listener.accept(),
-                    if door.places.has_room(connections.len()) => match accepted {
+                    if checks.connection_slots.has_room(connections.len()) => match accepted {
                     Ok((stream, address)) => {
                         warned = false;
-                        let (door, service) = (Arc::clone(&door), Arc::clone(&service));
-                        let place = door.places.admit(address.ip());
-                        connections.spawn(door.welcome(stream, address, place, service));
+                        let (checks, service) = (Arc::clone(&checks), Arc::clone(&service));
+                        let slot = checks.connection_slots.admit(address.ip());
+                        connections.spawn(checks.serve_connection(stream, address, slot, service));
                     }
                     // Only that connection has failed, so keep accepting.
-                    Err(error) if is_of_one(&error) => {}
+                    Err(error) if is_connection_error(&error) => {}
                     Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                         return Err(RpcServerError::Accept(error));
                     }
@@ -147,7 +147,7 @@ impl RpcServer {
 
 /// Returns whether an error of accept(2) is about the connection, not about the listener or the
 /// system.
-fn is_of_one(error: &io::Error) -> bool {
+fn is_connection_error(error: &io::Error) -> bool {
     let kinds = [
         io::ErrorKind::ConnectionAborted,
         io::ErrorKind::ConnectionReset,
@@ -170,21 +170,21 @@ impl AcceptChecks {
     }
 
     /// Logs a failed TLS handshake, rate-limited because anyone can connect.
-    fn tell(&self, address: SocketAddr, error: &io::Error) {
+    fn log_tls_failure(&self, address: SocketAddr, error: &io::Error) {
         let now = clock::now();
-        let mut told = mutex::lock(&self.told);
-        if told.is_none_or(|told| now - told >= QUIET) {
-            *told = Some(now);
+        let mut last_warning = mutex::lock(&self.last_warning);
+        if last_warning.is_none_or(|last_warning| now - last_warning >= WARNING_INTERVAL) {
+            *last_warning = Some(now);
             log::warn!(%address, %error, "a raft connection was refused: TLS failed");
         }
     }
 
     /// Performs the handshakes of a connection, and serves it until it closes.
-    async fn welcome(
+    async fn serve_connection(
         self: Arc<Self>,
         stream: TcpStream,
         address: SocketAddr,
-        mut place: ConnectionSlot,
+        mut slot: ConnectionSlot,
         service: Arc<Service>,
     ) {
         // A connection that is broken already will fail below.
@@ -198,13 +198,13 @@ impl AcceptChecks {
             let introduced = tokio::select! {
                 biased;
                 introduced = self.introduce(stream, address, &service) => introduced,
-                () = place.needed() => Err(Some(PeerRefusal::Crowded.as_str())),
+                () = slot.evicted() => Err(Some(PeerRefusal::Crowded.as_str())),
             };
-            let (stream, guest) = introduced?;
-            if !place.introduce() {
+            let (stream, verified) = introduced?;
+            if !slot.introduce() {
                 return Err(Some(PeerRefusal::Crowded.as_str()));
             }
-            let served = service.serve_peer(stream, guest).await;
+            let served = service.serve_peer(stream, verified).await;
             served.map_err(|error| Self::ended(address, &error))
         };
         tokio::select! {
@@ -229,7 +229,7 @@ impl AcceptChecks {
             Security::Tls(tls) => match timeout(TLS_TIMEOUT, tls.accept(stream)).await {
                 Ok(Ok((stream, certificate))) => (Box::new(stream), Some(certificate)),
                 Ok(Err(error)) => {
-                    self.tell(address, &error);
+                    self.log_tls_failure(address, &error);
                     return Err(Some(PeerRefusal::Tls.as_str()));
                 }
                 Err(_) => return Err(Some(PeerRefusal::Timeout.as_str())),
@@ -252,9 +252,9 @@ impl AcceptChecks {
             stream = Box::new(buffered);
         }
         let greeted = service.handshake(&mut stream, proven).await;
-        let guest = greeted.map_err(|error| Self::ended(address, &error))?;
-        self.sources.record(guest.peer, address.ip());
-        Ok((stream, guest))
+        let verified = greeted.map_err(|error| Self::ended(address, &error))?;
+        self.sources.record(verified.peer, address.ip());
+        Ok((stream, verified))
     }
 
     /// Logs why a connection ended, and returns the metric label if that counts as a refusal.
@@ -269,7 +269,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_is_gone_already_is_no_reason_to_pause() {
+    fn an_accept_error_of_a_single_connection_needs_no_pause() {
         for (kind, expected) in [
             (io::ErrorKind::ConnectionAborted, true),
             (io::ErrorKind::ConnectionReset, true),
@@ -277,12 +277,12 @@ mod tests {
             (io::ErrorKind::InvalidInput, false),
             (io::ErrorKind::OutOfMemory, false),
         ] {
-            assert_eq!(is_of_one(&kind.into()), expected, "{kind}");
+            assert_eq!(is_connection_error(&kind.into()), expected, "{kind}");
         }
     }
 
     #[tokio::test]
-    async fn it_says_where_it_listens() {
+    async fn the_rpc_server_reports_its_listen_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let server = RpcServer::new(listener, Security::Loopback, Metrics::new());

@@ -40,7 +40,7 @@ pub(super) struct ConnectionSlot {
     of: Arc<Slots>,
     hold: HeldSlot,
     /// Resolves when the connection is evicted.
-    needed: oneshot::Receiver<Infallible>,
+    evicted: oneshot::Receiver<Infallible>,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl Slots {
 
     /// Gives a new connection a slot, evicting another unauthenticated connection if necessary.
     pub(super) fn admit(self: &Arc<Self>, from: IpAddr) -> ConnectionSlot {
-        let (place, needed) = oneshot::channel();
+        let (slot, evicted) = oneshot::channel();
         let mut state = self.state();
         // An evicted connection holds its descriptor until its task runs. A quarter of the slots is
         // reserved for such connections, so that a flood does not make the listener wait for each.
@@ -78,8 +78,8 @@ impl Slots {
         {
             state.strangers.leave(oldest);
         }
-        let arrival = state.strangers.enter(Source::of(from), place);
-        ConnectionSlot { of: Arc::clone(self), hold: HeldSlot::Stranger(arrival), needed }
+        let arrival = state.strangers.enter(Source::of(from), slot);
+        ConnectionSlot { of: Arc::clone(self), hold: HeldSlot::Stranger(arrival), evicted }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -89,8 +89,8 @@ impl Slots {
 
 impl ConnectionSlot {
     /// Waits until the connection is evicted.
-    pub(super) async fn needed(&mut self) {
-        let _ = (&mut self.needed).await;
+    pub(super) async fn evicted(&mut self) {
+        let _ = (&mut self.evicted).await;
     }
 
     /// Marks the handshake as complete. Returns false if the connection was evicted, or too many
@@ -128,39 +128,39 @@ mod tests {
 
     use super::*;
 
-    fn is_needed(place: &mut ConnectionSlot) -> bool {
-        place.needed().now_or_never().is_some()
+    fn is_evicted(slot: &mut ConnectionSlot) -> bool {
+        slot.evicted().now_or_never().is_some()
     }
 
     #[test]
-    fn strangers_make_room_for_each_other_and_members_for_none() {
-        let places = Slots::with(3);
+    fn only_unauthenticated_connections_are_evicted() {
+        let slots = Slots::with(3);
         let [member, flood] = [[198, 51, 100, 2], [203, 0, 113, 66]].map(IpAddr::from);
-        let mut first = places.admit(member);
-        let mut strangers: Vec<_> = (0..9).map(|_| places.admit(flood)).collect();
-        assert!(!is_needed(&mut first) && first.introduce());
-        assert_eq!(strangers.iter_mut().filter_map(|it| is_needed(it).then_some(())).count(), 7);
+        let mut first = slots.admit(member);
+        let mut strangers: Vec<_> = (0..9).map(|_| slots.admit(flood)).collect();
+        assert!(!is_evicted(&mut first) && first.introduce());
+        assert_eq!(strangers.iter_mut().filter_map(|it| is_evicted(it).then_some(())).count(), 7);
         assert!(!strangers[0].introduce() && strangers[8].introduce());
-        assert!(places.has_room(5) && !places.has_room(6), "two are introduced");
-        let mut second = places.admit(member);
-        let more: Vec<_> = (0..9).map(|_| places.admit(flood)).collect();
-        assert!(!is_needed(&mut second) && places.state().introduced == 2);
+        assert!(slots.has_room(5) && !slots.has_room(6), "two are introduced");
+        let mut second = slots.admit(member);
+        let more: Vec<_> = (0..9).map(|_| slots.admit(flood)).collect();
+        assert!(!is_evicted(&mut second) && slots.state().introduced == 2);
         drop((first, second, strangers, more));
-        let state = places.state();
+        let state = slots.state();
         assert_eq!((state.strangers.len(), state.introduced), (0, 0));
     }
 
     #[test]
-    fn those_that_have_introduced_themselves_have_a_bound() {
-        let places = Slots::with(3);
+    fn established_raft_connections_are_limited() {
+        let slots = Slots::with(3);
         let mut introduced = Vec::new();
         for _ in 0..RPC_CONNECTIONS_MAX {
-            let mut place = places.admit([198, 51, 100, 2].into());
-            assert!(place.introduce());
-            introduced.push(place);
+            let mut slot = slots.admit([198, 51, 100, 2].into());
+            assert!(slot.introduce());
+            introduced.push(slot);
         }
-        assert!(!places.admit([198, 51, 100, 2].into()).introduce());
+        assert!(!slots.admit([198, 51, 100, 2].into()).introduce());
         introduced.pop();
-        assert!(places.admit([198, 51, 100, 2].into()).introduce());
+        assert!(slots.admit([198, 51, 100, 2].into()).introduce());
     }
 }

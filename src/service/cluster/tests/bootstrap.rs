@@ -14,7 +14,7 @@ fn stores(instance: &Instance) -> Vec<Option<StoreId>> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_listed_wait_for_each_other_and_found_one_cluster() {
+async fn listed_instances_wait_for_each_other_and_bootstrap_one_cluster() {
     runtime::follow_seed(1);
     let (wires, ids) = (Wires::default(), [1, 2, 3]);
     let mut three = Vec::new();
@@ -78,7 +78,7 @@ async fn the_founding_entry_has_one_id_wherever_it_is_written() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_comes_back_begins_another_life_and_keeps_what_there_was() {
+async fn a_restarted_instance_keeps_its_data_and_begins_a_new_incarnation() {
     runtime::follow_seed(2);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -99,7 +99,7 @@ async fn one_that_comes_back_begins_another_life_and_keeps_what_there_was() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_say() {
+async fn a_sole_instance_leads_and_records_its_configured_address() {
     runtime::follow_seed(3);
     let wires = Wires::default();
     let alone = Instance::start(&wires, Given::alone(1)).await;
@@ -127,7 +127,7 @@ async fn one_that_was_started_alone_leads_alone_and_is_reached_where_its_flags_s
 
 /// Accepting any of these data directories would lose votes, or merge two histories.
 #[tokio::test(start_paused = true)]
-async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
+async fn a_lost_rolled_back_or_foreign_data_directory_stops_the_instance() {
     runtime::follow_seed(4);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -170,7 +170,7 @@ async fn data_that_cannot_be_one_with_the_others_end_an_instance() {
 
 /// The newcomer's log is empty, so it finds the members only through its configured list.
 #[tokio::test(start_paused = true)]
-async fn one_that_was_named_later_waits_until_it_is_added_and_then_joins_without_a_vote() {
+async fn a_new_instance_waits_until_it_is_added_and_joins_as_a_learner() {
     runtime::follow_seed(5);
     use crate::cluster::membership::change::Change;
     let wires = Wires::default();

@@ -60,7 +60,7 @@ fn members(instance: &Instance) -> Vec<u64> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_back() {
+async fn an_instance_is_added_promoted_and_removed_and_its_id_is_not_reused() {
     runtime::follow_seed(11);
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;
@@ -113,7 +113,7 @@ async fn a_newcomer_is_added_promoted_and_removed_and_its_number_never_comes_bac
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leadership_goes_to_one_that_is_there_and_has_caught_up() {
+async fn the_leadership_moves_only_to_a_reachable_voter_that_has_caught_up() {
     runtime::follow_seed(12);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -246,7 +246,7 @@ async fn a_voter_whose_removal_was_broken_off_is_not_given_the_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_is_moved_when_it_is_not_well_where_it_is() {
+async fn an_address_changes_only_if_the_member_is_stopped_or_responds_there() {
     runtime::follow_seed(13);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -290,7 +290,7 @@ async fn a_member_is_moved_when_it_is_not_well_where_it_is() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_no_other_could_reach_takes_none_in() {
+async fn a_leader_without_a_raft_address_cannot_add_members() {
     runtime::follow_seed(14);
     let founding = Bootstrap::Alone(Member::default());
     let given = Given { founding, address: String::new(), ..Given::alone(1) };

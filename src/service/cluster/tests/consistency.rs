@@ -6,7 +6,7 @@ use crate::cluster::{
     state::divergence::{Divergence, UNFIT},
 };
 
-fn accord(instance: &Instance) -> Divergence {
+fn divergence_of(instance: &Instance) -> Divergence {
     *instance.divergence().borrow()
 }
 
@@ -22,15 +22,15 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
         bad.view().damage(add_peer(7));
         seconds(3.0).await;
         assert!(
-            three.iter().all(|it| accord(it) == Divergence::Fits),
+            three.iter().all(|it| divergence_of(it) == Divergence::Fits),
             "no entry tells them apart yet"
         );
         three[0].write(vec![add_peer(8)]).await;
-        until("it differs", || matches!(accord(bad), Divergence::Differs { .. })).await;
+        until("it differs", || matches!(divergence_of(bad), Divergence::Differs { .. })).await;
         until("its life is over", || !bad.serves()).await;
         assert_eq!(bad.was_over(), UNFIT);
         assert_says(
-            &accord(bad).trouble().unwrap(),
+            &divergence_of(bad).trouble().unwrap(),
             &["differs from that of a majority of the voters at entry"],
         );
         assert!(bad.view().digests().points.is_empty(), "it tells nothing wrong any more");
@@ -44,7 +44,7 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
         let incarnation = |at: &Instance| at.view().read(|registry| registry.incarnation(bad.id));
         until("its clients are set free", || incarnation(&three[1]).0 == 2).await;
         for good in three.iter().filter(|it| it.id != bad.id) {
-            assert!(good.serves() && accord(good) == Divergence::Fits && good.life() == 1);
+            assert!(good.serves() && divergence_of(good) == Divergence::Fits && good.life() == 1);
             assert_eq!(good.metrics.replicas_differ.get(), 0);
         }
         seconds(10.0).await;
@@ -53,7 +53,7 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_no_majority_tells_which_is_right_none_answers_until_one_does() {
+async fn conflicting_replicas_stop_serving_until_a_majority_decides() {
     runtime::follow_seed(42);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -63,19 +63,23 @@ async fn where_no_majority_tells_which_is_right_none_answers_until_one_does() {
     three[1].view().damage(add_peer(7));
     three[0].write(vec![add_peer(8)]).await;
     until("both are in doubt", || {
-        three.iter().all(|it| matches!(accord(it), Divergence::Contested { .. }) && !it.serves())
+        three
+            .iter()
+            .all(|it| matches!(divergence_of(it), Divergence::Contested { .. }) && !it.serves())
     })
     .await;
     assert!(three.iter().all(|it| it.was_over() == UNFIT));
     assert_says(
-        &accord(&three[0]).trouble().unwrap(),
+        &divergence_of(&three[0]).trouble().unwrap(),
         &["no quorum has the same registry: start the voters that are down"],
     );
     assert!(matches!(three[0].backup().await, Err(BackupError::Unfit(_))));
     let third = Instance::start(&wires, Given::with(1, &[1, 2, 3]).on(disk)).await;
     until("the right ones serve", || three[0].serves() && third.serves()).await;
-    until("the wrong one is found out", || matches!(accord(&three[1]), Divergence::Differs { .. }))
-        .await;
+    until("the wrong one is found out", || {
+        matches!(divergence_of(&three[1]), Divergence::Differs { .. })
+    })
+    .await;
     assert!(!three[1].serves());
     assert_eq!(three[0].metrics.replicas_differ.get(), 0);
 }

@@ -63,7 +63,7 @@ async fn the_leader_knows_the_lag_of_all_and_a_follower_its_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn those_that_are_not_reached_are_named_with_the_reason_and_the_way_out() {
+async fn unreachable_members_are_listed_with_the_cause_and_the_remedy() {
     runtime::follow_seed(22);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -116,7 +116,7 @@ async fn those_that_are_not_reached_are_named_with_the_reason_and_the_way_out() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
+async fn a_follower_distinguishes_an_unreachable_leader_from_missing_heartbeats() {
     runtime::follow_seed(23);
     let wires = Wires::default();
     let three = found_without_reports(&wires, &[1, 2, 3]).await;
@@ -174,7 +174,7 @@ async fn a_follower_tells_a_leader_that_is_away_from_one_that_says_nothing() {
 /// The follower cannot forward any request. The operator needs the cause, not just the age of the
 /// oldest request.
 #[tokio::test(start_paused = true)]
-async fn one_that_the_living_leader_refuses_says_why() {
+async fn a_follower_that_the_leader_refuses_reports_the_reason() {
     runtime::follow_seed(26);
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;
@@ -204,7 +204,7 @@ async fn one_that_the_living_leader_refuses_says_why() {
 
 /// The instance reports the wrong address only after the members have had time to connect.
 #[tokio::test(start_paused = true)]
-async fn one_that_was_started_elsewhere_says_where_it_is_looked_for_and_does_not_stand() {
+async fn an_instance_at_the_wrong_address_reports_it_and_does_not_campaign() {
     runtime::follow_seed(24);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;

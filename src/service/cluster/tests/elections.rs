@@ -4,7 +4,7 @@ use super::*;
 use crate::cluster::state::lease::LEASE;
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_was_killed_is_missed_before_its_lease_is_over() {
+async fn a_killed_leader_is_replaced_before_its_lease_expires() {
     for seed in 61..66 {
         runtime::follow_seed(seed);
         let wires = Wires::default();
@@ -20,7 +20,7 @@ async fn a_leader_that_was_killed_is_missed_before_its_lease_is_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_voter_that_alone_cannot_reach_the_leader_topples_nothing() {
+async fn a_single_voter_that_cannot_reach_the_leader_does_not_depose_it() {
     runtime::follow_seed(66);
     let wires = Wires::default();
     let three = found_without_reports(&wires, &[1, 2, 3]).await;

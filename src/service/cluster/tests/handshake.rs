@@ -28,7 +28,7 @@ fn progress(term: u64, entry: u64) -> Progress {
 }
 
 /// Returns a handshaker for instance 1 with this store, which reads the registry of `of`.
-fn greets(of: &Instance, store: StoreId, held: Progress) -> Handshaker {
+fn handshaker_with(of: &Instance, store: StoreId, held: Progress) -> Handshaker {
     let me = NodeName { cluster: CLUSTER, node: InstanceId(1) };
     Handshaker::new(me, store, held, Rules::NEWEST, of.view().clone())
 }
@@ -96,7 +96,7 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes_again() {
+async fn an_instance_is_fenced_when_a_peer_reveals_its_data_loss() {
     runtime::follow_seed(52);
     let one = Instance::start(&Wires::default(), Given::alone(2)).await;
     until("it serves", || one.serves()).await;
@@ -122,7 +122,7 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
         (remembers(8), progress(3, 7), Some("older"), false),
         (strange, progress(3, 7), Some("history"), false),
     ] {
-        let greeter = greets(&one, mine, held);
+        let greeter = handshaker_with(&one, mine, held);
         let _ = greeter.update_peer(by, &facts);
         let learnt = greeter.learnt().borrow().clone();
         let turned = learnt.turned.map(|turned| match turned {
@@ -138,7 +138,7 @@ async fn an_instance_that_has_forgotten_learns_it_from_any_other_and_never_votes
     }
     // A different history id does not fence an instance that already serves. Only the first report
     // of a removal is kept.
-    let greeter = greets(&one, mine, progress(3, 7));
+    let greeter = handshaker_with(&one, mine, progress(3, 7));
     greeter.settled();
     assert_eq!(greeter.update_peer(by, &strange), Err(PeerRefusal::History));
     for (entry, from) in [(17, by), (18, InstanceId(3))] {
@@ -156,7 +156,7 @@ fn ends() -> [Box<dyn Stream>; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
+async fn both_sides_learn_the_outcome_of_a_handshake() {
     runtime::follow_seed(53);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
@@ -184,7 +184,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
         &format!("{:?}", mine.peers().reach(second)),
         &["Refused", "it refuses this instance"],
     );
-    let other = greets(&two[0], StoreId(9), Progress::default());
+    let other = handshaker_with(&two[0], StoreId(9), Progress::default());
     let (greeted, heard) = shake(other, yours.clone(), true).await;
     assert_says(&greeted.unwrap_err(), &["it refuses this instance", PeerRefusal::Store.words()]);
     assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Store)));
@@ -233,7 +233,7 @@ async fn both_ends_of_a_connection_know_whether_it_is_open_and_why_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_does_not_introduce_itself_in_time_or_at_all_is_let_go() {
+async fn a_late_or_invalid_handshake_is_refused() {
     runtime::follow_seed(54);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;

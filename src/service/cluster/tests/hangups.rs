@@ -24,7 +24,7 @@ fn reconnect(connection: u64, orphan: &str) -> Command {
 /// If such a request were applied late, it would end a link that the client has meanwhile obtained
 /// through another instance.
 #[tokio::test(start_paused = true)]
-async fn what_a_cut_off_instance_was_asked_is_forgotten_with_the_client() {
+async fn a_cut_off_instance_drops_the_requests_of_disconnected_clients() {
     runtime::follow_seed(35);
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;

@@ -13,7 +13,7 @@ fn life(at: &Instance, of: u64) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_restart_takes_an_idle_log_back_by_half_a_minute_at_most() {
+async fn a_restart_loses_at_most_30_seconds_of_log_time() {
     runtime::follow_seed(30);
     let wires = Wires::default();
     let alone = Instance::start(&wires, Given::alone(1)).await;
@@ -27,7 +27,7 @@ async fn a_restart_takes_an_idle_log_back_by_half_a_minute_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_life_of_an_instance_that_is_lost_ends_if_its_clients_still_ask() {
+async fn the_leader_ends_the_incarnation_of_a_lost_instance_that_has_sessions() {
     runtime::follow_seed(31);
     let wires = Wires::default();
     let mut five = found(&wires, &[1, 2, 3, 4, 5]).await;
@@ -124,7 +124,7 @@ async fn a_probed_member_of_a_lost_instance_has_the_grace() {
 /// A new leader has not heard from any instance yet, so it must give each the full timeout to
 /// respond.
 #[tokio::test(start_paused = true)]
-async fn a_new_leader_listens_before_it_gives_another_one_up() {
+async fn a_new_leader_waits_the_full_timeout_before_declaring_an_instance_lost() {
     runtime::follow_seed(34);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -141,7 +141,7 @@ async fn a_new_leader_listens_before_it_gives_another_one_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_judges_only_what_it_has_listened_for() {
+async fn removal_and_shutdown_end_an_incarnation_but_a_shared_pause_does_not() {
     runtime::follow_seed(32);
     let wires = Wires::default();
     let mut three = found(&wires, &[1, 2, 3]).await;
@@ -176,7 +176,7 @@ async fn a_leader_judges_only_what_it_has_listened_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_due_happens_by_log_time_though_none_writes() {
+async fn deadlines_expire_by_log_time_in_an_idle_cluster() {
     runtime::follow_seed(33);
     let wires = Wires::default();
     let three = found(&wires, &[1, 2, 3]).await;

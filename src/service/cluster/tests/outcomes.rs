@@ -51,7 +51,7 @@ async fn without_a_quorum_only_a_command_that_was_sent_has_an_unknown_outcome() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_does_not_turn_the_leaders_doubt_into_a_refusal() {
+async fn a_forwarded_change_with_an_unknown_outcome_is_not_reported_as_refused() {
     runtime::follow_seed(62);
     let wires = Wires::default();
     let five = found(&wires, &[1, 2, 3, 4, 5]).await;

@@ -34,7 +34,7 @@ async fn one() -> (Instance, SnapshotFile) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_is_sent_in_frames_of_a_quarter_of_a_mebibyte_and_the_answer_is_handed_on() {
+async fn a_snapshot_is_sent_in_256_kib_frames_and_its_response_is_returned() {
     runtime::follow_seed(61);
     let (_one, file) = one().await;
     let (bytes, vote) = (bytes_of(&file), Vote::new_committed(7, 1));
@@ -76,7 +76,7 @@ async fn a_file_is_sent_in_frames_of_a_quarter_of_a_mebibyte_and_the_answer_is_h
 
 /// The receiver refuses invalid sizes, invalid contents and forged requests.
 #[tokio::test(start_paused = true)]
-async fn what_is_no_snapshot_is_refused_at_its_first_wrong_byte() {
+async fn an_invalid_snapshot_transfer_is_refused_early() {
     runtime::follow_seed(62);
     let wires = Wires::default();
     let two = found(&wires, &[1, 2]).await;
@@ -160,7 +160,7 @@ async fn a_snapshot_is_taken_from_a_leader_of_its_term_or_a_later_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_that_lags_behind_the_log_gets_a_snapshot_and_begins_another_life() {
+async fn a_lagging_follower_gets_a_snapshot_and_begins_a_new_incarnation() {
     runtime::follow_seed(64);
     let (wires, ids) = (Wires::default(), [1, 2, 3]);
     let bounds = LogBounds { snapshot_after_entries: 40, entries_kept: 10 };

@@ -37,7 +37,7 @@ impl Leading<'_> {
                  with one, and repeat this"
             )));
         }
-        if let Some((other, spelled)) = self.taken_by(instance, &address).await {
+        if let Some((other, spelled)) = self.other_member_at(instance, &address).await {
             let alias = if spelled == address { String::new() } else { format!(" (as {spelled})") };
             return Err(ChangeError::Refused(format!(
                 "{address} is the address of instance {other}{alias}: give the address that \
@@ -63,7 +63,7 @@ impl Leading<'_> {
 
     /// Returns the id of another member that has this address, and that member's address as it is
     /// written in the membership.
-    async fn taken_by(&self, instance: InstanceId, address: &str) -> Option<(u64, String)> {
+    async fn other_member_at(&self, instance: InstanceId, address: &str) -> Option<(u64, String)> {
         let mut members: BTreeMap<String, u64> = {
             let states = self.raft.metrics();
             let now = states.borrow_watched();
@@ -99,15 +99,15 @@ impl Leading<'_> {
                 known.raft_addr
             )));
         }
-        let mut is_well = !is_me && self.is_heard(id, LOST_AFTER);
-        if is_well && is_another {
-            is_well = self.is_to_stay(instance, &known, &moved, store).await?;
+        let mut is_running = !is_me && self.is_heard(id, LOST_AFTER);
+        if is_running && is_another {
+            is_running = self.responds_at_new_address(instance, &known, &moved, store).await?;
         }
         apply(self.raft, ChangeMembers::SetNodes(BTreeMap::from([(id, moved)]))).await?;
         if !lived && store.is_none() {
             return Ok(added(id, &address));
         }
-        if is_well || is_me {
+        if is_running || is_me {
             return Ok(format!("instance {id} is now reached at {address}"));
         }
         Ok(format!(
@@ -122,7 +122,7 @@ impl Leading<'_> {
     /// # Errors
     /// If the member may still run at its old address only. The change would then cut off a healthy
     /// member.
-    async fn is_to_stay(
+    async fn responds_at_new_address(
         &self,
         instance: InstanceId,
         known: &Member,

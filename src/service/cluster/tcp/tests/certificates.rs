@@ -55,7 +55,7 @@ async fn certificates_are_renewed_while_instances_run() {
 }
 
 #[tokio::test]
-async fn certificates_that_are_out_of_date_are_told_and_not_taken() {
+async fn expired_certificates_are_reported_and_not_reloaded() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
     let Security::Tls(tls) = &node.security else { unreachable!() };
@@ -76,7 +76,7 @@ async fn certificates_that_are_out_of_date_are_told_and_not_taken() {
 
 /// An accepted connection is closed when the listener's CA changes.
 #[tokio::test]
-async fn another_ca_ends_what_the_old_one_let_in() {
+async fn a_changed_ca_closes_accepted_connections() {
     use tokio::io::AsyncReadExt as _;
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
@@ -100,7 +100,7 @@ async fn another_ca_ends_what_the_old_one_let_in() {
 
 /// A dialled connection is closed when the dialler's CA changes.
 #[tokio::test]
-async fn another_ca_ends_what_was_opened_under_the_old_one() {
+async fn a_changed_ca_closes_dialled_connections() {
     use tokio::io::AsyncReadExt as _;
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
@@ -127,7 +127,7 @@ async fn another_ca_ends_what_was_opened_under_the_old_one() {
 
 /// An instance warns before its certificates expire, once at each stage.
 #[test]
-fn the_end_of_certificates_is_told_in_time() {
+fn certificate_expiry_is_announced_once_per_stage() {
     let world = World::new(1);
     let (certificate, key) = certs::forge::make(world.certs.path(), CLUSTER, name(1), true);
     let files = TlsFiles { certificate, key, ..world.files(1) };
@@ -149,7 +149,7 @@ fn the_end_of_certificates_is_told_in_time() {
 }
 
 #[test]
-fn files_that_do_not_protect_are_refused() {
+fn mismatched_certificates_and_exposed_keys_are_refused() {
     let world = World::new(2);
     let files = world.files(1);
     assert!(Tls::load(files.clone(), name(1)).is_ok());
@@ -182,7 +182,7 @@ fn files_that_do_not_protect_are_refused() {
 }
 
 #[tokio::test]
-async fn without_tls_nothing_leaves_this_machine_unless_that_is_wanted() {
+async fn plaintext_is_limited_to_loopback_unless_insecure_is_set() {
     let address = |text: &str| text.parse().unwrap();
     for loopback in ["127.0.0.1:7000", "[::1]:7000", "[::ffff:127.0.0.1]:7000"] {
         let chosen = Security::choose(address(loopback), None, false).unwrap();

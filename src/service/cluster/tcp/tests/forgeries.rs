@@ -55,7 +55,7 @@ fn verdict() -> Vec<u8> {
 }
 
 /// Sends the bytes, and returns everything that is received until the connection closes.
-async fn say(mut stream: impl Stream, bytes: &[u8]) -> Vec<u8> {
+async fn send_and_read(mut stream: impl Stream, bytes: &[u8]) -> Vec<u8> {
     // The other end may close before everything is written.
     let _ = stream.write_all(bytes).await;
     let _ = stream.flush().await;
@@ -101,7 +101,7 @@ impl Victim {
 
     /// Asserts that `count` connections were refused for `reason`, and that the term and the leader
     /// are unchanged.
-    async fn unmoved(&self, reason: &str, count: u64) {
+    async fn assert_refused(&self, reason: &str, count: u64) {
         until(reason, || self.node.refused(reason) >= count).await;
         assert_eq!(self.node.refused(reason), count, "{reason}");
         assert_eq!((self.node.term(), self.node.leader()), (1, Some(self.node.id)), "{reason}");
@@ -114,9 +114,9 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
     let attack = [hello(name(2), 1), greatest_vote(2)].concat();
 
     // Plaintext is refused on a TLS port.
-    let answer = say(victim.tcp().await, &attack).await;
+    let answer = send_and_read(victim.tcp().await, &attack).await;
     assert!(answer.len() < 20, "at most an alert: {answer:?}");
-    victim.unmoved("tls", 1).await;
+    victim.assert_refused("tls", 1).await;
 
     // TLS without a client certificate is refused.
     let mut roots = rustls::RootCertStore::empty();
@@ -130,29 +130,29 @@ async fn nothing_without_a_certificate_of_the_cluster_gets_in() {
         .with_no_client_auth();
     let server = ServerName::try_from(name(1).dns_name()).unwrap();
     let stream = TlsConnector::from(Arc::new(config)).connect(server, victim.tcp().await).await;
-    assert_eq!(say(stream.unwrap(), &attack).await, b"");
-    victim.unmoved("tls", 2).await;
+    assert_eq!(send_and_read(stream.unwrap(), &attack).await, b"");
+    victim.assert_refused("tls", 2).await;
 
     // A certificate with the right name from another CA is refused.
     let other = World::new(3);
     let files = other.files(2);
     if let Some(stream) = victim.tls((files.certificate, files.key), name(2)).await {
-        assert_eq!(say(stream, &attack).await, b"");
+        assert_eq!(send_and_read(stream, &attack).await, b"");
     }
-    victim.unmoved("tls", 3).await;
+    victim.assert_refused("tls", 3).await;
 
     // An expired certificate from the right CA is refused.
     let expired = forge::make(victim.world.certs.path(), CLUSTER, name(2), true);
     if let Some(stream) = victim.tls(expired, name(2)).await {
-        assert_eq!(say(stream, &attack).await, b"");
+        assert_eq!(send_and_read(stream, &attack).await, b"");
     }
-    victim.unmoved("tls", 4).await;
+    victim.assert_refused("tls", 4).await;
 
     // A replay of an accepted connection is refused.
     let recorded = Box::pin(record(&victim)).await;
     assert!(recorded.len() > 500);
-    say(victim.tcp().await, &recorded).await;
-    victim.unmoved("tls", 5).await;
+    send_and_read(victim.tcp().await, &recorded).await;
+    victim.assert_refused("tls", 5).await;
 }
 
 /// Returns the bytes that a legitimate instance sends on a connection.
@@ -199,31 +199,31 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     // The peer claims to be instance 2, but has the certificate of instance 3.
     let stream = victim.tls(victim.certificate(3), name(3)).await.unwrap();
     let attack = [hello(name(2), 1), greatest_vote(2)].concat();
-    assert_eq!(say(stream, &attack).await.get(10), Some(&3));
-    victim.unmoved("identity", 1).await;
+    assert_eq!(send_and_read(stream, &attack).await.get(10), Some(&3));
+    victim.assert_refused("identity", 1).await;
 
     // The peer has a certificate for another cluster. Its hello first names that cluster, and then
     // this cluster.
     let foreign = forge::make(dir, CLUSTER, elsewhere, false);
     let stream = victim.tls(foreign.clone(), elsewhere).await.unwrap();
     assert_eq!(
-        say(stream, &[hello(elsewhere, 1), greatest_vote(2)].concat()).await.get(10),
+        send_and_read(stream, &[hello(elsewhere, 1), greatest_vote(2)].concat()).await.get(10),
         Some(&1)
     );
-    victim.unmoved("cluster", 1).await;
+    victim.assert_refused("cluster", 1).await;
     let stream = victim.tls(foreign, elsewhere).await.unwrap();
-    say(stream, &attack).await;
-    victim.unmoved("identity", 2).await;
+    send_and_read(stream, &attack).await;
+    victim.assert_refused("identity", 2).await;
 
     // Three more peers are refused: the first expects another instance, the second sends nothing,
     // and the third uses another protocol.
     let tls = || async { victim.tls(victim.certificate(2), name(2)).await.unwrap() };
-    say(tls().await, &[hello(name(2), 3), greatest_vote(2)].concat()).await;
-    victim.unmoved("target", 1).await;
-    assert_eq!(say(tls().await, b"").await, b"");
-    victim.unmoved("timeout", 1).await;
-    say(tls().await, &[b'G'; 100]).await;
-    victim.unmoved("preamble", 1).await;
+    send_and_read(tls().await, &[hello(name(2), 3), greatest_vote(2)].concat()).await;
+    victim.assert_refused("target", 1).await;
+    assert_eq!(send_and_read(tls().await, b"").await, b"");
+    victim.assert_refused("timeout", 1).await;
+    send_and_read(tls().await, &[b'G'; 100]).await;
+    victim.assert_refused("preamble", 1).await;
 
     // After a valid handshake, the peer sends a vote in another instance's name, an oversized
     // frame, or a corrupt frame.
@@ -232,11 +232,11 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
         *changed.last_mut().unwrap() ^= 1;
         changed
     }];
-    say(tls().await, &[hello(name(2), 1), request].concat()).await;
-    victim.unmoved("forged", 1).await;
+    send_and_read(tls().await, &[hello(name(2), 1), request].concat()).await;
+    victim.assert_refused("forged", 1).await;
     for (count, request) in (1..).zip(rest) {
-        say(tls().await, &[hello(name(2), 1), request].concat()).await;
-        victim.unmoved("frame", count).await;
+        send_and_read(tls().await, &[hello(name(2), 1), request].concat()).await;
+        victim.assert_refused("frame", count).await;
     }
 
     // A valid request still gets a response afterwards.
@@ -247,13 +247,13 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     hello::receive(&mut stream).await.unwrap();
     let answer = within("an answer", RpcFrameReader::new(stream).next()).await.unwrap().unwrap();
     assert_eq!(answer.id, 5);
-    victim.unmoved("frame", 2).await;
+    victim.assert_refused("frame", 2).await;
 }
 
 /// Unauthenticated connections share a few slots, and evict each other. A flood from one address
 /// evicts neither a member with a slow handshake nor an established connection.
 #[tokio::test]
-async fn a_flood_of_strangers_makes_room_for_itself_and_keeps_no_member_out() {
+async fn an_unauthenticated_flood_does_not_lock_out_members() {
     let victim = Box::pin(Victim::new()).await;
     let flood = async |count: usize| {
         let mut open = Vec::new();
@@ -275,7 +275,11 @@ async fn a_flood_of_strangers_makes_room_for_itself_and_keeps_no_member_out() {
     let strangers = flood(300).await;
     let made_room = 300 + 1 - RPC_STRANGERS_MAX as u64;
     until("room was made", || victim.node.refused("crowded") >= made_room).await;
-    assert_eq!(say(strangers.into_iter().next().unwrap(), b"").await, b"", "the oldest is closed");
+    assert_eq!(
+        send_and_read(strangers.into_iter().next().unwrap(), b"").await,
+        b"",
+        "the oldest is closed"
+    );
     assert!(slow.try_read(&mut [0]).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock));
     let rpc = openraft::raft::VoteRequest::new(Vote::new(0, 2), None);
     early.write_all(&frame::encode(5, &RpcRequest::Vote(rpc)).unwrap()).await.unwrap();

@@ -45,7 +45,7 @@ async fn failure(link: &Link, request: &RpcRequest) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_closed_gate_hears_no_vote_no_entry_and_no_snapshot() {
+async fn a_closed_gate_rejects_votes_entries_and_snapshots() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let (node, transport) = one(&world, &dir).await;
     node.found_alone().await;
@@ -80,7 +80,7 @@ async fn a_store_that_its_own_log_does_not_name_gives_no_vote() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
+async fn rolled_back_and_replaced_disks_are_refused() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let (node, transport) = one(&world, &dir).await;
     assert!(transport.connect(InstanceId(1), &Member::default(), Lane::Calls).await.is_ok());
@@ -120,7 +120,7 @@ async fn a_disk_that_went_back_and_a_disk_that_was_exchanged_are_refused() {
 
 /// A removed instance reports its removal, even if its disk was also rolled back.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
+async fn a_removal_is_reported_instead_of_a_rollback() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
     let last = Some(LogId::new(LeaderId::new_committed(3, 1), 7));
@@ -148,7 +148,7 @@ async fn a_removed_one_with_an_older_copy_learns_that_it_was_removed() {
 
 /// A probe does not close the open connection for calls at either end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_probe_takes_no_connections_place() {
+async fn a_probe_does_not_replace_an_open_connection() {
     use tokio::io::AsyncReadExt as _;
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let (node, transport) = one(&world, &dir).await;
@@ -168,7 +168,7 @@ async fn a_probe_takes_no_connections_place() {
 /// A candidate or leader never acknowledges its own vote, but its peers remember that vote from its
 /// requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_forgot_that_it_stood_or_led_is_refused() {
+async fn a_candidate_or_leader_that_lost_its_own_vote_is_refused() {
     for request in [RpcRequest::Vote(vote_request()), entries()] {
         let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
         let (node, transport) = one(&world, &dir).await;
@@ -185,7 +185,7 @@ async fn a_disk_that_forgot_that_it_stood_or_led_is_refused() {
 
 /// If a leader's vote were synced first, the instance could no longer write the bootstrap entry.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founder_hears_no_leader_before_it_holds_the_founding_entry() {
+async fn a_founding_member_keeps_its_gate_closed_until_it_has_the_bootstrap_entry() {
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
     let node = world.start(1, dir.path()).await;
     for (store, opens) in [(Some(StoreId(2)), false), (None, true)] {

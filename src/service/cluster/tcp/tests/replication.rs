@@ -47,7 +47,7 @@ async fn all_alike(nodes: &[Node], peers: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_elect_replicate_and_forward_and_one_that_was_gone_catches_up() {
+async fn three_instances_elect_replicate_forward_and_catch_up_over_tcp() {
     let (world, dirs) = (World::new(3), dirs(3));
     let mut nodes = three(&world, &dirs).await;
     let leads = leader(&nodes).await;
