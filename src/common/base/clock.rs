@@ -13,7 +13,7 @@ pub(crate) use web_time::{Instant, SystemTime};
 #[cfg(not(target_arch = "wasm32"))]
 pub use std::time::{Instant, SystemTime};
 
-/// Returns the monotonic time now; in tests that move tokio's time, that.
+/// Returns the current monotonic time. It follows tokio's clock, which tests can pause and advance.
 pub fn now() -> Instant {
     #[cfg(not(target_arch = "wasm32"))]
     return tokio::time::Instant::now().into_std();
@@ -21,7 +21,7 @@ pub fn now() -> Instant {
     return Instant::now();
 }
 
-/// Converts times for a library that insists on the standard `Instant`. It reads no clock.
+/// Converts times for a library that accepts only the standard `Instant`. It reads no clock.
 #[cfg(feature = "client")]
 #[derive(Clone, Copy, Debug)]
 pub struct StdTimeline {
@@ -41,7 +41,7 @@ impl StdTimeline {
     pub(crate) fn starting_at(start: Instant) -> Self {
         // SAFETY: on this target the type wraps a `Duration`, and `transmute` checks the size.
         let zero: StdInstant = unsafe { std::mem::transmute(std::time::Duration::ZERO) };
-        // The library may subtract from it.
+        // Start a day after zero, because the library may subtract a duration from an instant.
         Self { start, std_start: zero + std::time::Duration::from_secs(86_400) }
     }
 
@@ -54,14 +54,14 @@ impl StdTimeline {
     }
 }
 
-/// Seconds since 1970 by the wall clock, for people, their tools and
-/// their certificates: nothing else of the service goes by it.
+/// Returns the wall clock's Unix time in seconds. Use it for dates that people or other programs
+/// read, such as a certificate's expiry. Timeouts use the monotonic clock.
 pub fn unix_seconds() -> u64 {
     unix_milliseconds() / 1000
 }
 
-/// Milliseconds since 1970 by the wall clock: a node numbers its requests from there, so that those
-/// of its next run have higher numbers.
+/// Returns the wall clock's Unix time in milliseconds. A node starts its request numbers at this
+/// value, so that the numbers keep rising after a restart.
 pub fn unix_milliseconds() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -6,19 +6,19 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum DepartureReason {
-    /// It left in order, and its id will not return.
+    /// The node left gracefully, and its id will not return.
     Left,
-    /// It crashed, sleeps or is offline; the service cannot tell which. It may return.
+    /// The node has crashed, is asleep or is offline; the service cannot tell which. It may return.
     Silent,
-    /// The service removed it: by order of the host or an operator, or to make room. Its id will
-    /// not return.
+    /// The service removed the node at the request of the host or an operator, or evicted it from a
+    /// full table. Its id will not return.
     Removed,
-    /// Its program restarted with the same secret. It joins again at once, with the same id.
+    /// The node's program restarted with the same secret. It joins again at once, with the same id.
     Restarted,
 }
 
 impl DepartureReason {
-    /// Returns its name in protocol 2 and in `node --json`.
+    /// Returns the reason's name in protocol 2 and in `node --json`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Left => "left",
@@ -28,7 +28,7 @@ impl DepartureReason {
         }
     }
 
-    /// Returns `None` for a reason of a later version.
+    /// Returns `None` for an unknown reason, which a newer service may send.
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let all = [Self::Left, Self::Silent, Self::Removed, Self::Restarted];
         all.into_iter().find(|reason| reason.as_str() == name)

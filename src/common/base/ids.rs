@@ -23,7 +23,7 @@ pub struct InstanceId(pub u64);
 impl InstanceId {
     const REPLACEMENT_STEP: u64 = 1_000_000;
 
-    /// Bounds the names that one certificate check tries.
+    /// The most replacements of an instance. This limits the names that a certificate check tries.
     const REPLACEMENTS_MAX: u64 = 999;
 
     /// Returns this id, then the ids of its replacements in order.
@@ -60,13 +60,13 @@ impl Incarnation {
     }
 }
 
-/// 128 bits that no other cluster has: random, or derived from the list of its first members.
+/// A cluster's unique id. It is random, or derived from the list of the initial members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Returns the id that follows from a text: the same for all that begin with the same one
-    /// (FNV-1a).
+    /// Hashes a text into an id (FNV-1a), so instances that start from the same text get the same
+    /// id.
     pub fn derived_from(text: &str) -> Self {
         const OFFSET: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
         const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -81,8 +81,8 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// A store: the raft log and the votes in one data directory. It is drawn at random with the log,
-/// so an emptied directory and a copy made from a backup are other stores than the one before.
+/// Identifies a store: the Raft log and the votes in a data directory. The id is chosen at random
+/// when the log is created, so an emptied or restored directory gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreId(pub u128);
 
@@ -110,7 +110,7 @@ pub struct SessionId {
     pub instance: InstanceId,
     /// The incarnation that accepted it.
     pub incarnation: Incarnation,
-    /// Its sequence number within that incarnation.
+    /// The connection's sequence number within that incarnation.
     pub connection: u64,
 }
 
@@ -129,12 +129,12 @@ impl fmt::Display for SessionId {
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// Returns this time and `ms` milliseconds more.
+    /// Returns this time plus `ms` milliseconds.
     pub fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
     }
 
-    /// Returns the milliseconds since `earlier`; zero if it lies ahead.
+    /// Returns the milliseconds since `earlier`, or zero if `earlier` is after this time.
     pub fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -185,18 +185,18 @@ impl fmt::Display for Endpoint {
 #[serde(from = "SpelledSocket", into = "SpelledSocket")]
 pub struct Socket(Spelling);
 
-/// The canonical spelling needs no memory of its own. Others are rare.
+/// How a client wrote a socket address. Only a non-canonical spelling, which is rare, allocates.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Spelling {
     Canonical(Endpoint),
     Other(Arc<SpelledSocket>),
 }
 
-/// A socket as it is encoded.
+/// The serialised form of a `Socket`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 struct SpelledSocket {
     endpoint: Endpoint,
-    /// The client's spelling where it differs from the canonical one.
+    /// The client's spelling, if it is not canonical.
     spelling: Option<Arc<str>>,
 }
 
@@ -229,8 +229,8 @@ impl Socket {
             return None;
         }
         let endpoint = Endpoint { ip: parsed.ip().to_canonical(), port: parsed.port() };
-        // To write a socket costs more than to read it. In IPv4 the parser accepts one other
-        // spelling only: zeros before the port.
+        // Formatting an address is slower than parsing it, so skip that for IPv4 if possible. The
+        // only non-canonical IPv4 spelling that the parser accepts has leading zeros in the port.
         let is_canonical =
             (parsed.is_ipv4() && !text.contains(":0")) || endpoint.to_string() == text;
         let spelling = (!is_canonical).then(|| Arc::from(text));
@@ -256,7 +256,7 @@ impl Socket {
         Self(Spelling::Canonical(Endpoint { ip, port }))
     }
 
-    /// Returns whether it is in the prefix of [`Self::placeholder`].
+    /// Returns whether the address is in the prefix of [`Self::placeholder`].
     pub fn is_placeholder(&self) -> bool {
         is_discard_only(self.endpoint().ip)
     }
@@ -313,7 +313,7 @@ impl Part {
         }
     }
 
-    /// Returns the word on the wire.
+    /// Returns the side's name in the protocols.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Tail => "tail",
@@ -406,14 +406,14 @@ impl fmt::Display for MemberId {
 pub struct ChainName(pub Arc<str>);
 
 impl ChainName {
-    /// The form of a name, for a sentence that begins with the field.
+    /// The rule for valid names, as the rest of an error message that begins with a field's name.
     pub const FORM: &str =
         "must have 1 to 64 letters, digits, dots, dashes and underscores, or be left out";
 
-    /// The name for people of the unnamed chain. No other chain can have it.
+    /// The display name of the unnamed chain. No other chain can have this name.
     pub const DEFAULT: &str = "default";
 
-    /// Reads a name that a client or an operator gives; `None` if it has another form.
+    /// Parses a name from a client or an operator. Returns `None` if the name is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let is_name =
@@ -421,7 +421,7 @@ impl ChainName {
         is_name.then(|| Self(if text == Self::DEFAULT { "" } else { text }.into()))
     }
 
-    /// Returns the name for people.
+    /// Returns the display name, which is `default` for the unnamed chain.
     pub fn shown(&self) -> &str {
         if self.0.is_empty() { Self::DEFAULT } else { &self.0 }
     }
@@ -433,25 +433,25 @@ impl From<Box<str>> for ChainName {
     }
 }
 
-/// The id that two RECONNECTs share, as its clients made it.
+/// The id by which the service pairs two RECONNECT requests. The clients choose it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RepairId(pub Arc<str>);
 
-/// The number for which EMNet swaps an address (0 to 999,999, as in the seed).
+/// The id under which EMNet stores an address: 0 to 999,999, as in the original implementation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PeerId(pub u32);
 
 impl PeerId {
-    /// The number of ids, as in the seed.
+    /// The number of ids, as in the original implementation.
     pub const COUNT: u32 = 1_000_000;
 }
 
-/// A source of requests: an IPv4 address, or an IPv6 /64, which is what one
-/// customer gets. Every bound per source and the ownership of clients go by it; a wider one goes by
-/// its [`Network`].
+/// A source of requests: an IPv4 address, or an IPv6 /64, which is a customer's usual allocation.
+/// Per-source limits and the ownership of clients are keyed by this type. Wider limits are keyed by
+/// the source's [`Network`].
 ///
-/// It is the first 64 bits of the IPv6 address. Those of `0:ffff::/32`, which is reserved
-/// (RFC 4291, 2.4) and so no source, stand for an IPv4 address.
+/// The value is the first 64 bits of the IPv6 address. An IPv4 address is stored under the prefix
+/// `0:ffff::/32`, which is reserved (RFC 4291, 2.4) and so cannot be a real source.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(from = "IpAddr", into = "IpAddr")]
 pub struct Source(u64);
@@ -483,32 +483,33 @@ impl Source {
         })
     }
 
-    /// Returns whether it is of the operator's own networks; see [`is_local`]. Of the /64 of the
-    /// IPv6 loopback address, `::1` is the only address that anything comes from.
+    /// Returns whether the source is in the operator's own networks; see [`is_local`]. `::/64`
+    /// counts as local, because its only address that sends packets is the loopback address `::1`.
     pub fn is_local(self) -> bool {
         let address = IpAddr::from(self);
         address.is_unspecified() || is_local(address)
     }
 
-    /// Returns the network around it, if that is more than the source: the /48 of an IPv6 source.
+    /// Returns the /48 of an IPv6 source, or `None` for an IPv4 source.
     pub fn site(self) -> Option<Network> {
         IpAddr::from(self).is_ipv6().then(|| self.network())
     }
 
-    /// Returns all that is counted against it: itself and its site.
+    /// Returns the keys of the quotas that this source counts against: itself and, for IPv6, its
+    /// /48.
     pub fn holders(self) -> impl Iterator<Item = QuotaKey> {
         let site = self.site().map(QuotaKey::Network);
         [Some(QuotaKey::Source(self)), site].into_iter().flatten()
     }
 }
 
-/// A network that many sources may share: an IPv6 /48, which is what a site gets, and what one
-/// customer can get hold of as 65,536 sources. An IPv4 address is a network of its own.
+/// A network that many sources may share: an IPv6 /48, the usual allocation for a site. A single
+/// customer can obtain a /48, and with it 65,536 sources. An IPv4 address is a network of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Network(Source);
 
 impl Source {
-    /// Returns the network that it belongs to.
+    /// Returns the network that this source belongs to.
     pub fn network(self) -> Network {
         Network(match self.0 >> 32 {
             IPV4 => self,
@@ -517,7 +518,7 @@ impl Source {
     }
 }
 
-/// What a quota or rate limit applies to. A limit per source alone would not bound an IPv6 site.
+/// The key of a quota or rate limit. A limit per source alone would not restrict an IPv6 /48.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum QuotaKey {
     /// One source.
@@ -527,8 +528,8 @@ pub enum QuotaKey {
 }
 
 impl QuotaKey {
-    /// Returns a unique number for this key. An IPv6 network has that of a source in `1::/16`,
-    /// which is reserved too.
+    /// Returns a unique number for this key. An IPv6 network is mapped into `1::/16`, which is
+    /// reserved, so its number cannot collide with a source's number.
     pub fn number(self) -> u64 {
         match self {
             Self::Source(Source(bits)) => bits,
@@ -537,7 +538,7 @@ impl QuotaKey {
         }
     }
 
-    /// Returns whether it is of the operator's own networks; see [`Source::is_local`].
+    /// Returns whether the key is in the operator's own networks; see [`Source::is_local`].
     pub fn is_local(self) -> bool {
         match self {
             Self::Source(source) => source.is_local(),
@@ -546,7 +547,7 @@ impl QuotaKey {
     }
 }
 
-/// For people: an IPv4 address, or an IPv6 prefix.
+/// Formats the source as an IPv4 address or an IPv6 prefix.
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match IpAddr::from(*self) {

@@ -44,7 +44,7 @@ impl fmt::Debug for MemberKey {
     }
 }
 
-/// What the service binds to a member's id.
+/// The public key and nonce that the service's certificate binds to a member's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublicKeys {
     pub signing: MemberKey,

@@ -1,40 +1,40 @@
 //! The fixed limits of the service, each with the reason for its value. Configurable limits are
-//! keys of [`crate::config`]; those that replicas must agree on are replicated as
+//! keys of [`crate::config`]. Limits that replicas must agree on are replicated as
 //! [`crate::registry::Policy`].
 
 use std::time::Duration;
 
-/// A message of a client, in bytes: four times what the seed's chain server reads.
+/// The longest client message. It is four times the read size of the original chain server.
 pub const MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The deepest nesting of arrays and objects in a message; the protocols need one level.
 pub const MESSAGE_DEPTH_MAX: usize = 32;
 
-/// The text of a socket: `[` + 45 characters of IPv6 + `]:65535` is 53.
+/// The longest socket address as text. `[`, 45 characters of IPv6 and `]:65535` take 53 bytes.
 pub const SOCKET_TEXT_BYTES_MAX: usize = 64;
 
-/// A repair id, in bytes: the seed reads 512 bytes for the whole message.
+/// The longest repair id. The original implementation reads 512 bytes for the whole message.
 pub const REPAIR_ID_BYTES_MAX: usize = 512;
 
-/// The secret of a client of protocol 2, in characters: 22 hold 128 random bits.
+/// The allowed lengths of a protocol 2 client's secret. 22 characters hold 128 random bits.
 pub const SECRET_CHARACTERS: std::ops::RangeInclusive<usize> = 22..=64;
 
-/// The token for a chain, in bytes.
+/// The allowed lengths of a chain's shared token.
 pub const TOKEN_BYTES: std::ops::RangeInclusive<usize> = 8..=128;
 
-/// Chains that operators have made. They are looked up by name, and listed as a whole.
+/// The most chains with a join policy. Policies are looked up by name, and listed without paging.
 pub const TERMS_MAX: usize = 1000;
 
-/// The name of a chain, in bytes.
+/// The longest chain name.
 pub const CHAIN_NAME_BYTES_MAX: usize = 64;
 
-/// The name that a client of protocol 2 shows to people, in bytes.
+/// The longest display name of a protocol 2 client.
 pub const PROFILE_NAME_BYTES_MAX: usize = 32;
 
-/// The public key that a client of protocol 2 shows: 32 bytes in base64 are 44 characters.
+/// The longest public key in a protocol 2 client's profile. 32 bytes take 44 characters in base64.
 pub const PROFILE_KEY_BYTES_MAX: usize = 44;
 
-/// The text of a client of protocol 2 for its neighbours, in bytes: it travels through the log.
+/// The most application data in a protocol 2 client's profile, which is written to the Raft log.
 pub const PROFILE_DATA_BYTES_MAX: usize = 256;
 
 /// Default time for which a protocol 2 client is kept without a session or a live neighbour: long
@@ -48,77 +48,84 @@ pub const SESSION_MESSAGE_INTERVAL: Duration = Duration::from_millis(100);
 /// The burst of messages that a protocol 2 client may send.
 pub const SESSION_MESSAGE_BURST: u32 = 20;
 
-/// The data of one SIGNAL, in bytes: a key, ICE and relay credentials, and a dozen candidates.
+/// The most data in a SIGNAL: enough for a key, ICE and relay credentials, and a dozen candidates.
 pub const SIGNAL_BYTES_MAX: usize = 1536;
 
-/// The sustained rate of a session's signals. Excess ones are dropped, so that they delay no other
-/// message.
+/// The sustained rate of a session's signals. Excess signals are dropped, so that they delay no
+/// other message.
 pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The burst of signals that a session may send; setting up both links takes about eight.
 pub const SIGNAL_BURST: u32 = 32;
 
 /// The interval and the burst of a session's requests about other members: KEYS, PEERS, and SIGNAL
-/// and RELAY with a `node`. Linking with 100 members at once takes about 600. Only those beyond
-/// this count as ordinary messages.
+/// and RELAY with a `node`. Linking with 100 members at once takes about 600. Only the requests
+/// over this limit count as ordinary messages.
 pub const MEMBER_REQUEST_RATE: (Duration, u32) = (Duration::from_millis(20), 1024);
 
-/// The same for a session's signals to one member; setting up a link takes about four.
+/// The interval and the burst of a session's signals to one member. A link's setup takes about
+/// four.
 pub const MEMBER_SIGNAL_RATE: (Duration, u32) = (SIGNAL_INTERVAL, 16);
 
-/// The bytes of members' signals that wait for one recipient whose socket is full. One sender's
-/// burst does not fill it.
+/// The most bytes of members' signals that are queued for a recipient whose socket is full. A
+/// single sender's burst does not fill this queue.
 pub const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
 
-/// The same for all recipients of an instance. Beyond it, each may have one signal waiting.
+/// The most bytes of members' signals that are queued for all recipients of an instance. Above this
+/// limit, each recipient may still have a single signal queued.
 pub const INSTANCE_SIGNAL_BACKLOG_BYTES_MAX: i64 = 16 * 1024 * 1024;
 
-/// The members that a session may have signalled so recently that their limits have not recovered.
+/// The most recipients for which a session tracks a signal rate limit. A recipient counts until its
+/// token bucket has refilled.
 pub const MEMBERS_SIGNALLED_MAX: usize = 256;
 
 /// The interval and the burst of a session's relay grants for links with other members.
 pub const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);
 
-/// The ids in one KEYS.
+/// The most member ids in a KEYS request.
 pub const KEYS_ASKED_MAX: usize = 32;
 
-/// The interval and the burst of the certificates that one session may have signed by KEYS.
+/// The interval and the burst of the certificates that are signed for a session's KEYS requests.
 pub const SESSION_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_millis(50), 512);
 
-/// The same for all sessions of an instance: about an eighth of a processor.
+/// The interval and the burst of the certificates that an instance signs for all KEYS requests.
+/// This rate takes about an eighth of a CPU core.
 pub const INSTANCE_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_micros(200), 10_000);
 
-/// The part of a session's certificates that does not count against that, so that strangers cannot
-/// keep a node from the keys that it seals with. A CONNECT costs more, and may come more often.
+/// The rate of a session's certificates that is exempt from the instance's limit, so that other
+/// clients cannot stop a node from fetching its recipients' encryption keys. This adds little load:
+/// a CONNECT costs more, and is allowed more often.
 pub const RESERVED_CERTIFICATE_RATE: (Duration, u32) = (Duration::from_secs(1), 32);
 
-/// The interval and the burst of a session's PEERS.
+/// The interval and the burst of a session's PEERS requests.
 pub const PEERS_RATE: (Duration, u32) = (Duration::from_millis(500), 16);
 
-/// The members in an answer to PEERS: enough to link every pair of a small chain.
+/// The most members in an answer to PEERS: enough to link every pair of a small chain.
 pub const PEERS_LISTED_MAX: usize = 9;
 
-/// The members that one answer to PEERS looks at. Entries wait meanwhile.
+/// The most members that are sampled for an answer to PEERS. Reading the registry blocks Raft from
+/// applying entries.
 pub const PEER_DRAWS_MAX: u64 = 64;
 
-/// Longest time from a CONNECT to the IDENTIFY and ACCESS that it promises. It may take a round
-/// trip.
+/// The timeout for the IDENTIFY and ACCESS messages that a CONNECT has announced. They may arrive a
+/// round trip after the CONNECT.
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The longest grace that a node may ask for. Messages are kept as long for an absent member.
 pub const GRACE_MAX: Duration = Duration::from_secs(30);
 
-/// The clients that one search for an answer to PRESENCE looks at. Entries wait meanwhile.
+/// The most clients that a search visits to answer PRESENCE. Reading the registry blocks Raft from
+/// applying entries.
 pub const PRESENCE_WALK_MAX: usize = 64;
 
-/// The members in one page of a member list.
+/// The most members in one page of a member list.
 pub const MEMBER_PAGE_MAX: usize = 1000;
 
 /// The size at which a page takes no further member, so that it delays a PONG only briefly on a
 /// slow line.
 pub const MEMBER_PAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// The members in one page while the instance is serving too many long ones.
+/// The most members in a page while the instance's rate limit for long pages is exceeded.
 pub const MEMBER_SHORT_PAGE_MAX: usize = 32;
 
 /// The least time between two pages that are pushed to one subscriber. Changes in between are
@@ -129,95 +136,103 @@ pub const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// further behind reads the list again.
 pub const MEMBER_DEPARTURES_MAX: usize = 256;
 
-/// The state of a room, in bytes.
+/// The largest state of a room.
 pub const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
 
-/// The bytes of state in one message. In base64 they stay below [`MESSAGE_BYTES_MAX`].
+/// The most bytes of room state in a message. In base64 they stay below [`MESSAGE_BYTES_MAX`].
 pub(crate) const ROOM_STATE_PART_BYTES: usize = 2048;
 
 /// The interval and the burst of a session's messages that change its room.
 pub const ROOM_MESSAGE_RATE: (Duration, u32) = (Duration::from_millis(100), 32);
 
-/// The same for all sessions of an instance: 4 MB of log a second. A request's last message does
-/// not count, so that strangers cannot keep a host from small changes.
+/// The interval and the burst of the parts of room state that an instance accepts from all
+/// sessions: 4 MB of Raft log a second. A request's last message is exempt, so that other clients
+/// cannot stop a host from making small changes.
 pub const INSTANCE_ROOM_PART_RATE: (Duration, u32) = (Duration::from_micros(500), 4000);
 
-/// What all rooms may hold together, in bytes. Replicas must agree on this limit and the next two.
+/// The most bytes that all rooms may hold together. Replicas must agree on this limit and the next
+/// two.
 pub const ROOM_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
-/// What the rooms of one public address may hold, while all hold more than half of that.
+/// The most bytes that the rooms of a public address may hold. This limit applies only while more
+/// than half of `ROOM_BYTES_MAX` is in use.
 pub const ROOM_BYTES_PER_SOURCE_MAX: u64 = 1024 * 1024;
 
-/// The bans that a back end may have in one room. Replicas must agree on it, and on the next three.
+/// The most bans that a back end may set in a room. Replicas must agree on this limit and the next
+/// three.
 pub const BANS_MAX: usize = 128;
 
-/// The replaced nodes that are remembered, in all.
+/// The most replaced nodes that the registry remembers. A node is replaced when a newer node of the
+/// same user takes its seat.
 pub const REPLACED_MAX: usize = 100_000;
 
-/// Those of one user in one chain, who so cannot push out those of others.
+/// The most replaced nodes that are remembered per user and chain, so that a user cannot evict the
+/// records of other users.
 pub const REPLACED_PER_USER_MAX: usize = 16;
 
-/// How long one is remembered: a laptop may wake on the next day.
+/// How long a replaced node is remembered: a laptop may wake on the next day.
 pub const REPLACED_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The removals that a room remembers. A client that connects is sent their ids, and the ids of as
 /// many replaced nodes: about 5 kB in all.
 pub const REMOVALS_MAX: usize = 128;
 
-/// The reason that a removed member is told, in bytes.
+/// The longest reason that can be given to a removed member.
 pub const REASON_BYTES_MAX: usize = 128;
 
-/// The longest that a removed member is kept out. Beyond it, the back end denies it a token.
+/// The longest ban. To keep a user out for longer, the back end stops issuing tokens to that user.
 pub const BAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The user that an access token names, in bytes.
+/// The longest user name in an access token.
 pub const USER_BYTES_MAX: usize = 128;
 
-/// The keys for access tokens. A forged token is tried with each.
+/// The most keys for access tokens. A forged token can cost a signature check for each key.
 pub const ACCESS_KEYS_MAX: usize = 8;
 
-/// Pings that a client of protocol 2 may leave out: networks lose packets for some seconds, and
-/// phones sleep.
+/// The number of pings that a protocol 2 client may miss. Networks can lose packets for several
+/// seconds, and phones sleep.
 pub const SESSION_PINGS_MISSED: u32 = 3;
 
-/// Longest time for a CONNECT of protocol 2 without a leader: an election takes half of it.
+/// How long a protocol 2 CONNECT may wait for its answer, for example while there is no leader. An
+/// election takes half of this time.
 pub const SESSION_READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The time over which the protocol 2 clients of a stopping instance are moved to others. Moving
-/// all at once would make each wait longer.
+/// The time over which the protocol 2 clients of a stopping instance are moved to other instances.
+/// Moving all at once would make each client wait longer.
 pub const MOVE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Further sockets of one socket of a client: one of IPv4 and one of IPv6.
+/// The most alternative addresses for each socket of a client: enough for IPv4 and IPv6.
 pub const ALTERNATIVES_MAX: usize = 2;
 
-/// The address that EMNet keeps, in bytes; it is any text, as in the seed.
+/// The longest address that EMNet stores. It may be any text, as in the original implementation.
 pub const PEER_TEXT_BYTES_MAX: usize = 256;
 
-/// Commands in one raft entry: enough to hide the disk's sync, small enough for sled's batches. A
-/// command is at most about 1700 bytes or counts as several, so an entry stays below 256 KiB.
+/// The most commands in a Raft entry: enough to amortise the fsync, and few enough for sled's
+/// batches. A command above about 1700 bytes counts as several, so an entry stays below 256 KiB.
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 
-/// Raft entries in flight from one proposer.
+/// The most Raft entries that a proposer has in flight.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 
-/// Commands waiting for the proposer; beyond it, connections wait their turn.
+/// The capacity of the proposer's command queue. While it is full, connections wait.
 pub const PROPOSER_QUEUE_MAX: usize = 8192;
 
-/// Longest time for one operation on the disk before the instance ends. The kernel gives up on a
-/// device after 30 s as well; a machine that is only slow has answered long before.
+/// The timeout of a disk operation, after which the instance exits. The kernel also gives up on a
+/// device after 30 s, and a disk that is merely slow answers much sooner.
 pub const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// A frame between instances, in bytes, checked before anything is allocated for it: 64 entries of
-/// the largest size, and room for their envelope.
+/// The largest frame between instances, checked before its buffer is allocated. It fits 64 entries
+/// of the largest size and their envelope.
 pub const RPC_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Raft entries after which a snapshot is made, so that the log can be cut.
+/// The number of new Raft entries that triggers a snapshot, so that the log can be compacted.
 pub const SNAPSHOT_AFTER_ENTRIES: u64 = 20_000;
 
-/// Bytes of log after which a snapshot is made, with any number of entries.
+/// The size of the Raft log that triggers a snapshot, regardless of the number of entries.
 pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 256 * 1024 * 1024;
 
-/// Raft entries kept behind a snapshot, for members that lag a little.
+/// The number of Raft entries that are kept although a snapshot includes them, so that a follower
+/// that lags slightly can catch up from the log.
 pub const LOG_ENTRIES_KEPT: u64 = 10_000;
 
 /// The bytes that a client may send without a valid request before it is disconnected.
@@ -229,105 +244,107 @@ pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// The time for the rest of a WebSocket handshake, which a browser sends in one write.
 pub const WEBSOCKET_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most bytes that are read and discarded behind a client's request; beyond it the client's
-/// kernel keeps them.
+/// The most bytes that are read and discarded after a client's request. Reading then stops, so TCP
+/// applies backpressure.
 pub const DISCARDED_BYTES_MAX: usize = 1024 * 1024;
 
-/// The bytes buffered for a slow reader beyond its socket buffer. A response is below 400, and one
-/// of protocol 2 below 2500.
+/// The most bytes that are buffered for a slow reader in addition to its socket buffer. A legacy
+/// response is below 400 bytes, and a protocol 2 response is below 2500.
 pub const UNSENT_BYTES_MAX: usize = 8 * 1024;
 
-/// A snapshot that is taken from another instance, in bytes: more than fits into memory as a
-/// registry, so that none can fill the disk.
+/// The largest snapshot that is accepted from another instance, so that a transfer cannot fill the
+/// disk. A registry of this size would not fit into memory.
 pub const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
 
-/// Established connections from other instances. Each needs three, so this is enough for 21. The
-/// file descriptor budget reserves this number for both directions, which is enough for ten.
+/// The most established connections from other instances. Each instance needs three, so this is
+/// enough for 21 instances. The file descriptor budget reserves this number for incoming and
+/// outgoing connections together, which is enough for ten instances.
 pub const RPC_CONNECTIONS_MAX: usize = 64;
 
-/// Connections on the raft port that have not completed the handshake; a quarter is for evicted
-/// ones that are still closing. A legitimate handshake takes milliseconds, and these connections
-/// evict each other, so few are enough.
+/// The most connections on the Raft port that have not completed the handshake; a quarter is for
+/// evicted connections that are still closing. A legitimate handshake takes milliseconds, and these
+/// connections evict each other, so few are enough.
 pub const RPC_STRANGERS_MAX: usize = 32;
 
-/// Chains that have metrics of their own. Clients name chains, so their number has no bound;
-/// Prometheus pays for each label.
+/// The most chains that get their own metric label. Clients can name any number of chains, and each
+/// label adds time series to Prometheus.
 pub const CHAIN_LABELS_MAX: usize = 50;
 
-/// The factor by which a source in the operator's own networks may exceed the rate of a public one,
-/// where there is a rate: one such address often stands for many clients.
+/// The factor by which rate limits are higher for a source in the operator's own networks than for
+/// a public source. A private address is often shared by many clients.
 pub const LOCAL_RATE_FACTOR: u32 = 20;
 
 /// The burst of wrong EMNet ids that a source may request. Typing errors need a few; with 5,000 of
 /// a million ids in use, twenty guesses succeed one time in ten.
 pub const PEER_GUESSES_BURST: u32 = 20;
 
-/// The interval between further wrong ids of one source: 43,200 a day, so one source in 3,300 finds
-/// an entry within its ten minutes. It is no longer because clients that share a guesser's address
-/// queue behind each of its requests.
+/// The interval between a source's wrong ids after its burst. That allows 43,200 guesses a day, or
+/// a chance of 1 in 3,300 to hit a given entry during its ten-minute lifetime. A longer interval
+/// would hurt the clients that share a guesser's address, because they queue behind its requests.
 pub const PEER_GUESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Questions of one source that may wait at one time because of its wrong ids: the last of them is
-/// answered after half a minute, before most clients give up.
+/// The most EMNet lookups of a rate-limited source that may wait at once. The last lookup in the
+/// queue is answered after half a minute, before most clients give up.
 pub const PEER_GUESSES_WAITING_MAX: usize = 16;
 
-/// Wrong tokens that a source may show to the operators' HTTP at once.
+/// The burst of wrong tokens that a source may send to the HTTP API.
 pub const TOKEN_GUESSES_BURST: u32 = 5;
 
-/// Between two further wrong tokens of one source: a token of 64 bits outlives that by far.
+/// The interval between a source's wrong tokens after its burst. At this rate, guessing a 64-bit
+/// token is infeasible.
 pub const TOKEN_GUESS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Evicted connections that may still hold a descriptor when the next one is accepted. Each
-/// listener may exceed it by one, which the file descriptor budget allows for.
+/// The most evicted connections that may still hold a descriptor when the next connection is
+/// accepted. Each listener may exceed this limit by 1, which the file descriptor budget allows for.
 pub const CLOSING_MAX: usize = 8;
 
-/// Connections that were accepted and whose tasks have not run yet. The kernel keeps the others
-/// until a busy processor has time for them.
+/// The most accepted connections whose tasks have not run yet. While the CPU is busy, further
+/// connections stay in the kernel's backlog.
 pub const UNSEEN_MAX: usize = 32;
 
-/// An IPv6 /48 gets the connection, datagram and guess limits of this many sources. It has 65,536,
-/// often under one owner.
+/// An IPv6 /48 gets the connection, datagram and guess limits of this many sources. It contains
+/// 65,536 sources, often under one owner.
 pub const NETWORK_SOURCES: u32 = 16;
 
-/// For eviction, this many connections from a private address weigh as one from a public address:
-/// such an address often serves many clients, or a supervisor.
+/// For eviction, this many connections from a private address count as a single connection from a
+/// public address: such an address often serves many clients, or a supervisor.
 pub const LOCAL_PLACES: usize = 8;
 
-/// One IPv6 /48 may have all connections divided by this.
+/// An IPv6 /48 may use at most `1 / NETWORK_SHARE` of the connection limit.
 pub const NETWORK_SHARE: usize = 4;
 
-/// One in this many connections is reserved for those that have sent no request yet, so that a new
-/// client is not evicted during its first round trip.
+/// `1 / SILENT_SHARE` of the connection limit is reserved for connections that have sent no request
+/// yet, so that a new client is not evicted during its first round trip.
 pub const SILENT_SHARE: usize = 8;
 
-/// Things that happened lately and are remembered for `explain`: at some 120 bytes each, 8 MiB. An
-/// event of a waiting RECONNECT holds its id as well, so if each had one of
-/// [`REPAIR_ID_BYTES_MAX`], it would be 42 MiB.
+/// The number of recent events that are kept for `explain`. At about 120 bytes each, they take 8
+/// MiB. The event of a pending RECONNECT also holds its repair id, so the worst case, with
+/// [`REPAIR_ID_BYTES_MAX`] in every event, is 42 MiB.
 pub const HISTORY_EVENTS: usize = 65_536;
 
-/// Clients, chains or events that one answer of the operators' HTTP holds at most.
+/// The most clients, chains or events in a response of the HTTP API.
 pub const VIEW_ITEMS_MAX: usize = 1000;
 
-/// A message between two neighbours, in bytes. With its head it fits into the smallest packet that
-/// every IPv6 link carries, so no router cuts or drops it.
+/// The longest message between two neighbours. With its header it fits into the minimum MTU of
+/// IPv6, so no router fragments or drops it.
 pub const LINK_MESSAGE_BYTES_MAX: usize = 1200;
 
-/// A reliable message of a [`Node`](crate::client::Node), in bytes.
+/// The longest reliable message of a [`Node`](crate::client::Node), in bytes.
 pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
 
-/// An unreliable message of a [`Node`](crate::client::Node), in bytes. With the ids of its sender
-/// and addressee, it fits where a message between two neighbours does.
+/// The longest unreliable message of a [`Node`](crate::client::Node), in bytes. With the ids of its
+/// sender and recipient, it fits into `LINK_MESSAGE_BYTES_MAX`.
 pub const UNRELIABLE_BYTES_MAX: usize = 1180;
 
-/// The receivers that `EMNetChain send` keeps track of.
+/// The most receivers that `EMNetChain send` keeps track of.
 pub const TRANSFER_RECEIVERS_MAX: usize = 1000;
 
-/// The messages that a node keeps for a neighbour that it does not have yet.
+/// The most messages that a node queues for a side that has no neighbour yet.
 pub const LINK_QUEUED_MAX: usize = 128;
 
 /// The time for which a node that is alone keeps its last messages for a newcomer.
 pub const ALONE_LINGER: Duration = Duration::from_secs(2);
 
-/// The time that a message waits for a neighbour while there is none: longer than the service takes
-/// to close any gap.
+/// How long a message waits on a side that has no neighbour. This is longer than the service takes
+/// to repair any gap.
 pub const LINK_DELIVERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -17,7 +17,8 @@ use noq_proto::rustls::{
 };
 use ring::signature::{ED25519, UnparsedPublicKey};
 
-/// Elsewhere, as in a browser, ring computes AES in software, and ChaCha20 is twice as fast.
+/// Whether ring has hardware AES on this architecture. On other targets, such as a browser, ring
+/// computes AES in software, and ChaCha20 is twice as fast.
 pub const HAS_FAST_AES: bool =
     cfg!(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64"));
 
@@ -45,7 +46,7 @@ pub const SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
     mapping: &[(SignatureScheme::ED25519, &[&OnlyEd25519])],
 };
 
-/// Hands ring's Ed25519 to rustls.
+/// Adapts ring's Ed25519 to the traits of rustls.
 #[derive(Debug)]
 struct OnlyEd25519;
 

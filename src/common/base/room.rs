@@ -1,5 +1,5 @@
-//! What a member may ask of its room, and why that fails: clients send it, and the registry
-//! decides.
+//! The requests with which a member changes its room, and their errors. Clients send these
+//! requests, and the registry accepts or refuses them.
 
 use std::{fmt, sync::Arc};
 
@@ -11,30 +11,32 @@ use super::limits::{BAN_MAX, PROFILE_DATA_BYTES_MAX, REASON_BYTES_MAX, ROOM_STAT
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateBytes(pub Arc<[u8]>);
 
-/// Omits the bytes, which are the application's.
+/// Prints only the length, because the content belongs to the application.
 impl fmt::Debug for StateBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "StateBytes({})", self.0.len())
     }
 }
 
-/// What a member's access token says in its claim `emnet`.
+/// The permissions in the `emnet` claim of a member's access token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Grants {
-    /// Whether it may remove members and close the room. With `None`, it may while it is the host.
+    /// Whether the member may remove members and close the room. With `None`, it may do so only
+    /// while it is the host.
     pub moderate: Option<bool>,
-    /// Whether its user has one seat in the chain, which a newer node takes over.
+    /// Whether the user is limited to a single seat in the chain, so that a newer node of the user
+    /// replaces the older node.
     pub exclusive: bool,
 }
 
 impl Grants {
-    /// Joins the two.
+    /// Creates grants with these values.
     pub fn new(moderate: Option<bool>, exclusive: bool) -> Self {
         Self { moderate, exclusive }
     }
 
-    /// Returns whether they are a moderator's.
+    /// Returns whether these grants make the member a moderator.
     pub fn is_moderator(self) -> bool {
         self.moderate == Some(true)
     }
@@ -50,7 +52,7 @@ pub enum RoomAction {
     SetState {
         /// The epoch in which the writer is the host.
         epoch: u64,
-        /// The version that it has read.
+        /// The version of the state that the writer last read.
         version: u64,
         /// The new state.
         data: StateBytes,
@@ -61,20 +63,20 @@ pub enum RoomAction {
     SetClosed(bool),
 }
 
-/// The order to remove a member.
+/// A request to remove a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Expulsion {
-    /// The number in its id.
+    /// The number in the member's id, such as 17 for `n17`.
     pub member: u64,
-    /// What it is told.
+    /// The reason that is sent to the member.
     pub reason: String,
-    /// How long its secret and its user may not return, in milliseconds.
+    /// How long the member's secret and user are banned, in milliseconds.
     pub ban_ms: u64,
 }
 
 impl Expulsion {
-    /// Creates an order.
+    /// Creates a removal request.
     pub fn new(member: u64, reason: String, ban_ms: u64) -> Self {
         Self { member, reason, ban_ms }
     }
@@ -98,15 +100,15 @@ impl RoomAction {
     }
 }
 
-/// Why a call about the room has failed. After any but [`Self::Unconfirmed`] and [`Self::Ended`],
-/// the room is unchanged.
+/// Why a call about the room has failed. After any error except [`Self::Unconfirmed`] and
+/// [`Self::Ended`], the room is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoomError {
     /// This node is not the host, or not in that epoch.
     #[error("this node is not the host, or not in that epoch")]
     NotHost,
-    /// The state has another version by now.
+    /// The state has changed since the version that the writer read.
     #[error("the room's state has changed since that version; read it again")]
     Conflict,
     /// No other client of the chain has that id.
@@ -119,7 +121,7 @@ pub enum RoomError {
         BAN_MAX.as_secs() / 3600
     )]
     TooLarge,
-    /// The service has no room for more, in all or from this address.
+    /// The service has reached its limit on room data, in total or for this address.
     #[error("the service holds as much room data as it may, in all or for this address")]
     Full,
     /// Too many changes at once. Try again later.
@@ -140,7 +142,7 @@ pub enum RoomError {
     /// The node has stopped. The outcome of a change that was under way is unknown.
     #[error("the node has ended; a change that was under way may have taken effect")]
     Ended,
-    /// A grant or the back end overrules the host.
+    /// The change is forbidden by an access token's grants or by the back end, even for the host.
     #[error(
         "this node's access token forbids that, the member is a moderator, or the back end has \
          closed the room"
@@ -149,7 +151,7 @@ pub enum RoomError {
 }
 
 impl RoomError {
-    /// Those that a service sends.
+    /// The errors that the service can send. The remaining variants arise in the client.
     pub(crate) const OF_SERVICE: [Self; 9] = [
         Self::Forbidden,
         Self::NotHost,
@@ -162,7 +164,7 @@ impl RoomError {
         Self::Unsupported,
     ];
 
-    /// Returns its name in protocol 2, in metrics and in Python.
+    /// Returns the error's name in protocol 2, in metrics and in Python.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::NotHost => "not_host",
@@ -180,7 +182,7 @@ impl RoomError {
         }
     }
 
-    /// A reason of a later version counts as temporary.
+    /// Parses an error's name. An unknown name, from a newer service, is treated as `Busy`.
     pub(crate) fn parse(why: &str) -> Self {
         Self::OF_SERVICE.into_iter().find(|it| it.as_str() == why).unwrap_or(Self::Busy)
     }

@@ -21,7 +21,7 @@ const MESSAGE_BYTES_MAX: usize = 2000;
 /// expected form usually at the end.
 const KEPT_BYTES: usize = 400;
 
-/// Leaves out the middle of an error message, or of an input for one, if it is too long.
+/// Leaves out the middle of an overlong error message, or of an input that a message quotes.
 pub fn shorten(text: &str) -> Cow<'_, str> {
     if text.len() <= MESSAGE_BYTES_MAX {
         return text.into();
@@ -45,12 +45,12 @@ pub fn escaped(json: &Value) -> String {
     escape_controls(json.to_string())
 }
 
-/// Escapes the control characters that a JSON text without white space still has.
+/// Escapes the control characters that remain in compact JSON text.
 pub fn escape_controls(json: String) -> String {
     if json.bytes().all(|byte| (b' '..=b'~').contains(&byte)) {
         return json;
     }
-    // All that JSON itself is made of is plain, so the others stand in strings.
+    // JSON's syntax is printable ASCII, so a control character can only be inside a string.
     json.chars().fold(String::new(), |mut out, c| {
         if is_plain(c) {
             out.push(c);

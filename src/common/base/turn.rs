@@ -14,7 +14,7 @@ pub const CHANNEL_HEADER_BYTES: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadFraming;
 
-/// What one end of a stream accepts.
+/// The channel numbers and the message size that the reader of a stream accepts.
 #[derive(Debug)]
 pub struct TurnFraming {
     pub channels: RangeInclusive<u16>,
@@ -41,8 +41,8 @@ impl TurnFraming {
     }
 }
 
-/// Tells a client's request from its data, which congestion may drop. The type of a TURN request is
-/// below 16 (RFC 8489, 5).
+/// Returns whether a client's message is a request. Unlike a request, relayed data may be dropped
+/// under congestion. The type of a TURN request is below 16 (RFC 8489, 5).
 pub fn is_request(message: &[u8]) -> bool {
     matches!(message, [0, 0..16, ..])
 }

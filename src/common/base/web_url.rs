@@ -11,11 +11,12 @@ pub struct WebSocketUrl {
     /// An IPv6 address has no brackets.
     pub host: String,
     pub port: u16,
-    /// It begins with a slash.
+    /// The path, with its leading slash.
     pub path: String,
 }
 
-/// A text that is not a [`WebSocketUrl`]. It is not quoted, because a query may hold a token.
+/// A text that is not a [`WebSocketUrl`]. The error does not quote the text, because a query may
+/// hold a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write a WebSocket URL like wss://chain.example/path, without user, query or fragment")]
 pub struct WebSocketUrlError;
@@ -42,7 +43,7 @@ impl FromStr for WebSocketUrl {
 
 impl WebSocketUrl {
     /// Reads a URL or a `host:port` that a service advertises. A secure session never moves to a
-    /// plain one.
+    /// `ws://` URL.
     pub fn advertised(text: &str, is_secure: bool) -> Option<Self> {
         let scheme = if is_secure { "wss" } else { "ws" };
         let url = text.parse().or_else(|_| format!("{scheme}://{text}").parse());

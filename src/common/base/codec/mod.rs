@@ -3,11 +3,11 @@
 //! from older versions stays readable.
 //!
 //! ```text
-//! version | postcard of the value as that version has it
+//! version | the value, encoded with postcard in the layout of that version
 //! ```
 //!
-//! *Version* is a version of the rules (a varint, one byte below 128). One struct describes all
-//! versions: a field that came later says so, and takes no bytes in earlier versions.
+//! *Version* is a rules version (a varint, one byte below 128). A single struct describes all
+//! versions: a field that was added later has an attribute, and takes no bytes in earlier versions.
 //!
 //! ```ignore
 //! struct Peer {
@@ -22,13 +22,14 @@
 //! }
 //! ```
 //!
-//! A value is written at the *lowest version that can hold it*. So its bytes follow from the value
-//! alone, not from the binary that writes them: digests of replicas agree while their binaries
-//! differ, and nothing of a new version is written before something uses it, which the rules in
-//! force decide. A version above [`NEWEST`] is refused as [`Newer`].
+//! A value is written at the *lowest version that can hold it*, so its bytes do not depend on the
+//! binary that writes them. The digests of replicas therefore agree during a rolling upgrade. A new
+//! version is written only for a value that uses a new field or variant, which the active rules
+//! version must first allow. A version above [`NEWEST`] is refused as [`Newer`].
 //!
-//! The version in work is kept per thread while postcard runs, because serde hands no context to
-//! the fields of a struct. Both run to their end without a pause, so calls cannot mix.
+//! While postcard runs, the current version is kept in a thread-local variable, because serde
+//! passes no context to a struct's fields. Encoding and decoding are synchronous, so calls on a
+//! thread cannot interleave.
 
 use std::cell::Cell;
 
@@ -37,13 +38,13 @@ use serde::{
     de::{DeserializeOwned, Error as _},
 };
 
-/// The first version that has a number.
+/// The oldest version of this encoding.
 pub const FIRST: u32 = 2;
 
 /// The newest version that this binary can read, write and apply.
 pub const NEWEST: u32 = if cfg!(feature = "rules-3") { 13 } else { 12 };
 
-/// Something of a version that this binary does not know.
+/// The error for data whose version is newer than this binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "written by rules version {found}, but this binary ({binary}) knows rules versions up to \
@@ -53,17 +54,17 @@ pub const NEWEST: u32 = if cfg!(feature = "rules-3") { 13 } else { 12 };
 pub struct Newer {
     /// The version that was found.
     pub found: u32,
-    /// The newest version that is known here.
+    /// The newest version that this binary supports.
     pub newest: u32,
 }
 
-/// Why bytes are no value.
+/// Why bytes cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Undecodable {
-    /// A later version wrote them.
+    /// A newer version wrote the bytes.
     #[error(transparent)]
     Newer(#[from] Newer),
-    /// No version writes such bytes.
+    /// The bytes are not a valid encoding.
     #[error("the bytes cannot be decoded")]
     Malformed,
 }
@@ -73,7 +74,7 @@ pub enum Undecodable {
 struct Pass {
     /// The version that is written or read.
     version: u32,
-    /// The lowest version that holds all that was met so far.
+    /// The lowest version that can hold all the fields and variants visited so far.
     needed: u32,
 }
 
@@ -95,10 +96,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     append(value, Vec::new())
 }
 
-/// Encodes a value behind the bytes that are there.
+/// Encodes a value, and appends it to `bytes`.
 ///
 /// # Panics
-/// If the value cannot be encoded at all, which no type of ours can bring about.
+/// If postcard cannot encode the value. That does not happen with any type of this project.
 pub fn append<T: Serialize + ?Sized>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     let start = bytes.len();
     let mut version = FIRST;
@@ -111,7 +112,7 @@ pub fn append<T: Serialize + ?Sized>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
         if needed <= version {
             return bytes;
         }
-        // Few values need more than the version before; they are encoded twice.
+        // The value needs a newer version, so encode it again at that version.
         bytes.truncate(start);
         version = needed;
     }
@@ -120,7 +121,7 @@ pub fn append<T: Serialize + ?Sized>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
 /// Decodes a value that fills the bytes exactly.
 ///
 /// # Errors
-/// If a later version wrote them, or they are no such value.
+/// If a newer version wrote the bytes, or they are not a valid `T`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
     match take(bytes)? {
         (value, []) => Ok(value),
@@ -128,10 +129,10 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
     }
 }
 
-/// Decodes a value that others may follow; also returns what follows.
+/// Decodes a value from the start of `bytes`, and returns it with the remaining bytes.
 ///
 /// # Errors
-/// If a later version wrote it, or it is no such value.
+/// If a newer version wrote the bytes, or they do not start with a valid `T`.
 pub fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Undecodable> {
     let (version, rest) =
         postcard::take_from_bytes::<u32>(bytes).map_err(|_| Undecodable::Malformed)?;
@@ -145,7 +146,7 @@ pub fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Undecodable
     decoded.map_err(|_| Undecodable::Malformed)
 }
 
-/// Marks a field that came with version `N`. Earlier versions have no bytes for it, and reading
+/// Marks a field that was added in version `N`. Earlier versions have no bytes for it, and reading
 /// them gives the default.
 #[derive(Debug)]
 pub struct Since<const N: u32>;
@@ -184,12 +185,12 @@ impl<const N: u32> Since<N> {
     }
 }
 
-/// Marks a variant with one value that came with version `N`. Earlier versions cannot hold it.
+/// Marks a newtype variant that was added in version `N`. Earlier versions cannot encode it.
 #[derive(Debug)]
 pub struct Only<const N: u32>;
 
 impl<const N: u32> Only<N> {
-    /// Writes the variant's value, and has the whole encoded at version `N` or above.
+    /// Writes the variant's value, and raises the version of the whole encoding to at least `N`.
     ///
     /// # Errors
     /// If the value's own encoding fails.
@@ -205,7 +206,7 @@ impl<const N: u32> Only<N> {
     /// Reads the variant's value.
     ///
     /// # Errors
-    /// If the version in front has no such variant, or the value's own decoding fails.
+    /// If the data's version is below `N`, or the value's own decoding fails.
     pub fn deserialize<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<T, D::Error> {
@@ -220,7 +221,7 @@ impl<const N: u32> Only<N> {
 mod tests {
     use super::*;
 
-    /// The next version, which this binary may know or not.
+    /// The version that adds the new field and variant of these tests.
     const NEXT: u32 = FIRST + 1;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -259,7 +260,7 @@ mod tests {
         After { name: "a".into(), note, kinds, last: 9 }
     }
 
-    /// Decodes without asking which version this binary knows.
+    /// Decodes without checking that this binary supports the version.
     fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
         let (version, rest) = postcard::take_from_bytes::<u32>(bytes)?;
         at(version, || postcard::from_bytes(rest)).0

@@ -2,7 +2,7 @@
 //!
 //! Three things would make a seeded run differ. Election timeouts are random, so they are drawn
 //! from the seed. Blocking work would finish at any time on another thread, so it runs inline.
-//! tokio's watch channel wakes its receivers in random order, so openraft gets an ordered one
+//! tokio's watch channel wakes its receivers in random order, so openraft gets an ordered channel
 //! ([`watch`]). The tasks of each simulated instance form a [`Process`], which can be paused and
 //! killed.
 //!
@@ -19,19 +19,19 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 pub use sim::{Process, ProcessTask, spawn};
 
-/// The time limit of a request for a vote as openraft knows it. It makes one setting of this and of
-/// the least election timeout, which bounds the lease from below, so a longer one would delay every
-/// failover. openraft also uses it for the request that transfers the leadership, where the
-/// shorter timeout of the network applies first.
+/// The timeout of a vote request, as configured in openraft. openraft uses the same setting as the
+/// minimum election timeout, which is a lower bound of the leader's lease, so a larger value would
+/// delay every failover. It also applies to a leadership transfer request, but there the network's
+/// shorter timeout expires first.
 pub const VOTE_TTL: Duration = Duration::from_millis(601);
 
-/// The real time limit of a request for a vote. The voter syncs its disk before it answers, and
-/// a late answer does no harm: the candidate drops it if it stands in another term by then.
+/// The effective timeout of a vote request. It is long because the voter syncs its disk before it
+/// answers. A late answer is harmless: the candidate ignores it if the term has changed.
 pub const VOTE_MAX: Duration = Duration::from_secs(10);
 
-/// Returns the number of threads that serve: half of the processors. The threads of the disk and
-/// the kernel's own work on connections keep the other half busy, and a task that is woken on the
-/// thread that runs already costs a fraction of one that wakes another thread.
+/// Returns the number of worker threads: half of the CPU cores. The disk threads and the kernel's
+/// network processing keep the other half busy. Also, waking a task on a running thread is much
+/// cheaper than waking another thread.
 pub fn serving_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2))
 }
@@ -59,10 +59,10 @@ fn next_seed() -> Option<u64> {
     Some(seed)
 }
 
-/// Draws a random number: the system's, or one that follows from the seed.
+/// Returns a random number from the OS or, in a simulation, from the seed.
 ///
 /// # Errors
-/// If the system has no random numbers to give.
+/// If the OS's random number generator fails.
 pub fn random() -> io::Result<u128> {
     let mut bytes = [0; 16];
     match next_seed() {
@@ -72,7 +72,7 @@ pub fn random() -> io::Result<u128> {
     Ok(u128::from_be_bytes(bytes))
 }
 
-/// Runs blocking work on a thread for such work.
+/// Runs blocking work on tokio's blocking pool or, in a simulation, inline.
 ///
 /// # Errors
 /// If it panicked, or the runtime is being shut down.
@@ -123,7 +123,8 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // The network sets limits of its own, but openraft gives up on a vote here.
+        // Extend openraft's timeout for vote requests, which is recognised by its unusual value.
+        // The network layer still applies its own timeouts.
         let duration = if duration == VOTE_TTL { VOTE_MAX } else { duration };
         TokioRuntime::timeout(duration, future)
     }

@@ -20,7 +20,7 @@ thread_local! {
     static PRESENT: RefCell<Option<Process>> = const { RefCell::new(None) };
 }
 
-/// Spawns a task that belongs to the process of the one that spawns it.
+/// Spawns a task. In a simulation, the task belongs to the same process as its parent.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -32,7 +32,7 @@ where
     }
 }
 
-/// Tasks that are stopped and ended together; clones share them.
+/// A group of tasks that are paused and killed together. Clones refer to the same group.
 #[derive(Clone, Debug, Default)]
 pub struct Process(Arc<Mutex<State>>);
 
@@ -41,7 +41,7 @@ struct State {
     is_paused: bool,
     is_over: bool,
     tasks: u64,
-    /// Wakes each task, in the order in which they were begun.
+    /// The waker of each task, in the order in which the tasks were spawned.
     wakers: BTreeMap<u64, Waker>,
 }
 
@@ -55,23 +55,23 @@ impl Process {
         ProcessTask { process: self.clone(), number, future: Some(Box::pin(future)) }
     }
 
-    /// Stops all tasks where they wait. Time passes meanwhile.
+    /// Pauses all tasks at their current await points. The clock keeps running.
     pub fn pause(&self) {
         self.lock().is_paused = true;
     }
 
-    /// Lets the tasks go on.
+    /// Resumes the paused tasks.
     pub fn resume(&self) {
         self.lock().is_paused = false;
         self.wake_all();
     }
 
-    /// Returns whether the tasks are stopped.
+    /// Returns whether the tasks are paused.
     pub fn is_paused(&self) -> bool {
         self.lock().is_paused
     }
 
-    /// Ends all tasks where they wait: none of them runs another line but its destructors.
+    /// Kills all tasks at their current await points. Only their destructors still run.
     pub fn kill(&self) {
         self.lock().is_over = true;
         self.wake_all();
@@ -128,7 +128,7 @@ impl<F> Drop for ProcessTask<F> {
     }
 }
 
-/// The time in which a task of a process is polled.
+/// Makes a process the thread's current process, and restores the previous value on drop.
 struct Present(Option<Process>);
 
 impl Present {

@@ -12,19 +12,19 @@ use openraft::{
 };
 use tokio::sync::{Notify, watch};
 
-/// The channel.
+/// The implementation of openraft's `Watch` trait.
 #[derive(Debug)]
 pub struct OrderedWatch;
 
-/// Its sending side.
+/// The sending half of the channel.
 #[derive(Debug)]
 pub struct Sender<T> {
     value: watch::Sender<T>,
-    /// Rung last, so that those that wait find the channel closed.
+    /// Declared after `value`, so that on drop the channel closes before the receivers are woken.
     bell: ChangeNotifier,
 }
 
-/// Its receiving side.
+/// The receiving half of the channel.
 #[derive(Debug)]
 pub struct Receiver<T> {
     value: watch::Receiver<T>,
@@ -43,7 +43,7 @@ impl<T> Clone for Receiver<T> {
     }
 }
 
-/// Rung for every change, and when a sender is gone.
+/// Wakes the receivers after every change, and when a sender is dropped.
 #[derive(Clone, Debug)]
 struct ChangeNotifier(Arc<Notify>);
 
@@ -122,7 +122,7 @@ mod tests {
 
     use super::*;
 
-    /// Waits, but not for ever.
+    /// Awaits a future, and panics after 30 s.
     async fn soon<T>(what: impl Future<Output = T>) -> T {
         tokio::time::timeout(Duration::from_secs(30), what).await.expect("it came in time")
     }
