@@ -9,7 +9,7 @@
 //!   address.
 //!
 //! An IPv6 address that embeds an IPv4 address (mapped, compatible, NAT64, 6to4) is classified as
-//! the latter.
+//! that IPv4 address.
 
 use std::{
     fmt,
@@ -26,12 +26,13 @@ use crate::base::ids::{Endpoint, Socket, is_discard_only};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AddressPolicy {
-    /// A public source announces its own address, an inside one any. The default.
+    /// A public source may announce only its own address, and an inside source may announce any
+    /// address. This is the default.
     #[default]
     Auto,
-    /// Every source announces any address; inside addresses still need an inside source.
+    /// Every source may announce any address; inside addresses still need an inside source.
     Any,
-    /// Every source announces its own address.
+    /// Every source may announce only its own address.
     SourceIp,
 }
 
@@ -47,7 +48,7 @@ pub enum Forbidden {
     /// A multicast address.
     #[error("multicast address")]
     Multicast,
-    /// Another address than the connection's source, where the policy asks for that one.
+    /// The policy requires the connection's source address, and this address differs.
     #[error("not the source address")]
     NotSource,
     /// Port 0.
@@ -134,7 +135,7 @@ fn scope_v4(ip: Ipv4Addr) -> Result<Scope, Forbidden> {
 
 fn scope_v6(ip: Ipv6Addr) -> Result<Scope, Forbidden> {
     let site_local = ip.segments()[0] & 0xffc0 == 0xfec0; // RFC 3879, deprecated
-    // RFC 8215: what it stands for is known only to the translator next to its speaker.
+    // Local-use NAT64 (RFC 8215): only the sender's own translator knows the real destination.
     let translated = ip.segments()[..3] == [0x64, 0xff9b, 1];
     if ip.is_unspecified() || is_discard_only(ip.into()) {
         Err(Forbidden::Unspecified)
@@ -154,7 +155,7 @@ fn scope_v6(ip: Ipv6Addr) -> Result<Scope, Forbidden> {
     }
 }
 
-/// Returns the IPv4 address that an IPv6 one stands for.
+/// Returns the IPv4 address that is embedded in an IPv6 address.
 fn carried_v4(ip: Ipv6Addr) -> Option<Ipv4Addr> {
     let [a, b, c, d] = match ip.segments() {
         [0, 0, 0, 0, 0, 0 | 0xffff, ..] // RFC 4291, 2.5.5: compatible and mapped
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     /// Returns the verdict of a policy on an announced socket, from an outside source and from an
-    /// inside one.
+    /// inside source.
     fn verdicts(policy: AddressPolicy, announced: &str) -> [&'static str; 2] {
         let announced = Socket::parse(announced).expect(announced).endpoint();
         ["203.0.113.7", "192.168.1.7"].map(|source| {
@@ -214,9 +215,10 @@ mod tests {
 
     const NOT_SOURCE: &str = "address_not_source";
 
-    /// Announced socket; verdict under `any` from outside and from inside.
+    /// Each row has an announced socket, and the verdicts of `any` for an outside and an inside
+    /// source.
     const TABLE: &[(&str, &str, &str)] = &[
-        // No host at all.
+        // Sockets that no host can have.
         ("1.2.3.4:0", "address_port", "address_port"),
         ("127.0.0.1:0", "address_port", "address_port"),
         ("[2001:db8::1]:0", "address_port", "address_port"),
@@ -231,7 +233,7 @@ mod tests {
         ("[ff02::1]:5", "address_multicast", "address_multicast"),
         ("[ff0e::1]:5", "address_multicast", "address_multicast"),
         ("255.255.255.255:5", "address_broadcast", "address_broadcast"),
-        // The same in disguise.
+        // The same addresses, embedded in IPv6.
         ("[::ffff:0.0.0.0]:5", "address_unspecified", "address_unspecified"),
         ("[::ffff:224.0.0.1]:5", "address_multicast", "address_multicast"),
         ("[::ffff:255.255.255.255]:5", "address_broadcast", "address_broadcast"),
@@ -303,11 +305,11 @@ mod tests {
         assert!(TABLE.len() >= 60);
         for (announced, outside, inside) in TABLE {
             assert_eq!(verdicts(AddressPolicy::Any, announced), [*outside, *inside], "{announced}");
-            // `auto` adds to it that a public source names itself.
+            // `auto` also requires a public source to announce its own address.
             let own = announced.starts_with("203.0.113.7:");
             let auto = if *outside == "ok" && !own { NOT_SOURCE } else { outside };
             assert_eq!(verdicts(AddressPolicy::Auto, announced), [auto, *inside], "{announced}");
-            // `source-ip` adds that an inside one does as well.
+            // `source-ip` requires every source to announce its own address.
             let strict = if *inside == "ok" { NOT_SOURCE } else { inside };
             assert_eq!(verdicts(AddressPolicy::SourceIp, announced), [auto, strict], "{announced}");
         }

@@ -22,7 +22,8 @@ pub type Signature = [u8; 64];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IssuerKey(pub [u8; 32]);
 
-/// States that a member of a chain had these keys at some time. The chain is signed, but not sent.
+/// States that a member of a chain had these keys at some time. The signature covers the chain's
+/// name, but the encoding omits that name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberCertificate {
     pub member: MemberId,
@@ -30,12 +31,13 @@ pub struct MemberCertificate {
     /// The service's log time, in milliseconds.
     pub issued_at: u64,
     signature: Signature,
-    /// That of `keys`. It is a hash, and is needed for every message.
+    /// Caches `keys.log()`, which computes a hash and is needed for every message.
     pub log: MessageLogId,
 }
 
 impl PublicKeys {
-    /// Returns the process's log. It follows from the key, so no member can claim another's.
+    /// Returns the id of the process's log. The id is a hash of the key and the nonce, so no member
+    /// can claim another member's log.
     pub fn log(&self) -> MessageLogId {
         let hash = digest(&SHA256, &[&self.signing.0[..], &self.nonce.to_be_bytes()].concat());
         MessageLogId(hash.as_ref().get_u64())
@@ -43,7 +45,7 @@ impl PublicKeys {
 }
 
 impl MemberCertificate {
-    /// `chain` is the name as in WELCOME.
+    /// Creates and signs a certificate. `chain` is the chain's name as WELCOME spells it.
     pub fn issue(
         issuer: &Ed25519KeyPair,
         chain: &str,
@@ -87,7 +89,8 @@ impl MemberCertificate {
     }
 }
 
-/// Returns the prefix that keeps a signature or a seal from serving another purpose or chain.
+/// Returns the domain separation prefix, which prevents the reuse of a signature or a sealed
+/// message for another purpose or chain.
 pub fn signing_context(purpose: &str, chain: &str) -> Vec<u8> {
     format!("emnetchain {purpose} 1\0{chain}\0").into_bytes()
 }

@@ -1,5 +1,5 @@
 //! The legacy join protocol: a client announces its two sockets to the chain server, and receives
-//! those of its neighbours.
+//! its neighbours' sockets.
 //!
 //! - request: `{"msg":"CONNECT","head":"ip:port","tail":"ip:port"}`
 //! - replies: `{"msg":"CONNECT","part":"head","ip":"ip:port"}` and the same for `tail`

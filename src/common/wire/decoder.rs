@@ -31,11 +31,12 @@ pub struct Decoder {
     state: State,
     /// The message so far, from its opening brace on; empty unless [`State::Within`].
     text: Vec<u8>,
-    /// Follows a message that was nested too deeply, while decoding goes on inside that message.
+    /// Searches the rest of a too deeply nested message for `"v":2`, in parallel with normal
+    /// decoding.
     deep: Option<Box<DeepProbe>>,
 }
 
-/// What a decoder finds.
+/// An output of the decoder.
 #[derive(Debug)]
 pub enum WireEvent {
     Message(Result<Object, WireError>),
@@ -48,8 +49,8 @@ enum State {
     /// Skipping an oversized message without buffering it. The probe is cleared once it has
     /// reported.
     Oversized(Scanner, Option<VersionProbe>),
-    /// Between messages. `junk` is set once an error has been reported, and suppresses further ones
-    /// until the next message.
+    /// Between messages. `junk` is set once an error has been reported, and suppresses further
+    /// errors until the next message.
     Between { junk: bool },
     /// The peer speaks HTTP, so all input is discarded.
     Discarding,
@@ -133,7 +134,7 @@ impl Decoder {
         }
     }
 
-    /// Bytes of memory that the message so far holds.
+    /// Returns the bytes allocated for the incomplete message.
     #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.text.capacity()
@@ -209,7 +210,8 @@ impl Decoder {
                     return Some(Object::parse(&std::mem::take(&mut self.text), self.dialect));
                 }
                 Step::Restart => {
-                    // The brace is left for the new message, which can use the memory.
+                    // Leave the brace in `input` to start the next message, and keep the buffer for
+                    // reuse.
                     self.text.clear();
                     *input = &input[at..];
                     self.state = State::Between { junk: true };
@@ -235,7 +237,7 @@ impl Decoder {
     }
 
     /// Buffers part of a message. The capacity grows in powers of two, so it never exceeds the
-    /// limit, which is one.
+    /// limit, which is also a power of two.
     fn keep(&mut self, part: &[u8]) {
         let needed = self.text.len() + part.len();
         if needed > self.text.capacity() {

@@ -1,6 +1,6 @@
 //! The description of one end of a link, which neighbours exchange by SIGNAL, as specified in
-//! `proto-docs/protocol/encrypted-links.md`. Each description is complete, so a lost one is simply
-//! resent.
+//! `proto-docs/protocol/encrypted-links.md`. Each description is complete, so a lost description is
+//! simply resent.
 
 use std::net::SocketAddr;
 
@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use super::pipe::PipeEnd;
 
-/// Entries of each list that count. They bound the checks that a neighbour can cause, and keep a
-/// description within the size of a SIGNAL.
+/// The maximum lengths of a description's lists. They limit the connectivity checks that a
+/// neighbour can cause, and keep a description within the size of a SIGNAL.
 pub const HOSTS_MAX: usize = 6;
 pub const RELAY_ADDRESSES_MAX: usize = 4;
 pub const ALLOCATIONS_MAX: usize = 4;
@@ -48,18 +48,20 @@ pub struct LinkDescription {
     /// The round of direct checks that `opened` belongs to.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub round: u32,
-    /// Present if this end is a web page: its end of that round's pipe, or else an empty one.
+    /// Present if this end is a web page. It describes this end of the current round's pipe, and is
+    /// empty if there is no pipe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtc: Option<PipeEnd>,
-    /// Whether this end has a grace. If both ends do, the link is dormant while it is unused.
+    /// Whether this end has a grace period. If both ends do, the link is dormant while it is
+    /// unused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grace: bool,
 }
 
-/// All that one end needs to allocate at a relay.
+/// The addresses and credentials with which a link's end creates a TURN allocation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayTicket {
-    /// Chosen by the end that obtained it, and the same for both ends.
+    /// Identifies the ticket at both ends. The end that obtained the ticket chooses the id.
     pub id: u32,
     pub udp: Vec<SocketAddr>,
     pub tcp: Vec<SocketAddr>,

@@ -1,5 +1,5 @@
-//! The frames of addressed messages, on a link of their own or sealed, as specified in
-//! `proto-docs/protocol/delivery.md`.
+//! The frames of addressed messages, which travel on a direct link or sealed in the sender's log,
+//! as specified in `proto-docs/protocol/delivery.md`.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -15,7 +15,7 @@ use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
 const ORDER_BYTES: usize = 36;
 
-/// Rises with each message of a process, whichever path that takes, by any amount.
+/// A sequence number that rises with each message of a process, on any path. It may skip values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageNumber(pub u64);
 
@@ -25,7 +25,8 @@ impl MessageNumber {
     }
 }
 
-/// How many messages a log has, barriers included. The length after a message names that.
+/// The number of messages in a log, including barriers. A message is identified by the log's length
+/// just after it was appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLength(pub u64);
 
@@ -38,14 +39,14 @@ impl LogLength {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageOrder {
     pub number: MessageNumber,
-    /// The length of the sender's log after the last broadcast before it.
+    /// The length of the sender's log after the last broadcast before this message.
     pub follows: LogLength,
-    /// Beyond this length, the log may have broadcasts that were sent after it.
+    /// Beyond this length, the log may have broadcasts that were sent after this message.
     pub precedes: LogLength,
-    /// It waits for this many messages of the log, which may include earlier ones for its
-    /// addressee.
+    /// The recipient must first process this many messages of the log, because they may include
+    /// earlier messages to the same recipient.
     pub after: LogLength,
-    /// Milliseconds since the last of those was sent.
+    /// Milliseconds since the last log message that `after` covers was sent.
     pub after_age: u32,
 }
 
@@ -107,7 +108,8 @@ impl DirectFrame {
     }
 }
 
-/// Settles the messages below `next`, of which `lost` more than before were not delivered.
+/// Acknowledges that all messages below `next` are delivered or lost. `lost` counts the losses
+/// since the previous acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DirectAck {
     pub next: MessageNumber,
@@ -118,7 +120,7 @@ pub struct DirectAck {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlStreamFrame {
     Chain(ControlFrame),
-    /// The certificate of the link's end that sends it.
+    /// The certificate of the node that sends this frame.
     Hello(MemberCertificate),
     Ack(DirectAck),
     /// The writer's uptime in milliseconds.
@@ -180,32 +182,33 @@ pub fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
         .collect()
 }
 
-/// Returns the notice that an addressed message will not come. It is sent as a barrier is.
+/// Encodes the notice that an addressed message will never arrive. It has a barrier's message kind.
 pub fn encode_withdrawal(member: MemberId, number: MessageNumber) -> Vec<u8> {
     [encode_barrier(&[(member, number)]), vec![0]].concat()
 }
 
-/// Returns whether a message of the barriers' kind withdraws the message that it names.
+/// Returns whether a message of kind `Barrier` is a withdrawal, which has an extra byte.
 pub fn is_withdrawal(barrier: &[u8]) -> bool {
     barrier.len() == 17
 }
 
-/// Returns the number that a barrier has for a member.
+/// Returns the message number that a barrier lists for a member.
 pub fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<MessageNumber> {
     let mut pairs = barrier.as_chunks::<16>().0.iter();
     let mut number = pairs.find_map(|pair| pair.strip_prefix(&member.0.to_be_bytes()))?;
     take_counter(&mut number).map(MessageNumber)
 }
 
-/// What an envelope adds to its message.
+/// The overhead of an envelope, which is the encrypted form of an addressed message.
 pub const ENVELOPE_BYTES: usize = ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES + 16;
 pub const ENVELOPE_HEAD_BYTES: usize = 1 + CERTIFICATE_BYTES + 32 + 8;
 pub const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
 
-/// The first byte of an envelope whose rest is the next message of the log.
+/// The first byte of a split envelope, which continues in the log's next message.
 const SPLIT: u8 = 1;
 
-/// The readable start of an envelope. The ciphertext of a [`SealedHeader`] and the message follows.
+/// The unencrypted start of an envelope. The ciphertext of a [`SealedHeader`] and the message
+/// follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvelopeHead {
     pub sender: MemberCertificate,
@@ -230,8 +233,8 @@ impl EnvelopeHead {
     }
 }
 
-/// Returns a probe: the start of an envelope that has no rest. Its recipient sends a receipt, and
-/// delivers nothing. The log's next message must not be an envelope.
+/// Returns a probe: the start of an envelope that is never continued. Its recipient sends a
+/// receipt, and delivers nothing. The log's next message must not be an envelope.
 pub fn encode_probe() -> Vec<u8> {
     let mut probe = vec![0; ENVELOPE_BYTES];
     probe[0] = SPLIT;
@@ -250,11 +253,11 @@ pub fn is_envelope_start(message: &[u8]) -> bool {
     message.len() == ENVELOPE_BYTES && message[0] == SPLIT
 }
 
-/// What an envelope says about its message.
+/// The metadata that is encrypted together with an envelope's message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealedHeader {
     pub order: MessageOrder,
-    /// The service's log time when it was sealed, or later.
+    /// An upper bound on the service's log time at which the message was sealed.
     pub time: u64,
 }
 

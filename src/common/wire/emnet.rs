@@ -10,7 +10,7 @@
 use super::Object;
 use crate::base::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
 
-// A path of version 0.2.0.
+// The name that this type had in 0.2.0, kept for compatibility.
 pub use self::PeerRequest as Request;
 
 /// An EMNet request.

@@ -16,10 +16,10 @@ use crate::base::ids::MemberId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EntryStreamFrame {
     Entry(EntryFrame),
-    /// A chunk that has taken a shortcut, and the members that have been sent it too.
+    /// A chunk that has taken a shortcut, and the members that have already been sent this chunk.
     Early(EntryFrame, Vec<MemberId>),
     FanOut(FanOutFrame),
-    /// Precedes the first batch of its log.
+    /// A sender's certificate. It precedes the first batch of that sender's log.
     Certificate(MemberCertificate),
     Batch(SignedBatch),
     /// The writer's uptime in milliseconds, to which the ages of the next entries refer.

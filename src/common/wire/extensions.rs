@@ -44,27 +44,28 @@ pub enum V2Request {
     Connect(Box<Connect>, Capabilities, Vec<Part>),
     /// Forward `data` to the partner of a link.
     Signal { part: Part, link: u64, data: String },
-    /// Record how a link runs.
+    /// Record whether a link is direct or relayed.
     Path { part: Part, link: u64, is_relayed: bool },
-    /// Issue credentials for the relay; if `is_shared`, those that the neighbour gets too.
+    /// Issue relay credentials. If `is_shared`, both ends of the link get the same grant.
     Relay { part: Part, link: u64, is_shared: bool },
     /// Send a page of the member list.
     Members(PageRequest),
     /// Say who else is present.
     Presence(PresenceRequest),
-    /// Complete the CONNECT before it with these keys.
+    /// Complete the preceding CONNECT with these keys.
     Identify(Box<Identify>),
     /// A request about other members.
     Member(MemberRequest),
-    /// Complete the CONNECT before it with this access token.
+    /// Complete the preceding CONNECT with this access token.
     Access(Secret),
     /// Change the room, or the sender's data.
     Room(RoomRequest),
 }
 
 impl V2Request {
-    /// Parses a request from a client at `source`. Unless HELLO has `confirmed` them, `ice` and
-    /// `id` and their messages are unknown, as they are to an older service.
+    /// Parses a request from a client at `source`. Unless HELLO has `confirmed` the capabilities
+    /// `ice` and `id`, they and their messages are treated as unknown, as an older service would
+    /// treat them.
     pub fn parse(
         object: &Object,
         policy: AddressPolicy,
@@ -133,8 +134,8 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
-    /// Reads them from a message. `None` if it has no such list: the field is optional, and earlier
-    /// versions ignored it whatever its type.
+    /// Reads the capabilities in a message. Returns `None` if `caps` is missing or is not a list of
+    /// strings. That is no error, because earlier versions ignored the field whatever its type.
     pub fn announced_in(message: &Object) -> Option<Self> {
         let Some(Value::Texts(names)) = message.get("caps") else { return None };
         let has = |capability: &str| names.iter().any(|name| name == capability);
@@ -150,7 +151,7 @@ impl Capabilities {
         })
     }
 
-    /// Encodes a HELLO that confirms them.
+    /// Encodes a HELLO that confirms these capabilities.
     pub fn confirm_in(self, hello: &ServerMessage<'_>) -> Vec<u8> {
         #[derive(Serialize)]
         struct Hello<'a> {

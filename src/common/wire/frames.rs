@@ -204,7 +204,7 @@ mod tests {
         }
     }
 
-    /// Segmentation does not change the result, and what is decoded encodes to the same frames.
+    /// Segmentation does not change the result, and decoded frames survive a round trip.
     #[test]
     fn fuzz() {
         let corpus = [KNOWN.to_vec(), [b"z\0\0\0\x03abc", KNOWN].concat()];

@@ -53,7 +53,8 @@ fn depth(json: &serde_json::Value) -> usize {
     1 + deepest.unwrap_or(0)
 }
 
-/// Checks that one JSON object, as another parser reads it, is one message with the same fields.
+/// Checks that an input which serde_json reads as an object decodes to a single message with the
+/// same fields.
 fn is_as_json_says(input: &[u8], found: &[Found]) {
     let text = input.trim_ascii();
     let json = serde_json::from_slice::<serde_json::Value>(text).ok();
@@ -66,7 +67,7 @@ fn is_as_json_says(input: &[u8], found: &[Found]) {
         let same = match object.get(key) {
             Some(Value::Text(text)) => value.as_str() == Some(text),
             Some(Value::Number(number)) => value.as_f64() == Some(*number),
-            // Of a long array, only the first ones are kept.
+            // Only the first items of a long array are kept.
             Some(Value::Texts(texts)) => {
                 value.as_array().is_some_and(|all| texts.iter().eq(all.iter().take(TEXTS_MAX)))
             }
@@ -78,14 +79,15 @@ fn is_as_json_says(input: &[u8], found: &[Found]) {
     }
 }
 
-/// Feeds a port, whole and in pieces. `request` reads a message, as its re-encoded text if it is a
-/// request; the text must mean the same again.
+/// Fuzzes a port's decoder, with each input both whole and in pieces. `request` parses a message,
+/// and encodes it again if it is a valid request. That text must parse to the same request.
 fn port(
     name: &'static str,
     dialect: Dialect,
     request: impl Fn(&Object, AddressPolicy, IpAddr) -> Option<String>,
 ) {
-    // What is found is kept here twice; an empty message of two bytes is found as some 150.
+    // The memory limit is high because the results are held twice, and the two bytes of an empty
+    // message decode to about 150 bytes.
     Target::new(name, 2048 * KIB).run(8000, |input, chance| {
         let found = decode(dialect, &[input]);
         let again = decode(dialect, &pieces(input, chance));
@@ -106,7 +108,7 @@ fn port(
     });
 }
 
-/// No client makes the service send others to a stranger.
+/// Asserts that an accepted socket cannot direct other clients' packets at a third party.
 fn may_be_told(policy: AddressPolicy, source: IpAddr, socket: &Socket) {
     let (endpoint, source) = (socket.endpoint(), source.to_canonical());
     assert!(endpoint.port != 0 && !endpoint.ip.is_unspecified() && !endpoint.ip.is_multicast());
@@ -158,8 +160,8 @@ fn emnet() {
     });
 }
 
-/// No client has a neighbour send to a stranger by an alternative, and what the log carries of a
-/// CONNECT has a bound.
+/// An alternative address cannot direct a neighbour at a third party, and the fields of a CONNECT
+/// that enter the Raft log have a bounded size.
 #[test]
 fn v2() {
     port("v2", Dialect::Json, |object, policy, source| {
@@ -257,7 +259,7 @@ fn ice() {
     });
 }
 
-/// What a client reads about keys and members means the same when it is encoded again.
+/// The service's messages about keys and members survive a round trip.
 #[test]
 fn identity() {
     port("identity", Dialect::Json, |object, _, _| {
@@ -282,7 +284,7 @@ fn identity() {
     });
 }
 
-/// A certificate is read from exactly its bytes, and none but the issued one verifies.
+/// Parsing consumes exactly a certificate's length, and no modified certificate verifies.
 #[test]
 fn certificate() {
     use ring::signature::{Ed25519KeyPair, KeyPair as _};
@@ -310,7 +312,7 @@ fn certificate() {
     });
 }
 
-/// Makes a length right, and the checksum behind it where there is one.
+/// Corrects a STUN message's length field, and its FINGERPRINT if present.
 fn right(input: &[u8]) -> Vec<u8> {
     let mut message = input.to_vec();
     if let Some(length) = message.len().checked_sub(20) {

@@ -1,7 +1,8 @@
-//! The clients' protocols as scripts that a person can read.
+//! Golden tests of the client protocols.
 //!
-//! A script in `testscripts/` shows what connections send and what comes of it. Each server of a
-//! script has one connection, open from its first command to the end:
+//! A script in `testscripts/` shows the bytes that a client sends, and how they are decoded. A
+//! script has a single connection to each server, which stays open until the script ends. The
+//! commands are:
 //!
 //! - `chain: send 'a' 'b'` sends two packets to the chain server; `repair:` and `emnet:` likewise.
 //!   `times=N` sends them N times, `source=IP` and `policy=WORD` say which source sends and what it
@@ -10,7 +11,7 @@
 //!   `emnet: failed` show the bytes of a reply.
 //! - `udp: datagram 'bytes' source=IP:PORT` shows the reflector's answer, `hex=true` in hex.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test --lib wire::` writes the expected parts again.
+//! `UPDATE_GOLDENFILES=1 cargo test --lib wire::` regenerates the expected output.
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::base::ids::{Part, PeerId, Socket};
 
-/// One test for each script, so that its name tells what broke.
+/// Generates a test for each script, so that a failure names the script.
 macro_rules! scripts {
     ($($name:ident)+) => {
         $(#[test]
@@ -130,7 +131,7 @@ struct Sender {
 }
 
 impl Connections {
-    /// One line for each message or fault; `silence` if there is none.
+    /// Decodes the packets, and returns a line for each message or error, or else `silence`.
     fn send(
         &mut self,
         server: &str,

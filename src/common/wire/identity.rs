@@ -26,10 +26,11 @@ use crate::base::{
 };
 use crate::base::{keys::MemberKey, limits::GRACE_MAX};
 
-/// The CONNECT that a proof is made for, so that it serves no other client and no later session.
+/// The fields of CONNECT that a proof signs, so that the proof cannot be replayed for another
+/// client or a later session.
 #[derive(Clone, Copy)]
 pub struct ProofSubject<'a> {
-    /// The chain that it names; empty for none and for `default`.
+    /// The chain that the CONNECT names. It is empty if the name is omitted or is `default`.
     pub chain: &'a str,
     pub secret: &'a str,
     pub seq: u64,
@@ -42,8 +43,8 @@ pub struct Identify {
     pub has_direct_links: bool,
     /// Whether the client wants WAIT while its WELCOME is delayed.
     pub wants_progress: bool,
-    /// How long the client wants to stay a member while it is silent; 0 for the default. The proof
-    /// leaves it out, because an older service must be able to verify that.
+    /// How long the client wants to stay a member while it is silent; 0 for the default. This field
+    /// is not signed, so that an older service can still verify the proof.
     pub grace_ms: u16,
     proof: Signature,
 }
@@ -118,7 +119,7 @@ impl Identify {
         })
     }
 
-    /// Returns whether its sender holds the signing key.
+    /// Returns whether the proof is valid, which shows that the sender holds the private key.
     pub fn is_proven(&self, subject: ProofSubject<'_>) -> bool {
         is_signed(&self.keys.signing.0, &self.signed_bytes(subject), &self.proof)
     }
@@ -140,7 +141,7 @@ impl Credentials {
     }
 }
 
-/// What WELCOME says to a client with keys.
+/// The additional fields of WELCOME for a client with keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WelcomeIdentity {
     pub issuer: IssuerKey,
@@ -151,7 +152,7 @@ pub struct WelcomeIdentity {
 }
 
 impl WelcomeIdentity {
-    /// Reads it from a WELCOME. The certificate is not verified.
+    /// Reads these fields from a WELCOME. The certificate is not verified.
     pub fn parse(welcome: &Object) -> Option<Self> {
         Some(Self {
             issuer: IssuerKey(bytes_in(welcome, "issuer")?),
@@ -161,7 +162,7 @@ impl WelcomeIdentity {
         })
     }
 
-    /// Encodes a WELCOME with it.
+    /// Encodes a WELCOME with these fields.
     pub fn encode_in(&self, welcome: &ServerMessage<'_>) -> Vec<u8> {
         #[derive(Serialize)]
         struct CertifiedWelcome<'a> {
@@ -188,11 +189,11 @@ impl WelcomeIdentity {
 /// A client's request about other members of its chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberRequest {
-    /// Send their certificates.
+    /// Send the certificates of these members.
     Keys(Vec<MemberId>),
-    /// Name some at random.
+    /// List some randomly chosen members.
     Peers,
-    /// Issue the relay credentials of the link with this one.
+    /// Issue the relay credentials of the link with this member.
     Relay(MemberId),
     Signal {
         to: MemberId,
@@ -287,12 +288,12 @@ impl NoCertificate {
 /// A message of the service about other members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberUpdate<'a> {
-    /// The certificate is not verified.
+    /// The answer to KEYS for a member. The certificate has not been verified yet.
     Key {
         member: MemberId,
         answer: Result<Box<MemberCertificate>, NoCertificate>,
     },
-    /// Some at random, and the number of all.
+    /// Some randomly chosen members, and the total number of members.
     Peers {
         members: Vec<MemberId>,
         count: u64,
@@ -309,7 +310,7 @@ pub enum MemberUpdate<'a> {
 }
 
 impl<'a> MemberUpdate<'a> {
-    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    /// Decodes a message. Returns `None` if it has another type or lacks a field.
     pub fn parse(object: &'a Object) -> Option<Self> {
         Some(match object.text("msg")? {
             "KEY" => {

@@ -21,7 +21,7 @@ impl Tag {
 }
 
 /// The repair id that both neighbours of a node use when it is gone. Every hello carries the
-/// sender's, so that the neighbours share an id even after a crash.
+/// sender's leave id, so that the neighbours share an id even after a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaveId(pub u128);
 

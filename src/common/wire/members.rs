@@ -1,5 +1,5 @@
-//! Both directions of the `members` capability (`proto-docs/protocol/members.md`). Each member is
-//! a message of its own, so that a page of any length keeps to flat objects of bounded size.
+//! Both directions of the `members` capability (`proto-docs/protocol/members.md`). Each member is a
+//! message of its own, so that a page of any length consists of flat objects of bounded size.
 
 use serde::Serialize;
 
@@ -16,17 +16,18 @@ pub struct PageRequest {
     pub from: u64,
     /// The most members that are wanted; 0 for the host alone.
     pub limit: usize,
-    /// Whether changes are to follow.
+    /// Whether the client subscribes to later changes.
     pub watch: bool,
-    /// Whether members are to have the data that they have set since joining, and changes of it.
+    /// Whether to list each member's current data and its later changes, instead of the data that
+    /// the member joined with.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub current: bool,
-    /// Whether the room's state is to precede the end of the page.
+    /// Whether to send the room's state before the end of the page.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub state: bool,
 }
 
-/// Why there is no page. It also ends a subscription.
+/// Why the service refuses to send a page. A refusal also ends a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageRefusal {
     /// The subscriber has missed departures.
@@ -84,7 +85,7 @@ impl PageRefusal {
         }
     }
 
-    /// A reason of a later version counts as temporary.
+    /// Parses a reason. An unknown reason, from a newer service, is treated as temporary.
     fn parse(why: &str) -> Self {
         let known = [Self::Lagged, Self::NotJoined, Self::Off, Self::OldRules];
         known.into_iter().find(|it| it.as_str() == why).unwrap_or(Self::Unavailable)
@@ -121,7 +122,7 @@ impl PageRequest {
 }
 
 impl<'a> ListMessage<'a> {
-    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    /// Decodes a message. Returns `None` if it has another type or lacks a field.
     pub fn parse(object: &'a Object) -> Option<Self> {
         let node = |key| object.text(key)?.strip_prefix('n')?.parse::<u64>().ok();
         Some(match (object.text("msg")?, object.text("why")) {
@@ -228,7 +229,7 @@ impl<'a> ListMessage<'a> {
 
 #[cfg(any(test, feature = "test-util"))]
 thread_local! {
-    /// The messages that this thread has encoded, for tests that count work.
+    /// The number of messages that this thread has encoded, for tests of the encoding cost.
     pub static LINES_ENCODED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 

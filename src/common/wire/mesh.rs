@@ -21,7 +21,7 @@ use crate::base::{
     limits::UNRELIABLE_BYTES_MAX,
 };
 
-/// The most members of a room in which a sender serves each member itself.
+/// The size of the largest room in which a sender sends a copy directly to each member.
 pub const SMALL_ROOM_MAX: usize = 16;
 
 /// The size in bytes of the longest message that may bypass the chain.
@@ -30,7 +30,7 @@ pub const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
 /// The most payload bytes in one [`FanOutFrame`].
 const FAN_OUT_PAYLOAD_MAX: usize = CHUNK_BYTES;
 
-/// Bounds on the bodies of the frames. The first leaves ample room for all headers.
+/// The maximum sizes of the frames' bodies. A fan-out frame has ample room for all its headers.
 pub(super) const FAN_OUT_BYTES_MAX: usize = FAN_OUT_PAYLOAD_MAX + 1024;
 pub(super) const NEIGHBOURS_BYTES_MAX: usize = 2 * 17;
 pub(super) const SHORT_PROGRESS_BYTES_MAX: usize = 8 + 2 * VARINT_BYTES_MAX;
@@ -67,7 +67,8 @@ pub enum ReportedNeighbour {
     Legacy,
     /// The neighbour has presented no valid certificate.
     Unidentified,
-    /// The log tells this process from an earlier process of the same member.
+    /// An identified member. The log id distinguishes its process from the member's earlier
+    /// processes.
     Process(MemberId, MessageLogId),
 }
 
@@ -141,7 +142,7 @@ pub struct FanOutFrame {
     pub sender: MemberId,
     /// The sender's uptime in milliseconds, to which the ages of the messages refer.
     pub uptime: u64,
-    /// The members that the sender knows of, but has not sent this frame.
+    /// The members that the sender knows of, but to which it has not sent this frame.
     pub unserved: Vec<MemberId>,
     /// The number of the first message in the sender's log.
     first: u64,
@@ -333,7 +334,7 @@ mod tests {
         }
     }
 
-    /// Whatever is decoded encodes to a frame with the same meaning.
+    /// Every decoded frame survives a round trip.
     #[test]
     fn fuzz() {
         let corpus = [fan_out_body(), b"b\x05hi".to_vec(), [&[0, 3][..], &[1; 16]].concat()];

@@ -31,9 +31,10 @@
 //! # Limits
 //!
 //! A message has at most [`MESSAGE_BYTES_MAX`](crate::base::limits::MESSAGE_BYTES_MAX) bytes, and a
-//! nesting depth of at most [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX). One that
-//! exceeds a limit is reported once and not buffered. Where possible it is skipped to its end, so
-//! that nested objects are not mistaken for messages and the next message is still decoded.
+//! nesting depth of at most [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX). A
+//! message that exceeds a limit is reported once and not buffered. Where possible it is skipped to
+//! its end, so that nested objects are not mistaken for messages and the next message is still
+//! decoded.
 //!
 //! # Errors
 //!

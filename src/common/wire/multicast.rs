@@ -8,7 +8,7 @@ use bytes::{Buf, BufMut};
 use super::frames::put_frame;
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
-/// The payload of every chunk of a message but the last.
+/// The payload size of a chunk. Only the last chunk of a message may be shorter.
 pub const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The low bits of a position, which number the chunks of a message.
@@ -24,16 +24,18 @@ const PROGRESS_BYTES: usize = 48;
 /// Stands for no member: an unknown sender, or all addressees.
 const NOBODY: u64 = u64::MAX;
 
-/// Older nodes pass on no flags, but any addressee. So that field holds a message's kind too, and
-/// they take such a message for another member's.
+/// Special values of the recipient field, which encode a message's kind. Older nodes drop unknown
+/// flags when they forward a message, but preserve any recipient. They treat these values as the id
+/// of some other member.
 const BARRIER: u64 = NOBODY - 1;
 const SIGNED: u64 = NOBODY - 2;
 const SEALED: u64 = 1 << 62;
 
-/// No member has this id, and a higher one cannot be addressed.
+/// No member has this id, and a higher id cannot be addressed.
 pub const ADDRESSEE_MAX: MemberId = MemberId(SEALED - 1);
 
-/// Names the log of one process's reliable messages. It is random.
+/// Identifies the log of a process's reliable messages. It is a hash of the process's public key
+/// and a random nonce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MessageLogId(pub u64);
 
@@ -71,7 +73,7 @@ impl LogOffset {
         self.message()..end.message() + u64::from(end.chunk() > 0)
     }
 
-    /// Returns the part of a message of `length` bytes that the chunk here holds.
+    /// Returns the byte range of the chunk at this position, within a message of `length` bytes.
     pub fn span(self, length: usize) -> Range<usize> {
         let start = self.chunk() * CHUNK_BYTES;
         start..length.min(start + CHUNK_BYTES)
@@ -83,15 +85,16 @@ impl LogOffset {
     }
 }
 
-/// What the payload of a message is.
+/// The type of a message's payload.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MessageKind {
     /// The application's bytes.
     #[default]
     Plain,
-    /// An envelope for its addressee.
+    /// An envelope that is encrypted for its recipient.
     Sealed,
-    /// Only in a log: the addressed messages that precede the rest of it.
+    /// Only in a log: lists the addressed messages that must be delivered before the rest of the
+    /// log.
     Barrier,
     /// Only in a datagram: a broadcast with its signature.
     Signed,
@@ -107,7 +110,7 @@ pub struct MessageChunk {
     pub length: usize,
     /// A Lamport timestamp, which orders the large messages of all senders.
     pub stamp: u64,
-    /// The addressee has the chunk, so it travels on without its payload.
+    /// Whether the recipient already has the chunk, which is then forwarded without its payload.
     pub is_received: bool,
     pub bytes: Arc<[u8]>,
 }
@@ -115,12 +118,12 @@ pub struct MessageChunk {
 /// Why the chunks of a hole are not sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HoleCause {
-    /// They are no longer kept.
+    /// The chunks are no longer kept.
     #[default]
     Evicted,
-    /// They are older than the receiver wants.
+    /// The chunks are older than the receiver wants.
     Omitted,
-    /// They were fetched, and no node on this side has ever had them.
+    /// A fetch asked for the chunks, but no node on this side has ever had them.
     NotFound,
 }
 
@@ -130,12 +133,14 @@ pub struct EntryFrame {
     pub log: MessageLogId,
     pub sender: Option<MemberId>,
     pub span: Range<LogOffset>,
-    /// Milliseconds from its date to when the frame was written.
+    /// The entry's age in milliseconds at the time that the frame was written.
     pub age: u32,
-    /// `None` for a hole: chunks that are not sent. Its age is that of the newest.
+    /// `None` for a hole, which is a range of chunks that are not sent. A hole has the age of its
+    /// newest chunk.
     pub chunk: Option<MessageChunk>,
     pub cause: HoleCause,
-    /// It answers [`ControlFrame::Fetch`], and does not continue the receiver's log.
+    /// Whether the frame answers [`ControlFrame::Fetch`], and so does not continue the receiver's
+    /// log.
     pub is_fetched: bool,
 }
 
@@ -204,16 +209,17 @@ impl EntryFrame {
     }
 }
 
-/// What has gone wrong with a log anywhere in the chain, in message numbers.
+/// The delivery failures of a log anywhere in the chain, in message numbers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LossReport {
-    /// The latest run of messages that an addressee has missed, or may have.
+    /// The latest range of messages that a recipient has missed, or may have missed.
     pub lost: Range<u64>,
-    /// Some message below this was handed to a neighbour without end-to-end delivery.
+    /// Some message below this number was handed to a neighbour without end-to-end delivery.
     pub unconfirmed: u64,
 }
 
-/// Keeps the later run, or both if they touch. The order of calls does not matter for its end.
+/// Merges `run` into `kept` if the ranges touch, and otherwise keeps the later range. The resulting
+/// end does not depend on the order of the calls.
 pub fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
     if run.is_empty() || run.end < kept.start {
         return;
@@ -223,21 +229,22 @@ pub fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
     *kept = start..run.end.max(kept.end);
 }
 
-/// What has become of a log's doubted messages on one side.
+/// The outcome, on one side of a node, of the messages that a DOUBT frame reported as possibly
+/// lost.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DoubtVerdict {
-    /// All present members have processed those below this number after all.
+    /// All present members have processed the messages below this number after all.
     pub confirmed: u64,
-    /// The latest run that an addressee has missed for certain.
+    /// The latest range of messages that a recipient has certainly missed.
     pub missed: Range<u64>,
 }
 
 /// A node's state of one log, as told to a neighbour.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogProgress {
-    /// The node has all entries before this.
+    /// The node has all entries before this position.
     pub have: LogOffset,
-    /// It and all nodes beyond it have processed all entries before this.
+    /// The node and all nodes beyond it have processed all entries before this position.
     pub acked: LogOffset,
     pub loss: LossReport,
 }
@@ -248,9 +255,10 @@ pub enum ControlFrame {
     Progress(MessageLogId, LogProgress),
     /// The addressee has the chunk at this position.
     Receipt(MessageLogId, LogOffset),
-    /// Ends the summary with which a link starts.
+    /// Ends the summary of its logs that a node sends when a link starts.
     Synced,
-    /// Begins it: the node started this many milliseconds before the link, and wants nothing older.
+    /// Begins the summary. The node started this many milliseconds before the link, and wants no
+    /// older messages.
     Uptime(u64),
     /// Asks for a range of a log again, but for nothing that was over `age` milliseconds old when
     /// the link started.
@@ -259,11 +267,11 @@ pub enum ControlFrame {
         span: Range<LogOffset>,
         age: u64,
     },
-    /// Of the messages that the next [`Self::Progress`] has as lost, those below this number may
+    /// Qualifies the losses in the next [`Self::Progress`]: the messages below this number may
     /// still arrive.
     Doubt(MessageLogId, u64),
     Verdict(MessageLogId, DoubtVerdict),
-    /// A reader on this side holds acknowledgements back, and is working through its queue.
+    /// Acknowledgements are delayed by a slow reader on this side, which is still making progress.
     Busy,
 }
 
@@ -410,7 +418,8 @@ mod tests {
 
     #[test]
     fn a_chunk_must_fit_its_message() {
-        // A second chunk of two bytes, a wrong length, and a broadcast without its payload.
+        // The cases are a second chunk of a two-byte message, two wrong lengths, and a broadcast
+        // without its payload.
         for (at, byte) in [(28, 1), (44, 3), (41, 2), (53, 1)] {
             let mut stream = CHUNK.to_vec();
             stream[at] = byte;
@@ -427,7 +436,7 @@ mod tests {
         assert_eq!(last.messages_until(LogOffset(2049)), 0..3);
     }
 
-    /// What is decoded encodes to the same frames.
+    /// Every decoded frame survives a round trip.
     #[test]
     fn fuzz() {
         let (log, mut control, mut hole) = (MessageLogId(7), Vec::new(), Vec::new());

@@ -23,7 +23,7 @@ pub enum Dialect {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Object {
     fields: Vec<(String, Value)>,
-    /// Whether it needed the lenient parser.
+    /// Whether the message needed the lenient parser.
     is_lenient: bool,
 }
 
@@ -110,7 +110,7 @@ impl Object {
         Some((endpoint.ip, endpoint.port).into())
     }
 
-    /// Returns whether `key` is true or false; `None` if it is neither.
+    /// Returns the boolean under `key`, or `None` if the field is missing or has another type.
     pub fn truth(&self, key: &str) -> Option<bool> {
         match self.get(key)? {
             Value::Truth(truth) => Some(*truth),

@@ -6,12 +6,13 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use serde::{Deserialize, Serialize};
 
-/// With these, a description fits a SIGNAL.
+/// These limits keep a link description within the size of a SIGNAL.
 pub const CANDIDATES_MAX: usize = 5;
 const UFRAG_BYTES_MAX: usize = 16;
 const PWD_BYTES_MAX: usize = 32;
 
-/// What WebRTC needs to know of the other end. All is empty until that has created its pipe.
+/// The parameters that WebRTC needs to connect to an end of a pipe. All fields are empty until that
+/// end has created its pipe.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PipeEnd {
@@ -19,7 +20,7 @@ pub struct PipeEnd {
     pub ufrag: String,
     #[serde(skip_serializing_if = "str::is_empty")]
     pub pwd: String,
-    /// The SHA-256 of its DTLS certificate, in hexadecimal.
+    /// The SHA-256 of this end's DTLS certificate, in hexadecimal.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub fingerprint: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -43,21 +44,21 @@ impl PipeCandidate {
         (is_uuid && is_port).then_some(Self(None))
     }
 
-    /// Returns `None` for a name, which only resolves on the same network.
+    /// Returns the candidate's address, or `None` for an mDNS name, which resolves only on the LAN.
     pub fn address(self) -> Option<SocketAddr> {
         self.0
     }
 }
 
 impl PipeEnd {
-    /// Returns the IPv4 addresses of its first candidates.
+    /// Returns the IPv4 addresses among the first `CANDIDATES_MAX` candidates.
     pub fn ipv4(&self) -> impl Iterator<Item = Ipv4Addr> {
         let candidates = self.candidates.iter().take(CANDIDATES_MAX);
         candidates.filter_map(|text| Some(*text.parse::<SocketAddrV4>().ok()?.ip()))
     }
 
-    /// Returns this end with its first candidates that are valid and usable; `None` if it is empty
-    /// or malformed.
+    /// Returns a copy with at most `CANDIDATES_MAX` candidates, all valid and usable. Returns
+    /// `None` if this end is empty or malformed.
     pub fn filtered(&self, is_usable: impl Fn(&PipeCandidate) -> bool) -> Option<Self> {
         let is_ice_text = |text: &str, max| {
             (1..=max).contains(&text.len())

@@ -9,16 +9,16 @@ use crate::base::ids::{MemberId, Sides};
 /// Asks who else is present in the sender's chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PresenceRequest {
-    /// A node of which the sender wants to know whether it may still receive a message.
+    /// If set, the request also asks whether this node may still receive a message.
     pub node: Option<MemberId>,
 }
 
 /// Who else is present in the asker's chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PresenceReply {
-    /// Whether anybody who is present may lie on each side. Both false means that it is alone.
+    /// For each side, whether a present member may be there. If both are false, the asker is alone.
     pub is_present: Sides<bool>,
-    /// If it is alone: how long ago the last client that may return stopped being a member.
+    /// If the asker is alone: how long ago the last client that may return stopped being a member.
     pub absent_ms: Option<u64>,
     /// The node of the request, and whether it is still a client of the chain, present or absent.
     pub node: Option<(MemberId, bool)>,
@@ -59,7 +59,7 @@ impl PresenceRequest {
 }
 
 impl PresenceReply {
-    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    /// Decodes a message. Returns `None` if it has another type or lacks a field.
     pub fn parse(object: &Object) -> Option<Result<Self, PresenceRefusal>> {
         if object.text("msg")? != "PRESENCE" {
             return None;

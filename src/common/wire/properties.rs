@@ -1,5 +1,5 @@
-//! The decoder's promises for all bytes, and not only for those that a test names. A failing case
-//! is printed by proptest and kept in `proptest-regressions/`.
+//! Property tests of the decoder. proptest prints a failing case, and saves it in
+//! `proptest-regressions/`.
 
 use proptest::{collection::vec, prelude::*};
 
@@ -33,7 +33,7 @@ fn cut<'a>(bytes: &'a [u8], points: &[usize]) -> Vec<&'a [u8]> {
     begins.zip(&points).map(|(begin, end)| &bytes[*begin..*end]).collect()
 }
 
-/// Bytes that come close to messages: pieces of them, structure, junk.
+/// Generates nearly valid input from message fragments, JSON punctuation and junk.
 fn almost_messages() -> impl Strategy<Value = Vec<u8>> {
     let piece = prop_oneof![
         4 => prop::sample::select(vec![
@@ -66,7 +66,7 @@ fn json() -> impl Strategy<Value = serde_json::Value> {
     })
 }
 
-/// Text in which structure and escapes are frequent.
+/// Generates text with many JSON punctuation marks and characters that need escaping.
 fn text() -> impl Strategy<Value = String> {
     prop_oneof!["[{}\\[\\],:\"\\\\ /a\\x00-\\x1f]{0,6}", "\\PC{0,6}", any::<String>()]
 }
@@ -75,7 +75,7 @@ fn object() -> impl Strategy<Value = serde_json::Map<String, serde_json::Value>>
     vec((text(), json()), 0..6).prop_map(|fields| fields.into_iter().collect())
 }
 
-/// Returns whether a field is what JSON says it is.
+/// Returns whether a decoded field equals serde_json's value.
 fn same(value: Option<&Value>, json: &serde_json::Value) -> bool {
     match value {
         Some(Value::Text(text)) => json.as_str() == Some(text),
@@ -133,7 +133,8 @@ proptest! {
             prop_assert_eq!(found.len(), objects.len());
             for (found, (object, ..)) in found.iter().zip(&objects) {
                 let found = found.as_ref().expect("well-formed");
-                // Through text, for serde_json may read a float one bit beside the one it wrote.
+                // Encode and parse the expected value too, because a round trip through serde_json
+                // may change a float's last bit.
                 let object: serde_json::Map<_, _> =
                     serde_json::from_str(&serde_json::to_string(object).unwrap()).unwrap();
                 for (key, json) in &object {

@@ -1,7 +1,8 @@
-//! The address policy against a second reading of the same RFCs: a table of prefixes as the IANA
-//! registries print them. Masks are easy to get wrong by a few bits, and a table of examples shows
-//! that only at the ends of a range. So the first and the last address of every range are judged,
-//! both neighbours of it, and any address in between, plain and carried by IPv6.
+//! Checks the address policy against an independent model: a table of prefixes as the IANA
+//! registries list them. Masks are easy to get wrong by a few bits, and such an error shows only at
+//! the ends of a range. So the tests check each range's first and last address, the two addresses
+//! just outside it, and random addresses inside. Each IPv4 address is also checked embedded in
+//! IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -10,19 +11,19 @@ use proptest::prelude::*;
 use super::{AddressPolicy, Forbidden, allow};
 use crate::base::ids::Endpoint;
 
-/// The use of a range.
+/// The expected classification of an address range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Class {
     Public,
     Inside,
     No(Forbidden),
-    /// IPv6 that stands for the IPv4 address behind this number of bits.
+    /// An IPv6 range that embeds an IPv4 address at this bit offset.
     Carrier(u32),
 }
 
 use Class::{Carrier, Inside, No, Public};
 
-/// A prefix and its class. A longer prefix counts before a shorter one.
+/// The prefixes with their classes. The longest matching prefix wins.
 const RANGES: &[(&str, u32, Class)] = &[
     ("0.0.0.0", 0, Public),
     ("0.0.0.0", 8, No(Forbidden::Unspecified)),
@@ -85,7 +86,8 @@ fn class(ip: IpAddr) -> Class {
     }
 }
 
-/// Asserts that an address is judged by its class, from outside and from inside.
+/// Asserts that the policy treats an address as its class requires, for an outside and an inside
+/// source.
 fn assert_judged(ip: IpAddr) {
     let announced = Endpoint { ip, port: 5 };
     let says = |source: &str| allow(AddressPolicy::Any, source.parse().expect(source), &announced);
@@ -97,12 +99,12 @@ fn assert_judged(ip: IpAddr) {
     };
     assert_eq!(says("203.0.113.7"), outside, "{ip} from outside");
     assert_eq!(says("192.168.1.7"), inside, "{ip} from inside");
-    // As a source, an address is inside exactly if it is as an announced one.
+    // An address has the same class whether it is the source or the announced address.
     let near = allow(AddressPolicy::Any, ip, &Endpoint { ip: [10, 0, 0, 1].into(), port: 5 });
     assert_eq!(near.is_ok(), class(ip) == Inside, "{ip} as a source");
 }
 
-/// Returns an address, and what carries it if it is IPv4.
+/// Returns an address and, for IPv4, the IPv6 addresses that embed it.
 fn in_all_disguises(ip: IpAddr) -> Vec<IpAddr> {
     let (number, width) = bits(ip);
     let mut all = vec![ip];

@@ -1,19 +1,19 @@
 //! The reflector (the original implementation's EMUDP), which replies to a datagram with its source
 //! `ip:port`.
 //!
-//! A STUN request gets a STUN response. Any other datagram, even an empty one, gets the address as
-//! text, which is the legacy protocol. Source addresses can be spoofed, so a reply must never
-//! trigger another reply: one forged packet would keep two reflectors in an endless loop.
+//! A STUN request gets a STUN response. Any other datagram, even an empty datagram, gets the
+//! address as text, which is the legacy protocol. Source addresses can be spoofed, so a reply must
+//! never trigger another reply: one forged packet would keep two reflectors in an endless loop.
 
 use std::net::IpAddr;
 
 use super::stun;
 use crate::base::{ids::Endpoint, limits::SOCKET_TEXT_BYTES_MAX};
 
-// A path of version 0.2.0.
+// The name that this type had in 0.2.0, kept for compatibility.
 pub use self::Reflection as Answer;
 
-/// Ports below this one belong to services (echo, chargen, DNS, NTP and so on), not to clients.
+/// Ports below this number belong to services (echo, chargen, DNS, NTP and so on), not to clients.
 const CLIENT_PORT_MIN: u16 = 1024;
 
 /// The answer to a datagram.
@@ -52,13 +52,13 @@ impl AsRef<[u8]> for Reflection {
 /// Why a datagram is not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
-    /// It is another reflector's reply.
+    /// The datagram is another reflector's reply.
     #[error("an answer of a reflector")]
     Reflection,
-    /// Its source address cannot be a client's.
+    /// The source address cannot be a client's.
     #[error("not a client's socket")]
     Source,
-    /// It is STUN that must not be answered.
+    /// The datagram is STUN, but not a valid Binding request.
     #[error("STUN, but not a request")]
     Stun,
 }

@@ -20,7 +20,8 @@ pub struct GrantFields {
     pub peeruser: String,
     pub peerpass: String,
     pub ttl: u64,
-    /// Only in a shared grant: the same for both ends of the link, if they have the same relay.
+    /// Set only in a shared grant. Both ends of the link get the same id if they use the same
+    /// relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u32>,
     /// Only in a shared grant of the built-in relay: the neighbour's relayed address.
@@ -30,7 +31,8 @@ pub struct GrantFields {
     pub issuer: Option<GrantIssuer>,
 }
 
-/// An instance of a cluster. A client cannot tell from addresses whether they lead to all of them.
+/// The instance that issued a grant, and the size of its cluster. A client cannot tell from its
+/// server addresses alone whether they cover all instances.
 #[derive(Serialize)]
 pub struct GrantIssuer {
     pub instance: u64,

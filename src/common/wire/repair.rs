@@ -1,5 +1,5 @@
 //! The legacy repair protocol (the original implementation's EMDisi): a client whose neighbour has
-//! left requests a new one.
+//! left requests a new neighbour.
 //!
 //! - request: `{"msg":"RECONNECT","id":"any text","ip":"ip:port"}`, where `ip` is the client's own
 //!   socket that lost its neighbour
@@ -21,7 +21,7 @@ use crate::base::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReconnectRequest {
     /// The id that both clients share. As in the original implementation, any string is valid, even
-    /// an empty one.
+    /// the empty string.
     pub id: RepairId,
     /// The socket that lost its neighbour.
     pub orphan: OrphanAddr,

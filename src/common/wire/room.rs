@@ -20,19 +20,19 @@ use crate::base::{
 /// The error code for an access token that is missing or invalid.
 pub const BAD_ACCESS_TOKEN: &str = "BAD_ACCESS_TOKEN";
 
-/// The error code for one that has expired.
+/// The error code for an access token that has expired.
 pub const TOKEN_EXPIRED: &str = "TOKEN_EXPIRED";
 
 /// The error code for a member that was removed, and for its user and secret during the ban.
 pub const REMOVED: &str = "REMOVED";
 
-/// The error code for a node whose user has one seat, which a newer node has taken.
+/// The error code for a node that a newer node of the same user has replaced.
 pub const REPLACED: &str = "REPLACED";
 
 /// The error code for a newcomer to a closed room.
 pub const ROOM_CLOSED: &str = "ROOM_CLOSED";
 
-/// The fields of all these messages.
+/// The union of the fields of this module's messages.
 #[derive(Default, Serialize)]
 struct RoomFields<'a> {
     msg: &'a str,
@@ -120,7 +120,8 @@ pub fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
     vec![to_line(&fields)]
 }
 
-/// One message of a request. Only a state takes several, and each has its next bytes.
+/// A message of a room request. Only SET_STATE spans several messages, each with the next part of
+/// the state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomRequest {
     pub id: u64,
@@ -161,13 +162,14 @@ impl RoomRequest {
 /// A message of the service about the room.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RoomUpdate {
-    /// The answer to a request: the new version of a state, or else 0.
+    /// The answer to a request. On success it holds the state's new version for SET_STATE, or else
+    /// 0.
     Done {
         id: u64,
         result: Result<u64, RoomError>,
     },
     Removed(Vec<MemberId>),
-    /// The next bytes of the state, or why it cannot be had.
+    /// The next part of the state, or the reason that the state is unavailable.
     State(Result<StatePart, RoomError>),
 }
 
@@ -179,7 +181,7 @@ pub struct StatePart {
 }
 
 impl RoomUpdate {
-    /// Decodes a message. Returns `None` for other messages and incomplete ones.
+    /// Decodes a message. Returns `None` if it has another type or lacks a field.
     pub fn parse(object: &Object) -> Option<Self> {
         let (why, version) = (object.text("why").map(RoomError::parse), object.integer("version"));
         Some(match (object.text("msg")?, why) {
@@ -204,14 +206,15 @@ impl RoomUpdate {
 }
 
 pub fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
-    // An earlier release would take a new reason for a temporary one.
+    // Send `Forbidden` as `not_host` with a flag, because an older client would treat an unknown
+    // reason as temporary.
     let forbidden = result == Err(RoomError::Forbidden);
     let result = if forbidden { Err(RoomError::NotHost) } else { result };
     let (version, why) = (result.ok().filter(|it| *it > 0), result.err().map(RoomError::as_str));
     to_line(&RoomFields { id: Some(id), version, why, forbidden, ..named("DONE") }).into()
 }
 
-/// Encodes as many REMOVED as the ids take.
+/// Encodes the ids in as many REMOVED messages as they need.
 pub fn removed_lines(members: &[MemberId]) -> Vec<u8> {
     let line = |part: &[MemberId]| {
         let nodes = part.iter().map(MemberId::to_string).collect();

@@ -14,14 +14,15 @@ const HEADER_BYTES: usize = 19;
 /// The bytes of a signed or sealed message that fit in one datagram.
 const PIECE_BYTES: usize = UNRELIABLE_BYTES_MAX - 5;
 
-/// An unreliable message, or a [`DatagramPiece`] of one that is not plain, in one QUIC datagram.
+/// A QUIC datagram with an unreliable message, or with a [`DatagramPiece`] of a signed or sealed
+/// message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoutedDatagram<'a> {
     pub from: MemberId,
     /// `None` for a broadcast.
     pub to: Option<MemberId>,
     pub kind: MessageKind,
-    /// Links that it may still cross. Stale links can close a ring for a moment.
+    /// The remaining hop limit. It is needed because stale links can briefly form a loop.
     pub hops_left: u16,
     pub bytes: &'a [u8],
 }
@@ -49,9 +50,9 @@ impl<'a> RoutedDatagram<'a> {
 /// A signed or sealed message, or one of its two halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatagramPiece<'a> {
-    /// The same in both halves.
+    /// Identifies the message, so that its two halves can be matched.
     pub id: u32,
-    /// `None` if it is whole, and otherwise whether it is the first half.
+    /// `None` for a whole message. Otherwise, whether this piece is the first half.
     pub is_first: Option<bool>,
     pub bytes: &'a [u8],
 }
@@ -76,12 +77,12 @@ impl<'a> DatagramPiece<'a> {
 /// An unreliable broadcast with its signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedDatagram<'a> {
-    /// Set on a shortcut: the members that have been sent it too.
+    /// Set only on a shortcut: the members that have already been sent this broadcast.
     pub served: Option<Vec<MemberId>>,
     pub certificate: Option<MemberCertificate>,
     pub log: MessageLogId,
     pub number: u64,
-    /// The service's log time when it was signed, or later.
+    /// An upper bound on the service's log time at which the broadcast was signed.
     pub time: u64,
     pub signature: Signature,
     pub bytes: &'a [u8],

@@ -3,7 +3,7 @@
 //! A quote starts a string only where a key or value may start; elsewhere it is ordinary text. For
 //! valid JSON this matches JSON's grammar. It also limits the damage from malformed input: an
 //! opening brace where no value may start begins a new message, so a message truncated outside a
-//! string does not swallow the next one.
+//! string does not swallow the next message.
 
 use crate::base::limits::MESSAGE_DEPTH_MAX;
 
@@ -16,7 +16,7 @@ pub(super) enum Step {
     Comma,
     /// The brace that closes the message.
     End,
-    /// A brace that opens a new message, because the current one was truncated.
+    /// A brace that opens a new message, because the current message was truncated.
     Restart,
     /// A bracket that exceeds the depth limit. The scanner cannot continue.
     TooDeep,
@@ -33,7 +33,7 @@ enum ScanState {
     Start,
     /// In a string.
     String,
-    /// In an unquoted key or value, or after a complete one.
+    /// In an unquoted key or value, or after a complete key or value.
     Text,
 }
 
@@ -41,7 +41,7 @@ enum ScanState {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Scanner {
     place: ScanState,
-    /// Whether the key of a field is still to come or to end.
+    /// Whether the scanner is before or inside a field's key.
     in_key: bool,
     /// One bit for each open bracket, the innermost lowest: 1 for an object, 0 for an array.
     open: u32,
@@ -124,7 +124,7 @@ impl Scanner {
 mod tests {
     use super::*;
 
-    /// Returns the steps of a message behind its opening brace that mean something.
+    /// Scans the text after a message's opening brace, and returns all steps except `Within`.
     fn steps(text: &str) -> Vec<Step> {
         let mut scanner = Scanner::new();
         let steps = text.bytes().map(|byte| scanner.step(byte));
@@ -136,7 +136,7 @@ mod tests {
         assert_eq!(steps(r#""a":[1,2],"b":{"c":[3,4]}}"#), {
             [Step::Colon, Step::Comma, Step::Colon, Step::End]
         });
-        // Where a key is expected, it is a part of the text of one.
+        // Where a key is expected, `[` is part of the key's text.
         assert_eq!(steps("[,a:1}"), [Step::Comma, Step::Colon, Step::End]);
         let many = "[".repeat(2 * MESSAGE_DEPTH_MAX);
         assert_eq!(steps(&format!("{many}}}")), [Step::End]);

@@ -16,13 +16,13 @@ use crate::base::ids::MemberId;
 /// The most chunks under one signature.
 pub const BATCH_CHUNKS_MAX: usize = 64;
 
-/// The most members that a frame on a shortcut names as served.
+/// The most members that a frame on a shortcut lists as having been sent a copy.
 pub(crate) const SERVED_MAX: usize = 16;
 
 /// The BLAKE3 hash of a chunk.
 pub type ChunkDigest = [u8; 32];
 
-/// Returns the digest of all in a chunk that forwarders do not change.
+/// Returns the digest of a chunk's position, payload and the fields that forwarders do not change.
 pub fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDigest {
     let mut header = Vec::with_capacity(20);
     position.put(&mut header);
@@ -37,12 +37,13 @@ pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
     context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// A sender's signature of consecutive chunks. It precedes them, and verifies each on its own.
+/// A sender's signature over the digests of consecutive chunks. The batch is sent before the
+/// chunks, so each chunk can be verified as it arrives.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedBatch {
     pub log: MessageLogId,
     pub span: Range<LogOffset>,
-    /// The service's log time when it was signed, or later.
+    /// An upper bound on the service's log time at which the batch was signed.
     pub time: u64,
     pub digests: Vec<ChunkDigest>,
     pub signature: Signature,

@@ -14,7 +14,7 @@ const FIELD: &[u8] = br#""v":2"#;
 pub(super) enum VersionProbe {
     /// This many bytes of the current field match.
     Matching(u8),
-    /// The current field is another one.
+    /// The current field does not match.
     Mismatch,
     Found,
 }
@@ -96,7 +96,7 @@ mod tests {
         wire::{Decoder, Dialect, decoder::WireEvent},
     };
 
-    /// Returns the errors that are owed to a client of protocol 2, for packets of this size.
+    /// Decodes a message in packets of this size, and returns the errors for a protocol 2 client.
     fn errors_for_v2(message: &str, size: usize) -> Vec<WireError> {
         let (mut decoder, mut errors) = (Decoder::new(Dialect::Seed), Vec::new());
         for mut packet in message.as_bytes().chunks(size) {
@@ -141,7 +141,8 @@ mod tests {
             (r#"{"a":"PAD,\"v\":2,","b":{"c":1,"v":2}}"#, 0),
             (r#"{"a":"PAD","b":2}{"v":2}"#, 0),
         ] {
-            // The limit falls on each byte of the field behind the padding in turn.
+            // Vary the padding, so that the size limit falls on each byte of the following field in
+            // turn.
             for padding in MESSAGE_BYTES_MAX - 13..MESSAGE_BYTES_MAX {
                 let message = template.replace("PAD", &"x".repeat(padding));
                 for size in [1, 1500, usize::MAX] {

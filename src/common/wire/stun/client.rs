@@ -33,7 +33,8 @@ pub fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAd
             _ => return None,
         }
     }
-    // Some NATs rewrite every address that they recognise in a payload (14.2).
+    // Prefer the XORed address, because some NATs rewrite every address that they recognise in a
+    // payload (14.2).
     match xored {
         Some(value) => parse_address(value, &header[4..]),
         None => parse_address(mapped?, &[0; 16]),

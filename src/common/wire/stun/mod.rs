@@ -7,7 +7,7 @@
 //!
 //! Classic STUN clients (RFC 3489) send no magic cookie: that field is part of their 16-byte
 //! transaction id. They receive a plain MAPPED-ADDRESS, as RFC 5389, 12.2 specifies. This server
-//! has no second address, so a CHANGE-REQUEST for one gets error 420.
+//! has no second address, so a CHANGE-REQUEST that asks for a change gets error 420.
 
 #[cfg(feature = "client")]
 pub mod client;
@@ -48,8 +48,8 @@ const KNOWN: [u16; 11] = [
     XOR_MAPPED_ADDRESS,
 ];
 
-/// The same for RFC 3489. RESPONSE-ADDRESS is excluded, because it would direct the response at a
-/// third party.
+/// The comprehension-required attributes of RFC 3489. RESPONSE-ADDRESS is excluded, because it
+/// would direct the response at a third party.
 const KNOWN_CLASSIC: [u16; 9] =
     [MAPPED_ADDRESS, 0x0004, 0x0005, 0x0006, 0x0007, MESSAGE_INTEGRITY, 0x0009, 0x000a, 0x000b];
 
@@ -61,9 +61,9 @@ const CHANGES: u8 = 0x06;
 pub struct BindingRequest {
     /// The cookie and transaction id, or a classic 16-byte id. The response echoes it.
     transaction: [u8; 16],
-    /// Whether it is a request of RFC 3489, without the cookie.
+    /// Whether the request follows RFC 3489, and so has no magic cookie.
     is_classic: bool,
-    /// Whether the request has a FINGERPRINT, and so the answer as well.
+    /// Whether the request has a FINGERPRINT, in which case the response gets a FINGERPRINT too.
     fingerprint: bool,
     /// Unknown comprehension-required attributes.
     unknown: Vec<u16>,
@@ -74,8 +74,9 @@ pub struct BindingRequest {
 #[error("STUN, but not a well-formed Binding request")]
 pub struct Unanswerable;
 
-/// Returns whether a datagram is STUN at all, well-formed or not (section 5: two zero bits, the
-/// cookie), or a message of RFC 3489: one of its six types, and the length of the datagram.
+/// Returns whether a datagram looks like STUN, even if it is malformed. It must have two leading
+/// zero bits and the magic cookie (section 5), or else a message type of RFC 3489 and a correct
+/// length field.
 pub fn is_stun(datagram: &[u8]) -> bool {
     has_cookie(datagram) || is_classic(datagram)
 }
@@ -145,7 +146,7 @@ impl BindingRequest {
             put_attribute(&mut reply, XOR_MAPPED_ADDRESS, &address);
         } else {
             put_attribute(&mut reply, ERROR_CODE, &[0, 0, 4, 20]); // the reason phrase may be empty
-            // RFC 3489, 11.2.10, knows no padding: an odd list repeats one of its attributes.
+            // RFC 3489 (11.2.10) has no padding, so a list of odd length repeats an attribute.
             let odd = self.is_classic && !self.unknown.len().is_multiple_of(2);
             let again = self.unknown.last().filter(|_| odd);
             let listed = self.unknown.iter().chain(again);
@@ -153,7 +154,7 @@ impl BindingRequest {
             put_attribute(&mut reply, UNKNOWN_ATTRIBUTES, &unknown);
         }
         if self.fingerprint {
-            set_length(&mut reply, 8); // the checksum covers a length that counts it already
+            set_length(&mut reply, 8); // the checksummed length includes FINGERPRINT itself
             let checksum = fingerprint(&reply);
             put_attribute(&mut reply, FINGERPRINT, &checksum);
         }
@@ -162,7 +163,7 @@ impl BindingRequest {
     }
 }
 
-/// Encodes an address attribute, XORed with `mask`. The port uses its first two bytes.
+/// Encodes an address attribute, XORed with `mask`. The port uses the mask's first two bytes.
 fn address_value(source: Endpoint, mask: [u8; 16]) -> Vec<u8> {
     let (family, address): (u8, &[u8]) = match source.ip {
         IpAddr::V4(ip) => (1, &ip.octets()),
@@ -193,7 +194,7 @@ fn put_attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
     message.resize(message.len().next_multiple_of(4), 0);
 }
 
-/// Writes the length field for the message as it is and `more` bytes to come.
+/// Sets the header's length field, counting `more` bytes that will be appended.
 fn set_length(message: &mut [u8], more: usize) {
     let bytes = message.len() - HEADER_BYTES + more;
     let bytes = u16::try_from(bytes).expect("hardly more than one datagram brought");
@@ -300,7 +301,7 @@ mod tests {
         assert_eq!(usize::from(be16(&answer[2..4])), answer.len() - HEADER_BYTES);
     }
 
-    /// RFC 5389, 12.2: no cookie, and 16 bytes to be repeated.
+    /// Such a request has no cookie, and the response echoes its 16-byte id (RFC 5389, 12.2).
     #[test]
     fn a_request_of_rfc_3489_is_answered_with_the_plain_address() {
         let id = "000102030405060708090a0b0c0d0e0f";
@@ -313,7 +314,8 @@ mod tests {
             reply(&plain, "[2001:db8::1]:32853"),
             hex(&format!("01010018 {id} 000100140002805520010db8000000000000000000000001"))
         );
-        // A flag asks for another source; none, for nothing. Unknown attributes come in pairs.
+        // A CHANGE-REQUEST without flags is ignored. With a flag it gets error 420, which lists the
+        // attribute twice to make the count even.
         let none = hex(&format!("00010008 {id} 0003000400000000"));
         assert_eq!(reply(&none, "192.0.2.1:32853"), reply(&plain, "192.0.2.1:32853"));
         for flags in ["02", "04", "06"] {
@@ -335,7 +337,7 @@ mod tests {
             assert!(is_stun(&message), "{kind}");
             assert_eq!(BindingRequest::parse(&message), Err(Unanswerable), "{kind}");
         }
-        // What has another type or length is text.
+        // A datagram with another type or a wrong length is not STUN, so it gets the text reply.
         for other in ["00030000", "00010004", "0001fff0", "61620000"] {
             assert!(!is_stun(&hex(&format!("{other} {id}"))), "{other}");
         }
@@ -400,7 +402,8 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bent = good.clone();
             bent[bit / 8] ^= 1 << (bit % 8);
-            // Some flips turn the fingerprint into another attribute, or hide it in one.
+            // Some flips turn the fingerprint into another attribute, or hide it in an attribute's
+            // value.
             let passed = BindingRequest::parse(&bent).is_ok_and(|request| request.fingerprint);
             assert!(!passed, "bit {bit} flipped");
         }
@@ -410,7 +413,7 @@ mod tests {
         assert!(BindingRequest::parse(&longer).is_err());
     }
 
-    /// A request without a fingerprint has nothing but its length to tell that it is whole.
+    /// Without a fingerprint, only the length field shows whether a request is complete.
     #[test]
     fn a_length_other_than_that_of_the_datagram_is_never_answered() {
         let attributes: [&[(u16, &[u8])]; 3] =
@@ -430,7 +433,7 @@ mod tests {
                 assert_eq!(BindingRequest::parse(&longer), Err(Unanswerable), "{more} too many");
             }
         }
-        // The fingerprint is right, and covers the wrong length.
+        // A wrong length is refused even if the fingerprint matches.
         let mut bent = request(&[]);
         for wrong in [0_u16, 4, 12] {
             bent[2..4].copy_from_slice(&wrong.to_be_bytes());
@@ -441,7 +444,7 @@ mod tests {
         }
     }
 
-    /// An attribute must lie in the message with its padding.
+    /// An attribute, including its padding, must end within the message.
     #[test]
     fn an_attribute_that_ends_behind_the_message_is_never_answered() {
         let whole = request(&[(0x8022, b"abcde")]);
@@ -461,7 +464,7 @@ mod tests {
     #[test]
     fn attributes_are_optional_from_0x8000_on_and_known_by_their_number() {
         let unknown = |kind| BindingRequest::parse(&request(&[(kind, b"")])).unwrap().unknown;
-        // RFC 8489, 18.3: those of its own that must be understood.
+        // The comprehension-required attributes that RFC 8489 defines (18.3).
         let known = [1, 6, 8, 9, 0xa, 0x14, 0x15, 0x1c, 0x1d, 0x1e, 0x20];
         for kind in (0..0x40).chain([0x7fff]) {
             let expected = if known.contains(&kind) { vec![] } else { vec![kind] };
@@ -479,8 +482,8 @@ mod tests {
         for bit in 0..64 {
             let mut bent = good.clone();
             bent[bit / 8] ^= 0x80 >> (bit % 8);
-            // Type and length may be anything else: it is STUN all the same, and not answered.
-            // Without the cookie it is a request of RFC 3489.
+            // With the cookie, a datagram counts as STUN whatever its type and length. With a
+            // damaged cookie, it counts as an RFC 3489 request if its length is correct.
             assert_eq!(is_stun(&bent), bit >= 2, "bit {bit}");
             bent[3] = 4;
             assert_eq!(is_stun(&bent), (2..32).contains(&bit), "bit {bit}, and the length");

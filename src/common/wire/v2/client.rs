@@ -43,7 +43,7 @@ pub struct Credentials {
     pub key: String,
     #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
     pub data: String,
-    /// It may be replaced, and has a message of its own.
+    /// The access token can be renewed, and is sent in a separate ACCESS message.
     #[serde(skip)]
     pub access_token: String,
 }
@@ -81,7 +81,7 @@ pub enum NodeRequest<'a> {
     /// Asks for HELLO without joining. The original implementation ignores it.
     #[serde(rename = "PING")]
     Preflight { v: u8, caps: [&'static str; 1] },
-    /// Reports how a link runs.
+    /// Reports whether a link is direct or relayed.
     Path { part: &'static str, link: u64, relayed: bool },
     /// Asks for the relay credentials of a link.
     Relay { part: &'static str, link: u64, shared: bool },
@@ -195,7 +195,8 @@ pub struct OfferedRelay<'a> {
     /// User name and password of this end, and of the neighbour.
     pub own: [&'a str; 2],
     pub peer: [&'a str; 2],
-    /// Of a shared grant: the ticket's id, and the neighbour's relayed address if it is known.
+    /// Set only in a shared grant: the ticket's id, and the neighbour's relayed address if it is
+    /// known.
     pub id: Option<u32>,
     pub peer_address: Option<SocketAddr>,
     /// In a cluster: the instance's id, and the number of instances.
@@ -234,7 +235,7 @@ impl<'a> OfferedRelay<'a> {
 /// Strings are not sanitised.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ServerUpdate<'a> {
-    /// The node has left its chain. The id is for legacy neighbours.
+    /// The node has left its chain. The value is the repair id for legacy neighbours.
     Bye(Option<LeaveId>),
     /// A request failed. `retry_after` is set if the same request may succeed later.
     Error { code: &'a str, field: &'a str, text: &'a str, retry_after: Option<f64> },
@@ -271,7 +272,7 @@ pub enum ServerUpdate<'a> {
 }
 
 impl<'a> ServerUpdate<'a> {
-    /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete ones.
+    /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete messages.
     pub fn parse(object: &'a Object) -> Option<Self> {
         let text = |key| object.text(key).unwrap_or_default();
         let confirms = |capability| strings(object, "caps").iter().any(|name| name == capability);
@@ -329,7 +330,7 @@ fn seconds(object: &Object, key: &str) -> f64 {
     seconds.clamp(0.0, SECONDS_MAX)
 }
 
-/// Returns a message's array of strings, or an empty one.
+/// Returns the array of strings under `key`, or an empty slice if there is no such array.
 pub(crate) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
     if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
 }

@@ -66,9 +66,9 @@ pub struct Connect {
     pub key: String,
     /// Application data for the neighbours.
     pub data: String,
-    /// Further sockets of the head, in the client's own network.
+    /// Alternative addresses of the head, in the client's LAN.
     pub head_alt: Vec<Socket>,
-    /// Further sockets of the tail, in the client's own network.
+    /// Alternative addresses of the tail, in the client's LAN.
     pub tail_alt: Vec<Socket>,
 }
 
@@ -97,17 +97,17 @@ pub(super) const ICE_CAPABILITY: &str = "ice";
 #[cfg(feature = "client")]
 pub(super) const MEMBERS_CAPABILITY: &str = "members";
 
-/// The capability of asking who is present. The longest CONNECT has no room for it, so announcing
-/// [`MEMBERS_CAPABILITY`] announces this one too.
+/// The capability of asking who is present. The longest CONNECT has no room for this name, so
+/// announcing [`MEMBERS_CAPABILITY`] implies this capability.
 #[cfg(feature = "client")]
 pub(super) const PRESENCE_CAPABILITY: &str = "presence";
 
-/// The capability of having keys, which IDENTIFY brings. The longest CONNECT has no room for a
-/// longer name.
+/// The capability of having keys, which the client sends in IDENTIFY. The name is short so that the
+/// longest CONNECT stays within its size limit.
 #[cfg(feature = "client")]
 pub(super) const IDENTITY_CAPABILITY: &str = "id";
 
-/// The capability of changing the room. Announcing [`IDENTITY_CAPABILITY`] announces this one too.
+/// The capability of changing the room. Announcing [`IDENTITY_CAPABILITY`] implies this capability.
 #[cfg(feature = "client")]
 pub(super) const ROOM_CAPABILITY: &str = "room";
 
@@ -159,7 +159,7 @@ impl Connect {
             let field = part.as_str();
             let text = object.text(field).ok_or_else(|| bad(field, "is missing"))?;
             match announced(text, policy, source) {
-                // The registry makes it unique.
+                // The registry replaces the 0 with a unique id.
                 Err(Ignored::Forbidden(_)) if has_ice => Ok(Socket::placeholder(0, part)),
                 result => result.map_err(|why| bad_address(field, text, source, why)),
             }
@@ -198,8 +198,8 @@ pub(crate) fn link_end(object: &Object) -> Result<(Part, u64), ErrorReply> {
     Ok((part, required_integer(object, "link")?))
 }
 
-/// Reads the data of a SIGNAL. Other control characters take six bytes in JSON, and could make the
-/// forwarded message exceed the recipient's size limit.
+/// Reads the data of a SIGNAL. Control characters other than tab, CR and LF are refused: they can
+/// take six bytes in JSON, and could make the forwarded message exceed the recipient's size limit.
 #[cfg(feature = "client")]
 pub(super) fn signal_data(object: &Object) -> Result<String, ErrorReply> {
     use crate::base::limits::SIGNAL_BYTES_MAX;
@@ -431,7 +431,7 @@ mod tests {
         ClientMessage::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into())
     }
 
-    /// Reads a CONNECT in which these fields are others, or more.
+    /// Parses a valid CONNECT with these fields added or overridden.
     fn connect(fields: &str) -> Result<ClientMessage, ErrorReply> {
         read(&format!(
             r#""msg":"CONNECT","head":"203.0.113.5:1","tail":"203.0.113.5:2",
