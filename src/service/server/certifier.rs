@@ -25,7 +25,7 @@ use crate::{
 
 /// The signing state of one instance.
 pub struct Certifier {
-    /// Expanding the seed takes as long as a signature.
+    /// The cached key pair. Deriving it from the seed takes as long as a signature.
     pair: Mutex<Option<(IssuerSeed, Arc<Ed25519KeyPair>)>>,
     lookups: Mutex<TokenBucket>,
 }

@@ -2,7 +2,7 @@
 
 pub use super::SessionFactory as Doors;
 
-/// The operators' HTTP, which is now [`crate::ops`].
+/// The HTTP API, which has moved to [`crate::ops`].
 pub mod http {
     pub use crate::ops::{
         Readiness,
@@ -10,12 +10,12 @@ pub mod http {
         http::{DEFAULT_ADDR, HttpAddr, HttpOptions, HttpServer, HttpSources},
     };
 
-    /// Changes by HTTP.
+    /// The former path of the HTTP API's admin token.
     pub mod admin {
         pub use crate::ops::http::gate::AdminToken;
     }
 
-    /// Backups by HTTP.
+    /// The former paths of the HTTP API's backup items.
     pub mod backup {
         pub use crate::ops::{BackupFile as Backup, ReadAt, http::backup::PREPARATION_MAX};
     }

@@ -5,8 +5,9 @@
 //! even across connections. Only buffered bytes and follow-up actions are left to the task, which
 //! is not woken otherwise.
 //!
-//! Any member may send signals, so those wait in a queue of their own. The task writes them one by
-//! one while nothing else is unsent, without a deadline, and they count against no other limit.
+//! Any member may send signals, so signals wait in a queue of their own. The task writes them
+//! individually while nothing else is unsent, without a deadline, and they count against no other
+//! limit.
 
 use std::{
     collections::VecDeque,
@@ -31,12 +32,12 @@ use crate::{
 pub(super) enum SessionCommand {
     /// A message was written or buffered: flush it, then continue as given.
     Sent(AfterSend),
-    /// The same for an answer that the session's task waits for.
+    /// An answer that the session's task is waiting for was written or buffered.
     Answered {
-        /// Whether EMNet found what was asked for.
+        /// False if the answer is EMNet's FAILED.
         was_found: bool,
     },
-    /// The request was refused and changed nothing; read another one.
+    /// The request was refused and changed nothing; read the next request.
     Refused(Refusal),
     /// Close: the registry has released the session. A legacy client gets no reason.
     Release(CloseReason),
@@ -58,7 +59,7 @@ pub(super) struct Connection {
 #[derive(Debug, Default)]
 struct State {
     unsent: Vec<u8>,
-    /// The oldest first; there are never more than a few.
+    /// The pending commands, oldest first. There are never more than a few.
     commands: Vec<SessionCommand>,
     /// Whether the session's last message was written or buffered.
     is_closing: bool,
@@ -66,7 +67,7 @@ struct State {
     is_finished: bool,
     /// The session's task, while it waits for a command.
     task: Option<Waker>,
-    /// Until the last of them has left the buffers.
+    /// The queued signals of members. This is `None` once the last signal has been flushed.
     signals: Option<Box<SignalBacklog>>,
 }
 
@@ -75,7 +76,7 @@ struct State {
 struct SignalBacklog {
     queue: VecDeque<Vec<u8>>,
     queued_bytes: usize,
-    /// The bytes at the front of [`State::unsent`] that are the rest of a signal.
+    /// The bytes at the front of [`State::unsent`] that belong to a partly written signal.
     unsent_bytes: usize,
     /// The queued bytes of all connections.
     total: IntGauge,
@@ -85,7 +86,8 @@ impl SignalBacklog {
     fn push(&mut self, message: Vec<u8>) -> bool {
         let has_room = self.queued_bytes + message.len() <= MEMBER_SIGNAL_BACKLOG_BYTES_MAX
             && self.total.get() < INSTANCE_SIGNAL_BACKLOG_BYTES_MAX;
-        // So clients that do not read cannot stop the signals of the others.
+        // An empty queue always accepts a signal. Otherwise, clients that do not read could use up
+        // the instance's limit, and block the signals to all other clients.
         if !has_room && !self.queue.is_empty() {
             return false;
         }
@@ -124,7 +126,7 @@ impl Connection {
         &self.stream
     }
 
-    /// Returns the same stream, for what concerns WebSocket.
+    /// Returns the stream as its concrete type, which has the WebSocket methods.
     pub(super) fn web(&self) -> &MaybeWebSocket {
         &self.stream
     }
@@ -146,10 +148,10 @@ impl Connection {
         matches!(outcome, Outcome::Written | Outcome::Buffered)
     }
 
-    /// Does the same with the session's last message, which shares a packet with the FIN.
+    /// Like `send_local`, but for the session's last message, which shares a packet with the FIN.
     pub(super) fn send_last(&self, message: &[u8]) -> bool {
         let mut state = self.state();
-        // The signals that wait would follow the FIN.
+        // Drop the queued signals, which cannot be written after the FIN.
         state.signals = None;
         matches!(state.write(&self.stream, message, true), Outcome::Written | Outcome::Buffered)
     }
@@ -174,7 +176,7 @@ impl Connection {
         let outcome =
             state.write(&self.stream, message, next == SessionCommand::Sent(AfterSend::Close));
         let next = match outcome {
-            // Nothing is left to do, so the task may sleep on.
+            // Nothing is left to flush, so do not wake the task.
             Outcome::Written if next == SessionCommand::Sent(AfterSend::Stay) => return Ok(()),
             Outcome::Written | Outcome::Buffered => next,
             Outcome::Failed | Outcome::Overflowed => SessionCommand::Broken,
@@ -215,7 +217,8 @@ impl Connection {
         }
     }
 
-    /// Returns whether the client has yet to read more than the signals of members.
+    /// Returns whether the socket is full, and messages other than members' signals are waiting for
+    /// it.
     pub(super) fn is_congested(&self) -> bool {
         let mut state = self.state();
         matches!(state.flush(&self.stream), Ok(false))
@@ -312,9 +315,9 @@ fn wake(mut state: MutexGuard<'_, State>) {
 /// The outcome of writing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// The socket accepted all of it.
+    /// The socket accepted the whole message.
     Written,
-    /// Some of it is buffered.
+    /// Part of the message is buffered.
     Buffered,
     Failed,
     Overflowed,
@@ -493,7 +496,7 @@ pub(super) mod tests {
             (socket.taken(), connection.try_flush().unwrap()),
             ("lo world".to_owned(), true)
         );
-        // What is taken at once leaves its task nothing to do.
+        // A message that the socket accepts at once queues no command for the task.
         assert_eq!(connection.send(b"again", AfterSend::Stay), Ok(()));
         assert_eq!((next(&connection), socket.taken()), (None, "again".to_owned()));
         assert!(connection.send_answer(b"id", true).is_ok() && connection.send_local(b"!"));

@@ -19,7 +19,8 @@ pub(super) enum SessionProtocol {
     Emnet,
 }
 
-/// The labels of a session. They fit its padding, where a gauge handle would enlarge every session.
+/// The metric labels of a session. They fit into the padding of the `Session` struct, whereas a
+/// gauge handle would make every session larger.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SessionLabels {
     pub(super) protocol: SessionProtocol,

@@ -25,8 +25,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Kernel buffers of one connection, in bytes (the kernel doubles it). Messages are small; what a
-/// client can make us hold should be too.
+/// The size of each socket buffer of a connection, which the kernel doubles. Messages are small,
+/// and small buffers limit the memory that a client can tie up.
 const SOCKET_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The initial and the maximum backoff when the system is out of descriptors or memory.
@@ -63,8 +63,9 @@ impl Acceptor {
     /// If the listener fails or a session panics; the instance must not run with a server missing.
     pub(super) async fn run(mut self) -> Result<(), ServerError> {
         let mut sessions = JoinSet::new();
-        // The kernel completes connections from the start. They can wait out an ordinary start in
-        // its backlog; beyond that they must be refused, so that clients try another instance.
+        // The kernel completes TCP handshakes as soon as the socket is bound. During a normal
+        // startup, these connections wait in the backlog. If startup takes longer, they must be
+        // accepted and turned away, so that clients try another instance.
         select! {
             () = reached(&mut self.phase, Phase::Serving) => {}
             () = self.factory.outbox.unavailable() => {}
@@ -148,7 +149,7 @@ impl Acceptor {
     }
 }
 
-/// Waits until the instance has reached a phase or a later one.
+/// Waits until the instance has reached at least the `wanted` phase.
 pub(super) async fn reached(phase: &mut watch::Receiver<Phase>, wanted: Phase) {
     // A sender that is gone means that the instance is being torn down.
     let _ = phase.wait_for(|phase| *phase >= wanted).await;
@@ -179,7 +180,7 @@ impl AcceptBackoff {
         pause
     }
 
-    /// One line per second is enough.
+    /// Returns true at most once a second, to throttle the warning.
     fn should_log(&mut self) -> bool {
         let now = clock::now();
         let quiet = self.logged.is_none_or(|logged| now - logged >= Duration::from_secs(1));

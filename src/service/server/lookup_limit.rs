@@ -144,12 +144,13 @@ impl Drop for LookupToken<'_> {
 mod tests {
     use super::*;
 
-    /// Returns the source of this number in a /48.
+    /// Returns the /64 with this number within a fixed /48.
     fn of_site(number: usize) -> Source {
         Source::of(format!("2001:db8:7:{number:x}::1").parse().unwrap())
     }
 
-    /// Asks for a wrong id; whether that was possible at once.
+    /// Looks up a wrong id unless the source is rate-limited. Returns whether the lookup was
+    /// allowed.
     fn guess(limiter: &LookupLimiter, source: Source) -> bool {
         let mut token = limiter.reserve(source);
         let is_at_once = token.wait.is_none();
@@ -170,7 +171,7 @@ mod tests {
         assert!(guess(&limiter, Source::of("2001:db8:8::1".parse().unwrap())), "another site");
     }
 
-    /// However many want a turn at one address, one more gets its own, behind few.
+    /// However many lookups wait at an address, a new lookup is still queued, with a bounded delay.
     #[test]
     fn a_neighbour_of_guessers_waits_for_its_turn_and_for_those_that_left_it_does_not() {
         let (limiter, source) = (LookupLimiter::new(Metrics::new()), of_site(1));
@@ -199,7 +200,7 @@ mod tests {
         wait.evicted.try_recv() == Err(oneshot::error::TryRecvError::Closed)
     }
 
-    /// A right id costs its source nothing, but one that is not yet known to be right does.
+    /// A successful lookup gets its token back, but a lookup without an answer does not.
     #[test]
     fn right_ids_cost_no_turns() {
         let (limiter, source) = (LookupLimiter::new(Metrics::new()), of_site(1));

@@ -1,4 +1,4 @@
-//! Translates what the registry says about a room into protocol 2 messages.
+//! Translates the registry's room notices into protocol 2 messages.
 
 use crate::{
     base::{ids::MemberId, sanitise::plain},
@@ -9,7 +9,7 @@ use crate::{
     },
 };
 
-/// Encodes a notice. One that ends the session is an ERROR, and comes with its code.
+/// Encodes a notice. A notice that ends the session becomes an ERROR, whose code is returned too.
 pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static str>) {
     if let RoomNotice::Done { id, result } = notice {
         return (done_line(*id, *result), None);

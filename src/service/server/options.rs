@@ -19,23 +19,23 @@ use crate::{
     wire::AddressPolicy,
 };
 
-/// Where to listen. Port 0 picks a free one.
+/// The addresses to listen on. Port 0 picks a free port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The chain server (CONNECT), on all of these, each with the chain of the clients that name
-    /// none.
+    /// The addresses of the chain server (CONNECT), each with the chain that its clients join by
+    /// default.
     pub chains: Vec<(SocketAddr, ChainName)>,
     /// The repair server (RECONNECT), called EMDisi in the original implementation.
     pub repair: SocketAddr,
     /// EMNet (ADD_PEER, ASK_IP), if wanted.
     pub emnet: Option<SocketAddr>,
-    /// EMUDP and STUN; none if they are not wanted.
+    /// The addresses for EMUDP and STUN. An empty list disables both.
     pub reflectors: Vec<SocketAddr>,
 }
 
 impl Addresses {
-    /// Returns how many client connections the descriptors of this process allow beside listeners
-    /// at these addresses.
+    /// Returns how many client connections fit into the process's file descriptor budget, after
+    /// subtracting the listeners at these addresses.
     pub(crate) fn connections_max(&self) -> usize {
         let tcp = self.chains.len() + 1 + usize::from(self.emnet.is_some());
         FdBudget::of_this_process().clients_beside(tcp + self.reflectors.len())
@@ -45,37 +45,38 @@ impl Addresses {
 /// Limits and timeouts of the client-facing servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerOptions {
-    /// Client connections over all TCP listeners. The default is their share of the file descriptor
-    /// budget: at most four fifths of the open file limit, and no more than storage, raft and the
-    /// HTTP API leave.
+    /// The most client connections over all TCP listeners. The default is their share of the file
+    /// descriptor budget: at most four fifths of the open file limit, and no more than storage,
+    /// raft and the HTTP API leave.
     pub connections_max: usize,
-    /// Client connections from one IPv4 address or one IPv6 /64, enforced while more than half of
-    /// `connections_max` is in use. A /48 may have sixteen times as many, up to a quarter of all.
-    /// At the limit, the oldest silent connection of the same source or /48 is evicted.
+    /// The most client connections from one IPv4 address or one IPv6 /64, enforced while more than
+    /// half of `connections_max` is in use. A /48 may have sixteen times as many, up to a quarter
+    /// of all. At the limit, the oldest silent connection of the same source or /48 is evicted.
     pub connections_per_address_max: usize,
     /// Whether loopback and private addresses are bound by `connections_per_address_max` too. They
     /// often stand for many clients: a proxy, a network of containers.
     pub local_addresses_limited: bool,
-    /// Connections without a pending request. At the limit, the oldest one of the source or /48
-    /// that has the most is evicted.
+    /// The most connections without a pending request. At the limit, the oldest such connection of
+    /// the source or /48 that has the most is evicted.
     pub silent_max: usize,
-    /// From accept to the end of the first request.
+    /// The timeout for a connection's first complete request, counted from the accept.
     pub first_message_deadline: Duration,
     /// Longest time that an EMNet connection may be idle between two requests.
     pub idle_deadline: Duration,
     /// Longest time that a client may leave an answer in our socket buffer.
     pub write_deadline: Duration,
-    /// After our FIN: how long to wait for the client's, so that no RST overtakes the answer.
+    /// How long to wait for the client's FIN after sending ours. Closing earlier could cause an
+    /// RST, which may destroy the answer before the client reads it.
     pub linger_deadline: Duration,
     /// How long sessions may take to close gracefully at shutdown.
     pub stop_deadline: Duration,
-    /// Silence on a connection after which keepalive probes begin.
+    /// The idle time after which TCP keepalive probes begin.
     pub keepalive_idle: Duration,
-    /// Between two keepalive probes; the third without an answer ends the connection.
+    /// The interval between keepalive probes. Three unanswered probes end the connection.
     pub keepalive_interval: Duration,
     /// Longest time that sent bytes may stay unacknowledged before the connection counts as dead.
     pub user_timeout: Duration,
-    /// Between two PINGs of a client of protocol 2.
+    /// The interval between a protocol 2 client's PINGs.
     pub ping: Duration,
     /// The addresses of all instances to advertise to protocol 2 clients, as `host:port`.
     pub client_servers: Vec<String>,
@@ -104,7 +105,7 @@ impl ServerOptions {
         RateLimit::new(per_source, self.datagrams_in_all, clock::now())
     }
 
-    /// Client connections from one IPv6 /48.
+    /// Returns the most client connections that an IPv6 /48 may have.
     pub(super) fn connections_per_network_max(&self) -> usize {
         let of_sources = self.connections_per_address_max.saturating_mul(NETWORK_SOURCES as usize);
         of_sources.min(self.connections_max / NETWORK_SHARE).max(self.connections_per_address_max)

@@ -52,26 +52,26 @@ pub struct Outbox {
     /// Whether the instance has reached no leader for a while.
     is_unavailable: AtomicBool,
     availability_changed: Notify,
-    /// The rules version in force, or an older one.
+    /// The active rules version. This copy may lag behind the registry.
     rules: AtomicU32,
     certifier: Certifier,
-    /// The sessions that are yet to be asked to move to another instance.
+    /// The number of sessions that are yet to be asked to move to another instance.
     moves_allowed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Sessions {
     incarnation: Incarnation,
-    /// By connection number, each with the incarnation in which it began.
+    /// The connections by their number, each with the incarnation in which it began.
     connections: SequenceMap<(Incarnation, Arc<Connection>)>,
 }
 
-/// Updates for one client that wait for the rest of their entry: a packet costs both ends more than
-/// all else in a join.
+/// Messages for a client that are held back until the end of their Raft entry, to share a write.
+/// Sending and receiving packets is the largest cost of a join.
 struct Corked {
     connection: Arc<Connection>,
     bytes: Vec<u8>,
-    /// Whether it begins with WELCOME, which the session's task waits for.
+    /// Whether `bytes` begins with WELCOME, which the session's task waits for.
     is_answer: bool,
 }
 
@@ -108,8 +108,8 @@ impl Outbox {
         self.moves_allowed.swap(count, Ordering::Relaxed)
     }
 
-    /// Records the rules in force. Sessions propose no command of newer ones, which the leader
-    /// would refuse together with its whole batch.
+    /// Records the active rules version. Sessions propose no command that needs a newer version,
+    /// because the leader would refuse the whole batch with that command.
     pub fn set_rules(&self, rules: Rules) {
         self.rules.store(rules.0, Ordering::Relaxed);
     }
@@ -126,7 +126,7 @@ impl Outbox {
         self.wait_for_availability(false).await;
     }
 
-    /// Waits until it is able to.
+    /// Waits until the instance is able to answer requests.
     pub(super) async fn available(&self) {
         self.wait_for_availability(true).await;
     }
@@ -141,19 +141,20 @@ impl Outbox {
         }
     }
 
-    /// Begins a new incarnation and closes the sessions of the previous one.
+    /// Begins a new incarnation and closes the sessions of the previous incarnation.
     pub fn begin(&self, incarnation: Incarnation) {
         self.lock().incarnation = incarnation;
         self.stop_all();
     }
 
-    /// Delivers the effects for this outbox's sessions in order, and ignores the others. Never
-    /// blocks: bytes that a slow reader's socket does not accept are left to its session's task.
+    /// Delivers the effects for this outbox's sessions in order, and ignores all other effects.
+    /// Never blocks: bytes that a slow reader's socket does not accept are left to its session's
+    /// task.
     pub fn dispatch(&self, effects: &[Effect]) {
         self.dispatch_certified(effects, &[]);
     }
 
-    /// Does the same, and puts these certificates into their WELCOMEs.
+    /// Like `dispatch`, but also adds these certificates to their WELCOME messages.
     pub(crate) fn dispatch_certified(&self, effects: &[Effect], certifications: &[Certification]) {
         let mut corked = BTreeMap::<u64, Corked>::new();
         for (index, effect) in effects.iter().enumerate() {
@@ -226,13 +227,15 @@ impl Outbox {
         }
     }
 
-    /// Delivers the effects of the `ice` capability and of rooms, after the others of their entry.
+    /// Delivers the effects of the `ice` capability and of rooms, after their entry's other
+    /// effects.
     pub fn dispatch_ice(&self, effects: &[IceEffect]) {
         for effect in effects {
             let Some(connection) = self.connection(effect.session()) else { continue };
             log::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let sent = match effect {
-                // Otherwise a neighbour could overflow a slow reader's buffer and end its session.
+                // Drop the signal. Otherwise a neighbour could overflow a slow reader's buffer and
+                // end its session.
                 IceEffect::Signal(_) if connection.is_congested() => {
                     self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
                     continue;
@@ -307,7 +310,8 @@ impl Outbox {
         if session.instance != self.instance {
             return None;
         }
-        // An earlier process used the same numbers, and its entries may be applied only now.
+        // Check the incarnation, because an earlier process used the same connection numbers, and
+        // its Raft entries may be applied only now.
         let (incarnation, connection) = self.lock().connections.get(session.connection).cloned()?;
         (incarnation == session.incarnation).then_some(connection)
     }

@@ -25,7 +25,7 @@ impl Session {
     /// Waits until the first request of protocol 2 may be handled. Returns false if the connection
     /// is shed or evicted.
     pub(super) async fn may_begin_v2(&self, reader: &mut RequestReader) -> bool {
-        // With TLS, the step that has read the request covers it.
+        // With TLS, reading the request already took a step, so no further step is needed.
         let is_admitted = self.connection.stream().is_tls()
             || select! {
                 biased;
@@ -51,7 +51,7 @@ impl Session {
     }
 
     /// Returns whether the client has closed its connection while it waited for a busy instance. A
-    /// client may also close right behind a LEAVE, which must still take effect.
+    /// client may also close right after a LEAVE, which must still take effect.
     fn has_given_up(&self, reader: &mut RequestReader) -> bool {
         const LEAVE: &[u8] = b"LEAVE";
         if !self.server.handshakes.is_behind() || !self.connection.stream().is_closed_by_peer() {

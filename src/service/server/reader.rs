@@ -56,7 +56,7 @@ impl RequestReader {
 /// The result of one read.
 pub(super) enum Read {
     Bytes(usize),
-    /// Nothing yet.
+    /// No bytes are available yet.
     Nothing,
     /// The client closed its sending side.
     End,

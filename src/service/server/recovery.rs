@@ -1,4 +1,5 @@
-//! This instance's part in a recovery: it tells the registry when it is behind (rule 39), and tells
+//! This instance's part in a recovery, the period in which members reconnect after an outage. It
+//! tells the registry when the instance cannot keep up with its handshakes (rule 39), and tells
 //! admission control when members are returning.
 
 use std::{sync::Arc, time::Duration};
@@ -8,11 +9,13 @@ use tokio::time::sleep;
 use super::{admission::Admission, session::ServerContext};
 use crate::{base::ids::InstanceId, registry::Command};
 
-/// Well below the two seconds in which a member without a session or an excuse may depart.
+/// How often the instance checks whether to report. This is well below the two seconds after which
+/// a member without a session can lose its membership, unless a grace period protects it.
 pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// So many abandoned handshakes in one recovery are a rush. A few are normal in every failover, and
-/// must not extend the recovery, because an extension delays the detection of crashed nodes.
+/// This many abandoned handshakes in a recovery indicate a *rush*: too many clients reconnecting at
+/// once. A few are normal in every failover, and must not extend the recovery, because an extension
+/// delays the detection of crashed nodes.
 pub(super) const RUSH_ABANDONED_MIN: usize = 32;
 
 /// Recognises a rush by the handshakes that clients abandon during a recovery.
@@ -43,16 +46,18 @@ impl AbandonedHandshakes {
     }
 }
 
-/// What this instance's replica says about the latest recovery.
+/// The state of the latest recovery, according to this instance's replica.
 #[derive(Clone, Copy, Debug, Default)]
 struct RecoveryState {
     is_recovering: bool,
     awaits_members: bool,
-    /// Always false before rules version 9, whose leader would refuse a report.
+    /// Whether a report would extend the recovery. It is always false before rules version 9, whose
+    /// leader would refuse a report.
     can_extend: bool,
 }
 
-/// Runs until it is dropped.
+/// Periodically updates admission control, and proposes to extend a recovery while the instance is
+/// overloaded. Never returns.
 pub(super) async fn follow_recoveries(
     instance: InstanceId,
     server: Arc<ServerContext>,
@@ -96,7 +101,8 @@ mod tests {
             (1, nobody_is_back, false),
             (0, returning, true),
             (0, returning, false),
-            // The last client of a rush needs its grace too.
+            // During a rush, a single further abandoned handshake is reported, because that client
+            // needs time to return too.
             (1, returning, true),
             (0, calm, false),
             (1, returning, false),

@@ -45,7 +45,7 @@ impl SharedRateLimit {
 #[derive(Debug)]
 pub(super) struct Reflector {
     datagrams: Arc<Datagrams>,
-    /// The relay, and its number of this socket.
+    /// The relay, and the number by which the relay knows this socket.
     relay: Option<(Arc<RelayService>, u64)>,
     options: LiveOptions,
     limit: SharedRateLimit,
@@ -99,14 +99,14 @@ impl Reflector {
     async fn handle(&self, batch: &Batch) {
         let is_relayed = self.relay(batch);
         self.reflect(batch.datagrams().filter(|(it, _)| !(is_relayed && is_turn_datagram(it))));
-        // A socket that is never empty must leave the relay's connections time to write.
+        // Yield, so that a constantly busy socket does not starve the relay's TCP connections.
         if batch.is_full() {
             yield_now().await;
         }
     }
 
-    /// Hands the TURN datagrams of a batch to the relay. Returns false if there is none, or it is
-    /// off.
+    /// Hands the TURN datagrams of a batch to the relay. Returns false if the relay is absent or
+    /// switched off.
     fn relay(&self, batch: &Batch) -> bool {
         let Some((relay, socket)) = &self.relay else { return false };
         let (mut state, now) = (relay.lock(), clock::now());

@@ -20,7 +20,7 @@ use crate::{
 /// A parsed client request.
 #[derive(Debug)]
 pub(super) enum ClientRequest {
-    /// For the registry.
+    /// A command to propose to the registry.
     Command(Command),
     /// An EMNet request that is answered without the registry.
     Answer(Message),
@@ -56,7 +56,8 @@ impl ClientRequest {
         Ok(Self::Command(Command::Reconnect { session, source: Source::of(from), id, orphan }))
     }
 
-    /// Reads a request to EMNet, which answers every one.
+    /// Parses an EMNet request. An invalid request is answered with FAILED instead of being
+    /// ignored.
     pub(super) fn emnet(object: &Object, session: SessionId, from: IpAddr) -> Self {
         match PeerRequest::parse(object) {
             Ok(PeerRequest::AddPeer(address)) => {

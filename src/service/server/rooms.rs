@@ -51,7 +51,7 @@ impl RoomService {
         self.options.borrow().clone()
     }
 
-    /// Returns whether the instance takes one more part of a long state.
+    /// Returns whether the instance's rate limit allows another part of a multi-part room state.
     pub(super) fn admit_part(&self) -> bool {
         mutex::lock(&self.parts).take(INSTANCE_ROOM_PART_RATE, clock::now())
     }

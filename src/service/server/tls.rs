@@ -91,7 +91,7 @@ impl fmt::Debug for ClientTls {
 pub(super) struct MaybeTls {
     tcp: TcpStream,
     tls: Arc<ClientTls>,
-    /// Whether a PROXY header was skipped; a second one is junk.
+    /// Whether a PROXY header was skipped; a second header is junk.
     is_proxied: AtomicBool,
     /// Set by the first read; `None` inside for plaintext.
     secure: OnceLock<Option<Box<Mutex<TlsState>>>>,
@@ -107,7 +107,7 @@ struct TlsState {
     unread: usize,
     /// Whether `close_notify` has arrived. Like a FIN, it keeps the stream readable.
     peer_has_closed: bool,
-    /// Whether the FIN is to follow what is still to be sent.
+    /// Whether to send the FIN once the buffered records are written.
     is_ending: bool,
 }
 
@@ -125,7 +125,7 @@ impl io::Write for TcpIo<'_> {
         self.0.try_write(bytes)
     }
 
-    /// The records of a handshake then share a system call and a packet.
+    /// Lets the records of a handshake share a system call and a packet.
     fn write_vectored(&mut self, records: &[io::IoSlice<'_>]) -> io::Result<usize> {
         self.0.try_write_vectored(records)
     }
@@ -147,7 +147,7 @@ impl MaybeTls {
     }
 
     fn read_past_proxy_header(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        // Once per process, because any client can cause it.
+        // Warn only once per process, because any client can trigger the warning.
         static WARNING: Once = Once::new();
         let count = self.tcp.try_read(buffer)?;
         let Some(header) = proxy::header_length(&buffer[..count]) else { return Ok(count) };

@@ -1,5 +1,5 @@
 //! The session of a TURN client on the chain port. The relay's thread does its IO; the session
-//! keeps its place under the connection limits.
+//! holds the connection's permit under the connection limits.
 
 use std::{net::SocketAddr, pin::pin, sync::Arc};
 
@@ -26,7 +26,8 @@ impl Session {
         loop {
             select! {
                 Some(ended) = task.join_next() => match ended {
-                    // A panic is a bug, which stops the instance like that of any session.
+                    // Propagate the panic, so that it stops the instance as a panic in any session
+                    // does.
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Ok(()) | Err(_) => break,
                 },
@@ -42,7 +43,8 @@ impl Session {
                     }
                 }
                 () = &mut overdue, if is_silent => break self.reject(Rejection::Overdue),
-                // `Stop` also marks a new incarnation, which does not concern the relay.
+                // Ignore `Stop`: it is also sent for a new incarnation, which does not affect the
+                // relay.
                 command = self.connection.next_command() => {
                     if command == SessionCommand::Evict {
                         break;

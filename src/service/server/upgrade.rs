@@ -11,7 +11,8 @@ use tungstenite::{
 use super::{Protocol, Rejection, reader::RequestReader, session::Session, web::WebRefusal};
 use crate::{base::limits::WEBSOCKET_HANDSHAKE_TIMEOUT, wire::WireError};
 
-/// What a proxy gets that does not pass the upgrade on, and a person who opens the port.
+/// The response to an HTTP request without a valid upgrade, such as from a misconfigured proxy or
+/// from a person who opens the port in a browser.
 const UPGRADE_REQUIRED: &[u8] = b"HTTP/1.1 426 Upgrade Required\r\n\
     upgrade: websocket\r\nsec-websocket-version: 13\r\nconnection: upgrade, close\r\n\
     content-type: text/plain\r\n\r\n\
@@ -27,7 +28,8 @@ impl Session {
         let deadline = self.server.options.borrow().first_message_deadline;
         let mut searched = 0_usize;
         let head = self.read_until(&mut reader, deadline.min(WEBSOCKET_HANDSHAKE_TIMEOUT), |it| {
-            // Parsing all again after each byte would take quadratic time.
+            // Search only the new bytes. Searching the whole buffer each time would take quadratic
+            // time.
             let new = &it.unread()[searched.saturating_sub(3)..];
             searched = it.unread().len();
             new.windows(4).any(|bytes| bytes == b"\r\n\r\n").then_some(())
@@ -50,7 +52,8 @@ impl Session {
         stream.upgrade(&reader.unread()[length..], is_proxied, &self.server.metrics);
         match admitted {
             Ok(client) => self.permit.set_source(client),
-            // A script cannot see the status of a failed handshake, but it sees a close frame.
+            // Refuse after the upgrade: a page's script cannot see the status of a failed
+            // handshake, but it sees a close frame.
             Err(refusal) => {
                 let is_origin = refusal == WebRefusal::Origin;
                 self.reject(if is_origin { Rejection::Origin } else { Rejection::Proxy });

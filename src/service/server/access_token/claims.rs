@@ -1,4 +1,4 @@
-//! Reads what the claims of a token allow.
+//! Validates the claims of an access token, and extracts its permissions.
 
 use serde_json::Value;
 
@@ -11,14 +11,16 @@ use crate::{
 /// How far the clock of a back end may be ahead, in seconds.
 const CLOCK_SKEW: f64 = 60.0;
 
-/// In seconds this is 31,000 years away; in milliseconds it has passed in 2001.
+/// A time from this value on must have been given in milliseconds by mistake. As Unix seconds, the
+/// value is 31,000 years away. As milliseconds, it is in 2001.
 const TIME_MAX: f64 = 1e12;
 
-/// A claim that is null counts as absent.
+/// The JSON claims of a token. A claim that is null counts as absent.
 #[derive(Debug)]
 pub(crate) struct AccessClaims(pub(crate) Value);
 
-/// Members print a user, and compare it, so another text is refused rather than cleaned.
+/// Returns whether a text is a valid user name. Members print and compare user names, so an invalid
+/// name is refused rather than sanitised.
 pub(crate) fn is_user(text: &str) -> bool {
     (1..=USER_BYTES_MAX).contains(&text.len()) && plain(text) == text
 }
@@ -47,7 +49,7 @@ impl AccessClaims {
         if !aud.is_null() && !audience.is_some_and(|own| named.iter().any(|it| it == own)) {
             return Err(BadClaim::Audience.into());
         }
-        // A misspelt restriction must not pass for none.
+        // Refuse unknown keys, so that a misspelt restriction is not silently ignored.
         let is_known = |key: &String| ["moderate", "exclusive", "manage"].contains(&key.as_str());
         let are_known = |it: &Value| it.as_object()?.keys().all(is_known).then_some(());
         optional(&self.0["emnet"], are_known, BadClaim::Grants)?;
@@ -73,7 +75,7 @@ impl AccessClaims {
         self.0["chain"].as_str().filter(|name| !name.is_empty()).ok_or(BadClaim::Chain)
     }
 
-    /// Returns what they allow a node in a chain.
+    /// Returns the access and the grants that these claims give a node that joins `chain`.
     pub(crate) fn of_node(
         &self,
         chain: &ChainName,
@@ -90,12 +92,13 @@ impl AccessClaims {
         Ok((TokenAccess::Granted { user: user.into(), size }, grants))
     }
 
-    /// Returns the chains that they let a back end manage.
+    /// Returns the chains that these claims let a back end manage.
     pub(crate) fn of_back_end(&self) -> Result<ChainScope, AccessRefusal> {
         if self.grant("manage")? != Some(true) {
             return Err(BadClaim::Joins.into());
         }
-        // An earlier release ignores the grant, and would admit the user.
+        // Refuse a management token that names a user. An older release ignores `manage`, and would
+        // let that user join.
         if !self.0["sub"].is_null() {
             return Err(BadClaim::Manages.into());
         }

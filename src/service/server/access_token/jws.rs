@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 pub(super) enum JwsAlgorithm {
     #[serde(rename = "HS256")]
     Hmac,
-    /// RFC 9864 has renamed it.
+    /// RFC 9864 has renamed `EdDSA` to `Ed25519`.
     #[serde(alias = "EdDSA")]
     Ed25519,
     #[serde(rename = "ES256")]
@@ -31,7 +31,8 @@ pub(super) enum JwsAlgorithm {
 
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct AccessKey {
-    /// The only one that it verifies. Else a public key would serve as a secret.
+    /// The only algorithm that this key verifies. Otherwise, an attacker could forge a token by
+    /// using a public key as an HMAC secret.
     pub(super) algorithm: JwsAlgorithm,
     /// The secret, or the public key.
     pub(super) bytes: Vec<u8>,
@@ -58,7 +59,7 @@ impl<'a> SignedToken<'a> {
         #[derive(Deserialize)]
         struct Header {
             alg: JwsAlgorithm,
-            /// Extensions that a reader must know; this one knows none.
+            /// The extensions that a verifier must understand. We support no extension.
             #[serde(default)]
             crit: Option<Vec<String>>,
         }
@@ -100,7 +101,7 @@ impl AccessKey {
         UnparsedPublicKey::new(algorithm, &self.bytes).verify(message, signature).is_ok()
     }
 
-    /// Returns a token, unless this key is public.
+    /// Returns a signed token, or `None` if this is a public key.
     pub(super) fn sign(&self, claims: &Value) -> Option<String> {
         let is_secret = self.algorithm == JwsAlgorithm::Hmac;
         let header = json!({"typ": "JWT", "alg": if is_secret { "HS256" } else { "EdDSA" }});

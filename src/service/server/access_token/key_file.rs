@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// RFC 7518, 3.2.
+/// The minimum length of an HS256 secret (RFC 7518, 3.2).
 const SECRET_BYTES_MIN: usize = 32;
 
 /// The AlgorithmIdentifiers of RFC 8410, RFC 5480 and RFC 3279, in DER.
@@ -29,17 +29,18 @@ const P256: &[u8] =
     b"\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
 const RSA: &[u8] = b"\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00";
 
-/// How public keys begin in other formats. Taken for a secret, one would let anybody sign.
+/// The prefixes of public keys in unsupported formats. If a public key were accepted as a secret,
+/// anybody could sign tokens.
 const PUBLIC_PREFIXES: [&str; 7] = ["{", "[", "\"", "-----", "ssh-", "ecdsa-sha2-", "MCowBQYDK2Vw"];
 
-/// The lines over which an encoded key or certificate may be wrapped.
+/// The most lines over which an encoded key or certificate may be wrapped.
 const WRAPPED_LINES_MAX: usize = 64;
 
 pub(super) const NOT_TEXT: &str = "the secret is not UTF-8 text, so it is read as another and \
     weaker secret, and tokens that are signed with its raw bytes are refused; make a new secret \
     with `head -c 32 /dev/urandom | base64`";
 
-/// Why a file of keys cannot be used. It never quotes the file.
+/// Why a file of keys cannot be used. The error never quotes the file, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
     #[error(transparent)]
@@ -117,7 +118,7 @@ fn is_url(line: &str) -> bool {
     line.starts_with("http://") || line.starts_with("https://")
 }
 
-/// Returns whether the first line is a public key, alone or with those that follow.
+/// Returns whether the first line is a public key, alone or joined with the following lines.
 fn begins_public_key<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
     let mut lines = lines.take(WRAPPED_LINES_MAX).peekable();
     if lines.peek().is_some_and(|first| is_key_text(first)) {

@@ -54,13 +54,13 @@ impl AccessKeys {
         Ok(claims)
     }
 
-    /// Returns a token by the first key that can sign; `None` if all are public.
+    /// Signs a token with the first key that can sign. Returns `None` if all keys are public.
     pub(crate) fn sign(&self, claims: &AccessClaims) -> Option<String> {
         self.0.iter().find_map(|key| key.sign(&claims.0))
     }
 
-    /// Returns a number by which instances are compared. Anybody may read it, so it is too short to
-    /// confirm a guessed secret.
+    /// Returns a checksum of the keys and settings, for comparing instances. Anybody may read the
+    /// checksum, so it is deliberately too short to confirm a guessed secret.
     pub(super) fn checksum(&self, settings: &str) -> u16 {
         let mut hash = Context::new(&SHA256);
         hash.update(settings.as_bytes());

@@ -1,4 +1,4 @@
-//! Why a token is refused. No text quotes it.
+//! The reasons for refusing a token. No error message quotes the token.
 
 use crate::base::limits::USER_BYTES_MAX;
 
@@ -49,7 +49,7 @@ pub enum BadClaim {
 }
 
 impl AccessRefusal {
-    /// Returns its label in metrics.
+    /// Returns the refusal's label in metrics.
     pub(in crate::server) fn as_str(self) -> &'static str {
         match self {
             Self::Missing => "missing",
@@ -63,7 +63,7 @@ impl AccessRefusal {
         }
     }
 
-    /// Returns whether a key of the service has signed the token, which so is no guess.
+    /// Returns whether the token had a valid signature, and so was not an attempt at guessing.
     pub(crate) fn is_authentic(self) -> bool {
         matches!(self, Self::Claim(_) | Self::Chain | Self::Expired | Self::Early)
     }

@@ -1,4 +1,4 @@
-//! Tokens of other libraries, every way in which one is refused, and the file of keys.
+//! Tests of tokens from other JWT libraries, of each reason for refusal, and of the key file.
 
 use base64::{
     Engine as _,
@@ -37,7 +37,7 @@ fn now() -> u64 {
     clock::unix_milliseconds() / 1000
 }
 
-/// Signs valid claims with these changes; null removes one.
+/// Signs valid claims with these changes. A null value removes the claim.
 fn token(secret: &[u8], changes: &Value) -> String {
     let mut claims = json!({"chain": "blue", "sub": "ada", "exp": now() + 3600});
     let all = claims.as_object_mut().unwrap();

@@ -36,7 +36,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Counts the connections of all listeners that share it.
+/// Counts the connections of all listeners together, and enforces their limits.
 #[derive(Debug)]
 pub(super) struct Admission {
     options: LiveOptions,
@@ -98,7 +98,7 @@ impl Caps {
         slots_among(cap, self.silent)
     }
 
-    /// Returns how many of `cap` connections are reserved for silent ones.
+    /// Returns how many of `cap` connections are reserved for silent connections.
     fn silent_of(&self, cap: usize) -> usize {
         cap.saturating_sub(self.slots(cap))
     }
@@ -131,7 +131,7 @@ impl Admission {
         }
     }
 
-    /// Admits a new connection as a silent one.
+    /// Admits a new connection, which starts out silent.
     pub(super) fn admit(
         self: &Arc<Self>,
         from: IpAddr,
@@ -147,9 +147,9 @@ impl Admission {
     /// Waits until the sessions of earlier connections have run. The capacity is reserved for the
     /// caller while it holds the guard.
     ///
-    /// Evicted connections keep their descriptors until then, and a burst of new ones must not
-    /// exceed the descriptor budget. An unpolled connection may have sent its request long ago: if
-    /// it is only waiting for a busy CPU, it must not be evicted as silent.
+    /// Evicted connections keep their descriptors until their sessions run, and a burst of new
+    /// connections must not exceed the descriptor budget. An unpolled connection may have sent its
+    /// request long ago: if it is only waiting for a busy CPU, it must not be evicted as silent.
     ///
     /// The same holds for a handshake that waits for its step, so a short burst stays in the
     /// kernel's backlog and loses nothing. But that backlog is first in, first out. Once the
@@ -168,8 +168,9 @@ impl Admission {
                 let mut unread = state.unpolled;
                 let mut has_room = state.closing < CLOSING_MAX;
                 if self.handshakes.is_behind() {
-                    // The other half is for the handshakes that have begun, and wait for their
-                    // clients. New connections would otherwise evict them within a round trip.
+                    // Queued handshakes may fill only half of the room for silent connections. The
+                    // other half is for handshakes that have begun and wait for their clients,
+                    // which new connections would otherwise evict within a round trip.
                     let silent_room = caps.silent.min(caps.all.saturating_sub(state.slots.len()));
                     has_room &= self.handshakes.make_room((silent_room / 2).max(1));
                 } else {
@@ -194,7 +195,7 @@ impl Admission {
         self.state().awaits_members = awaits_members;
     }
 
-    /// Returns the bounds for a local source, or for a public one.
+    /// Returns the current limits for a local or a public source.
     fn caps(&self, state: &State, is_local: bool) -> Caps {
         let now = self.options.borrow();
         let is_scarce = state.total() >= now.connections_max.div_ceil(2);
@@ -206,7 +207,7 @@ impl Admission {
         Caps { all: now.connections_max, silent: now.silent_max, source, network }
     }
 
-    /// Adds a connection as the newest silent one, evicting others as needed.
+    /// Appends a connection to the silent queue, and evicts other connections as needed.
     fn enter_silent(
         &self,
         state: &mut State,
@@ -272,7 +273,7 @@ impl Admission {
     }
 }
 
-/// Held until a session can read what arrived with its connection.
+/// Counts a connection as unpolled, until its session can read the bytes that have already arrived.
 #[derive(Debug)]
 pub(super) struct UnpolledGuard(Arc<Admission>);
 

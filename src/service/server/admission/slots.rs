@@ -25,7 +25,7 @@ use crate::{
 /// the bound is half of the slots.
 const FAIR_SHARE_MIN: usize = 16;
 
-/// What a connection needs a slot for.
+/// The purpose for which a connection needs a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum Applicant {
     /// A legacy or EMNet request.
@@ -36,10 +36,10 @@ pub(in crate::server) enum Applicant {
     /// The session of a member. The quota of its source does not apply: the
     /// member was admitted before, perhaps when slots were not scarce.
     Member,
-    /// Another connection of a member that has its session here: to the relay for a neighbour's
-    /// link, or for a session that replaces the old session. Sending it on would not help, because
-    /// a node uses the relay of its own instance. So it may borrow three quarters of the
-    /// connections reserved for handshakes.
+    /// An additional connection of a member whose session is on this instance: a relay connection
+    /// for a neighbour's link, or a session that replaces the old session. Redirecting it would not
+    /// help, because a node uses the relay of its own instance. So such connections may borrow
+    /// three quarters of the capacity that is reserved for handshakes.
     Resident,
     /// The relay connection of an optional link. It is admitted only while less than three quarters
     /// of each limit is in use, so that a new session seldom has to displace it.
@@ -117,7 +117,7 @@ impl<T> SlotTable<T> {
         }
     }
 
-    /// Returns whether an applicant gets a slot, and at whose cost.
+    /// Returns whether an applicant gets a slot, and which connection it displaces, if any.
     pub(super) fn vacancy(&self, source: Source, applicant: Applicant, caps: &Caps) -> Vacancy {
         let slots = caps.slots(caps.all);
         let (has_quota, limit) = match applicant {
@@ -168,9 +168,10 @@ impl<T> SlotTable<T> {
         self.optional_links.newest(key).map(OccupiedSlot::OptionalLink)
     }
 
-    /// Returns a slot of the largest source or /48, if that would still have at least as many as
-    /// the applicant's after the exchange. Two sources therefore never displace each other in
-    /// turns. If a `quota` is exhausted, only the sources that share it are considered.
+    /// Returns a slot of the largest source or /48, if that holder would still have at least as
+    /// many slots as the applicant's source or /48 after the exchange. Two sources therefore never
+    /// displace each other in turns. If a `quota` is exhausted, only the sources that share it are
+    /// considered.
     fn above_fair_share(
         &self,
         applicant: Source,

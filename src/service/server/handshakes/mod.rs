@@ -37,21 +37,22 @@ use crate::{
 /// tasks, each of which may have to wait for a round.
 const ROUND_TARGET: Duration = Duration::from_millis(2);
 
-/// The steps of a round. The minimum keeps busy sessions from starving handshakes. The maximum is
-/// no more than the listeners accept in a round, so that a backlog builds up in our queue, which is
-/// fair, and not in the kernel's.
+/// The limits on the number of steps in a round. The minimum keeps busy sessions from starving
+/// handshakes. The maximum is no more than the listeners accept in a round, so that a backlog
+/// builds up in our queue, which is fair, and not in the kernel's.
 const ROUND_STEPS_MIN: usize = 2;
 const ROUND_STEPS_MAX: usize = 16;
 
 /// The steps that an idle instance admits without waiting for a round.
 const ROUND_STEPS_INITIAL: usize = 8;
 
-/// The rounds without any step that end a busy period. A connection takes up to three rounds from
-/// the kernel's backlog to its first step.
+/// A busy period ends after this many consecutive rounds without a step. A connection takes up to
+/// three rounds from the kernel's backlog to its first step.
 const IDLE_ROUNDS: u32 = 4;
 
 /// The steps after the first that count as part of a begun handshake; TLS with WebSocket needs
-/// four. A client that sends its bytes in more pieces competes like a new connection for each.
+/// four. A client that sends its bytes in more pieces competes like a new connection for each
+/// further step.
 const FOLLOWING_STEPS_MAX: u8 = 6;
 
 /// The instance is *behind* once it has been busy with handshakes for this long. Clients begin to
@@ -73,7 +74,8 @@ const COMMIT_BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 pub(super) struct HandshakePacer {
     state: Mutex<PacerState>,
     round_begun: Notify,
-    /// Weak, so that the proposer can end when the sessions have.
+    /// The proposer's queue. The sender is weak, so that the proposer can exit once all sessions
+    /// have ended.
     commands: mpsc::WeakSender<Queued>,
     metrics: Metrics,
 }
@@ -93,7 +95,7 @@ struct PacerState {
 #[derive(Debug)]
 struct BusyPeriod {
     began: Instant,
-    /// The sum of its rounds, each limited to [`ROUND_COUNTED_MAX`].
+    /// The total duration of the period's rounds, each limited to [`ROUND_COUNTED_MAX`].
     length: Duration,
     round_steps: usize,
     idle_rounds: u32,
@@ -144,7 +146,7 @@ impl HandshakePacer {
         admitted.await.is_ok()
     }
 
-    /// Runs for one busy period.
+    /// Runs rounds until the busy period ends.
     async fn run_rounds(self: Arc<Self>) {
         loop {
             let began = clock::now();
@@ -207,8 +209,9 @@ impl HandshakePacer {
         true
     }
 
-    /// Returns whether the listeners are to leave the excess of a crowd to the kernel. That would
-    /// be wrong in a flood, because the kernel drops connections regardless of their sources.
+    /// Returns whether many distinct sources have filled the queue. The listeners then shorten
+    /// their backlog, so that the kernel drops the excess connections. That would be wrong in a
+    /// flood from a few sources, because the kernel drops connections regardless of their source.
     pub(super) fn is_crowded(&self) -> bool {
         self.state().busy.as_ref().is_some_and(|busy| busy.was_full && !busy.queue.has_excess())
     }

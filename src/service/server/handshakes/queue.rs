@@ -8,7 +8,8 @@
 //!    so on. A source that floods the instance therefore delays only itself.
 //! 3. Among equals, the connections of the newest period, whose clients have the most time left.
 //!
-//! Equals within one period keep their order of arrival, so a short burst is not reversed.
+//! Within a period, handshakes of equal priority keep their order of arrival, so a short burst is
+//! not reversed.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 

@@ -1,6 +1,6 @@
 //! The readers of one chain's list at this instance, and the task that pushes changes to them.
 //!
-//! Locks are taken in this order: a reader, the line cache, and then any one of the others.
+//! Locks are taken in this order: a reader, the line cache, and then at most one other lock.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,8 @@ pub(super) struct ListAudience {
     round_requested: Notify,
 }
 
-/// What the pages in progress share. It is freed with the last of them, so an idle chain has none.
+/// The state that a chain's pages in progress share. It is freed when the last page ends, so it
+/// costs an idle chain no memory.
 #[derive(Debug)]
 pub(super) struct ListActivity {
     pub(super) lines: Mutex<LineCache>,
@@ -63,11 +64,11 @@ enum FanOut {
 #[derive(Debug)]
 pub(super) struct ListReader {
     pub(super) cursor: ListCursor,
-    /// The session's task while it waits for events. Pages are pushed only then, so that none is
-    /// written into an answer or behind the session's last message.
+    /// The waker of the session's task, set while the task is idle. Pages are pushed only then, so
+    /// that no page is written in the middle of an answer or after the session's last message.
     pub(super) idle_task: Option<Waker>,
-    /// A pushed page that the session has to finish, because only it can wait for its socket or
-    /// end its subscription.
+    /// A pushed page that the session has to finish, because only the session's task can wait for
+    /// its socket or end its subscription.
     pub(super) stopped_push: Option<Box<(PageProgress, PageStop)>>,
     next_push_at: Instant,
 }
@@ -101,8 +102,8 @@ impl ListAudience {
         previous == FanOut::Stopped
     }
 
-    /// Pushes pages until all idle subscribers are up to date. A busy one requests another round
-    /// when it becomes idle.
+    /// Pushes pages until all idle subscribers are up to date. A busy subscriber requests another
+    /// round when it becomes idle.
     pub(super) async fn push_changes(&self, source: &PageSource) {
         // Keeps the cache from one round to the next.
         let _activity = self.activity();
@@ -129,7 +130,8 @@ impl ListAudience {
         *fan_out == FanOut::Stopped
     }
 
-    /// Pushes a page to each subscriber that is due. Returns when the first of the others is.
+    /// Pushes a page to each subscriber that is due. Returns the time at which the next postponed
+    /// push is due.
     async fn push_round(&self, source: &PageSource) -> Option<Instant> {
         let activity = self.activity();
         let subscribers = mutex::lock(&self.readers).len();

@@ -1,7 +1,7 @@
 //! The recent changes of one chain, kept once for all its subscribers.
 //!
 //! Only departures and updates need a record. Arrivals have the highest ranks, so a cursor finds
-//! them in the registry, and a room's state has its version.
+//! them in the registry, and a change of a room's state shows in its version.
 
 use std::{
     collections::VecDeque,
@@ -16,21 +16,21 @@ use crate::{
     registry::Serial,
 };
 
-/// The least time between two pushes of arrivals, for each subscriber and at most. Most of a push's
+/// The interval between two pushes of arrivals: 1 ms per subscriber, up to 1 s. Most of a push's
 /// cost is one system call per subscriber, which only combining changes can save. Other changes are
 /// not delayed: a departure may change the host, and the feed keeps only a few items.
 const ARRIVAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(1));
 
-/// A rank, with its client and the reason if its membership has ended.
+/// The rank of a member that has changed. For a departure, the client and the reason follow.
 pub(super) type FeedItem = (Serial, Option<(Serial, DepartureReason)>);
 
 #[derive(Debug, Default)]
 pub(super) struct ListFeed {
-    /// Rises with every change that is due to be pushed, even one without an item.
+    /// Rises with every change that is due to be pushed, even if the change adds no item.
     pub(super) generation: u64,
-    /// The number of all items, including those that are no longer kept.
+    /// The number of items ever recorded, including the items that have been dropped.
     pub(super) count: u64,
-    /// The oldest first.
+    /// The most recent items, oldest first.
     kept: VecDeque<FeedItem>,
     /// Whether members have arrived since the generation last rose.
     has_arrivals: bool,

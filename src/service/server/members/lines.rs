@@ -1,4 +1,5 @@
-//! A cache of the encoded messages of one chain, so that its readers share one encoding of each.
+//! A cache of the encoded messages of one chain, so that its readers share one encoding of each
+//! message.
 //!
 //! The registry stays the only source of truth: a reader compares each member with the cached copy
 //! while it holds the registry's lock, and encodes after releasing it. So nothing has to be
@@ -18,13 +19,13 @@ use crate::{
     },
 };
 
-/// No MEMBER is shorter, not counting its data.
+/// The minimum length of a MEMBER message, excluding the member's data.
 const MEMBER_BYTES_MIN: usize = r#"{"msg":"MEMBER","node":"n0","rank":0}"#.len();
 
-/// The members that are cached for a chain without subscribers.
+/// The base capacity of the member cache. Each subscriber adds to it.
 const CACHED_MEMBERS_MIN: usize = 256;
 
-/// A room's state with its version, or why a page cannot have it.
+/// A room's state with its version, or the reason that the state is unavailable.
 pub(super) type PagedState = Result<(u64, StateBytes), RoomError>;
 
 /// Identifies a [`PagedState`] within its room.
@@ -42,14 +43,14 @@ pub(super) fn parts_of(state: &PagedState) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LineKey {
     pub(super) rank: Serial,
-    /// Whether it has the data of a SET_DATA, and not that of the CONNECT.
+    /// Whether the member's data comes from a SET_DATA rather than from its CONNECT.
     has_changed_data: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct LineCache {
     members: BTreeMap<LineKey, (MemberFacts, Option<Vec<u8>>)>,
-    /// By their position in the feed.
+    /// The encoded LEFT messages, by their position in the feed.
     departures: BTreeMap<u64, Vec<u8>>,
     state_version: Option<PagedVersion>,
     state_parts: BTreeMap<usize, Vec<u8>>,
@@ -60,7 +61,8 @@ impl LineCache {
     /// Bounds the memory of a chain that never becomes idle, where departed members accumulate.
     /// It invalidates all [`LineKey`]s.
     pub(super) fn trim(&mut self, subscribers: usize) {
-        // The members may be spread over up to five instances.
+        // Allow five members per local subscriber, because members may be spread over five
+        // instances.
         if self.members.len() > CACHED_MEMBERS_MIN + 5 * subscribers {
             self.members.clear();
         }
@@ -72,8 +74,8 @@ impl LineCache {
     /// Copies a member unless the cached copy is equal. Returns the key for [`Self::member`], and
     /// a lower bound of the message's length.
     ///
-    /// A reader that has not asked for `current` data would take changed data for another member,
-    /// so it gets that of the CONNECT.
+    /// A reader that has not asked for `current` data gets the data from the member's CONNECT,
+    /// because it would mistake a member with changed data for a different member.
     pub(super) fn refresh(
         &mut self,
         registry: &Registry,

@@ -7,7 +7,7 @@
 //! of its subscribers, in batches and without waking their sessions. So a chain of any size has one
 //! place in the runtime's queue, which it shares with raft and the handshakes. That task never
 //! waits for a socket: it leaves the rest of a page to the session, and a slow reader delays no
-//! other. Sessions answer requests themselves, and those of one chain take turns.
+//! other reader. Sessions answer requests themselves, and the sessions of a chain take turns.
 
 mod audience;
 mod feed;
@@ -58,14 +58,14 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) struct MemberLists {
     source: PageSource,
     subscriptions: IntGauge,
-    /// Of the chains that have a reader here.
+    /// The audience of each chain that has a reader on this instance.
     audiences: Mutex<BTreeMap<ChainName, Arc<ListAudience>>>,
-    /// Those whose fan-out task [`Self::run`] has yet to start.
+    /// The audiences whose fan-out task [`Self::run`] has yet to start.
     unstarted: Mutex<Vec<Arc<ListAudience>>>,
     has_unstarted: Notify,
 }
 
-/// A session's place among the readers of its chain. Without `watch`, it lasts for one page.
+/// A session's registration as a reader of its chain. Without `watch`, it lasts for one page.
 #[derive(Debug)]
 pub(super) struct Subscription {
     lists: Arc<MemberLists>,
@@ -113,7 +113,7 @@ impl MemberLists {
         *self.source.is_enabled.borrow()
     }
 
-    /// Starts and supervises the fan-out tasks. Returns only if one panics, with the reason.
+    /// Starts and supervises the fan-out tasks. Returns only if a task panics, with the reason.
     pub(crate) async fn run(self: Arc<Self>) -> String {
         let (mut tasks, mut is_enabled) = (JoinSet::new(), self.source.is_enabled.clone());
         loop {
@@ -201,14 +201,15 @@ impl Subscription {
         let mut page = SessionPage { subscription: self, activity, progress, written: Ok(()) };
         page.write();
         if page.progress.is_large() {
-            // Keep the turn until all other tasks have run. Otherwise no request would ever wait.
+            // Hold the semaphore's permit until all other tasks have run. Without this yield, the
+            // permit would be released within the same poll, and so would limit nothing.
             yield_now().await;
         }
         page
     }
 
-    /// Lets the chain's task push pages while this future is pending. It is ready when there is one
-    /// for [`Self::take_stopped_push`]. Cancel safe.
+    /// Lets the chain's task push pages while this future is pending. It completes when there is an
+    /// unfinished page for [`Self::take_stopped_push`]. Cancel safe.
     pub(super) async fn allow_pushes(&self) {
         let _idle = IdleGuard(&self.reader);
         poll_fn(|context| {

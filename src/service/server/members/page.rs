@@ -29,12 +29,13 @@ use crate::{
     wire::members::{ListMessage, PageEnd, PageRefusal, PageRequest},
 };
 
-/// The interval between an instance's long pages, and their burst. Entries wait while a page is
-/// read, so all readers together get only a small share of the time.
+/// The interval and the burst of an instance's long pages. Reading a page blocks Raft from applying
+/// entries, so all readers together get only a small share of the time.
 const LONG_PAGE_RATE: (Duration, u32) = (Duration::from_millis(10), 50);
 
-/// A page is read and written in chunks that take no further message beyond this size. So a client
-/// that does not read holds little memory, and half of its send buffer stays free for link updates.
+/// A page is read and written in chunks, and a chunk ends once it has reached this size. So a
+/// client that does not read holds little memory, and half of its send buffer stays free for link
+/// updates.
 const CHUNK_BYTES: usize = UNSENT_BYTES_MAX / 4;
 
 /// This instance's replica of the registry.
@@ -43,7 +44,7 @@ pub(crate) trait RegistryReader: Debug + Send + Sync {
     fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp));
 }
 
-/// What the pages of all chains are read from.
+/// The replica, rate limit and metrics that the pages of all chains share.
 #[derive(Debug)]
 pub(super) struct PageSource {
     pub(super) replica: Box<dyn RegistryReader>,
@@ -72,16 +73,16 @@ pub(in crate::server) enum PageStop {
     Refused(PageRefusal),
 }
 
-/// What a session has been sent of its chain's list.
+/// Tracks how much of its chain's member list a session has been sent.
 #[derive(Debug)]
 pub(super) struct ListCursor {
     recipient: PageRecipient,
-    /// The client that asked. A session may go on to represent another one.
+    /// The client that asked for the list. The session may later sign in as a different client.
     client: Serial,
     request: PageRequest,
     /// The generation of the feed when it was last read.
     generation: u64,
-    /// How many of the feed's items are dealt with.
+    /// The number of feed items that this cursor has processed.
     position: u64,
     /// The end of the last page.
     end: PageEnd,
@@ -92,7 +93,7 @@ pub(super) struct ListCursor {
 /// A page that is being sent.
 #[derive(Debug)]
 pub(super) struct PageProgress {
-    /// Its end, if it ended here.
+    /// The end marker that the page would have if it ended now.
     end: PageEnd,
     request: PageRequest,
     is_pushed: bool,
@@ -111,7 +112,8 @@ pub(super) struct PageProgress {
 struct ChunkContent {
     updated: Vec<LineKey>,
     unlisted: Vec<LineKey>,
-    /// Read together with the host, so that a new host has all that earlier ones wrote.
+    /// The room's state. It is read under the same lock as the host, so that a new host sees every
+    /// write of earlier hosts.
     state: Option<PagedState>,
 }
 
@@ -169,7 +171,7 @@ impl ListCursor {
     }
 
     /// Returns whether there may be changes to push. While there are more pages, the client asks
-    /// for each, so that a long list does not queue up in front of its other messages.
+    /// for each page, so that a long list does not queue up in front of its other messages.
     pub(super) fn needs_push(&self, feed: &ListFeed) -> bool {
         !self.end.has_more && self.generation != feed.generation
     }
@@ -180,7 +182,8 @@ impl ListCursor {
         self.begin_page(request.from, false)
     }
 
-    /// Begins a page with the changes since the last one. It has no bytes if there are none.
+    /// Begins a page with the changes since the previous page. If nothing has changed, nothing is
+    /// sent.
     pub(super) fn begin_push(&self) -> PageProgress {
         self.begin_page(self.end.next, true)
     }
@@ -224,8 +227,9 @@ impl ListCursor {
         Ok(())
     }
 
-    /// Returns the next messages of a page. Departures come before the members behind the cursor:
-    /// in this order none is missed, because the feed is never ahead of the registry.
+    /// Returns the next messages of a page. It reads the feed's departures first, and then the
+    /// registry's members after the cursor. This order misses no departure, because the feed is
+    /// never ahead of the registry.
     fn next_chunk(
         &mut self,
         page: &mut PageProgress,
@@ -262,8 +266,8 @@ impl ListCursor {
         Ok(chunk)
     }
 
-    /// Appends the new departures of members that were sent, until the chunk is full, and notes
-    /// their updates.
+    /// Appends the departures of members that the client already knows, until the chunk is full.
+    /// Members that were only updated are noted in `page`, to be sent again.
     fn append_departures(
         &mut self,
         page: &mut PageProgress,
@@ -277,7 +281,8 @@ impl ListCursor {
                 break;
             }
             match end {
-                // A request may have crossed a pushed page, which has listed more.
+                // Skip members that the client has not been sent. Check both cursors, because a
+                // pushed page may have listed more members while the request was in flight.
                 _ if rank.0 >= page.end.next.max(self.end.next) => {}
                 Some((client, why)) => {
                     let left = ListMessage::Left { node: client.0, rank: rank.0, why: Some(why) };
@@ -302,8 +307,8 @@ impl PageProgress {
         self.listed >= MEMBER_SHORT_PAGE_MAX || self.writes() > 1
     }
 
-    /// Reads what may fit into a chunk that has `bytes` already. It encodes nothing, because raft
-    /// cannot apply entries meanwhile.
+    /// Reads the members that may fit into a chunk that already holds `bytes`. It encodes nothing,
+    /// because reading the registry blocks Raft from applying entries.
     fn read_content(
         &mut self,
         registry: &Registry,
@@ -322,7 +327,7 @@ impl PageProgress {
         self.updated.retain(|rank| registry.member_at(*rank).is_some());
         let updated = self.updated.iter().filter_map(|it| Some((*it, registry.member_at(*it)?)));
         let updated = updated.map_while(&mut select).collect();
-        // One beyond the limit shows whether there are more.
+        // Read an extra member, to find out whether another page follows.
         let wanted = self.request.limit - self.listed + 1;
         let unlisted = registry.chain_members(chain, Serial(self.end.next)).take(wanted);
         let unlisted = unlisted.map_while(select).collect();
@@ -341,7 +346,7 @@ impl PageProgress {
         Ok(state.unwrap_or_default())
     }
 
-    /// Appends members until the chunk is full or the page has all of its own.
+    /// Appends members until the chunk is full or the page has all its members.
     fn append_members(
         &mut self,
         content: &ChunkContent,

@@ -259,7 +259,7 @@ async fn a_slow_reader_delays_no_other_and_its_session_finishes_the_page() {
     assert!(expected.contains("MEMBERS"));
     assert_eq!(sessions.map(|it| it.is_finished()), [true, false]);
 
-    // No further page may begin within the unfinished one.
+    // A new page must not begin in the middle of the unfinished page.
     room.join(2);
     settle().await;
     let mut page = slow.subscription.take_stopped_push().unwrap();

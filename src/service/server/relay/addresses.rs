@@ -27,8 +27,8 @@ impl ListedAddresses {
         Self::configured(configured, standard, standard)
     }
 
-    /// Lists the configured addresses of the built-in relay or, if there are none, those of the
-    /// host's `interfaces` that the client can use.
+    /// Lists the configured addresses of the built-in relay. Without configured addresses, it lists
+    /// the addresses in `interfaces` that the client can use.
     pub(super) fn built_in(
         configured: &[PublicAddress],
         own: &ClientAddrs,
@@ -88,7 +88,8 @@ fn usable(bound: &[SocketAddr], interfaces: &[IpAddr], route: Route) -> Vec<Sock
     all
 }
 
-/// Returns the addresses of this host. Link-local ones are useless without their zone.
+/// Returns the addresses of this host. Link-local addresses are omitted, because they are useless
+/// without their zone.
 pub(super) fn interfaces() -> Vec<IpAddr> {
     let all = if_addrs::get_if_addrs()
         .inspect_err(|error| log::debug!(%error, "cannot list the network interfaces"));

@@ -1,7 +1,7 @@
 //! Runs the TURN server of [`crate::relay`] on the sockets of the reflector and the chain server.
 //!
-//! All relayed packets are handled on one thread of their own, so they take at most one processor
-//! and never wait in line with raft's tasks. The serving threads only issue grants, which needs no
+//! All relayed packets are handled on a dedicated thread, so they use at most one CPU core and
+//! never share a run queue with Raft's tasks. The serving threads only issue grants, which needs no
 //! lock of the relay, and report the readiness of TCP connections.
 //!
 //! - `service` is the state that these threads share.

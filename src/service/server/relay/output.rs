@@ -15,8 +15,9 @@ use crate::{
 };
 
 /// The bytes that may wait for a connection beyond its socket buffer. While the socket is full, the
-/// limit is what the connection carries in [`QUEUE_TIME`], within these bounds. TCP hides a slow
-/// line from the link's congestion control, so the relay must drop packets as a router would.
+/// limit is the amount that the connection carries in [`QUEUE_TIME`], within these bounds. TCP
+/// hides a slow line from the link's congestion control, so the relay must drop packets as a router
+/// would.
 const QUEUE_BYTES_MIN: usize = 8 * 1024;
 const QUEUE_BYTES_MAX: usize = 64 * 1024;
 const QUEUE_TIME: Duration = Duration::from_millis(60);
@@ -89,7 +90,7 @@ impl RelayPorts {
         self.streams.remove(&stream);
     }
 
-    /// Takes what is queued for a connection. Its task is woken by the next message.
+    /// Takes the bytes that are queued for a connection. The next message will wake its task.
     pub(super) fn take_queued(&mut self, stream: u64, context: &Context<'_>) -> Vec<u8> {
         let Some(queue) = self.streams.get_mut(&stream) else { return Vec::new() };
         queue.task = Some(context.waker().clone());
@@ -129,7 +130,7 @@ impl<F: FnMut(IpAddr) -> bool> TurnOutput for LimitedPorts<'_, F> {
             return Ok(());
         }
         let queue = self.ports.streams.get_mut(&to.socket).ok_or(DropReason::SendError)?;
-        // Only the type of a response has this bit (RFC 8489, 5).
+        // Only a STUN response's type begins with the byte 0x01 (RFC 8489, 5).
         let is_response = matches!(parts, [[0x01, ..], ..]);
         let limit = if is_response { QUEUE_BYTES_MAX + RESPONSE_BYTES } else { queue.limit() };
         if queue.bytes.len() >= limit {

@@ -22,13 +22,14 @@ use crate::{
 /// The bytes of one read. The buffer is on the stack, so an idle connection holds none.
 const READ_BYTES: usize = 32 * 1024;
 
-/// How long reading pauses after a drop, so that a flood is slowed down by TCP's flow control.
+/// How long reading pauses after a message was dropped, so that a flood is slowed down by TCP's
+/// flow control.
 const DROP_PAUSE: Duration = Duration::from_millis(2);
 
 /// How often a connection checks that its allocation has not expired or been replaced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The requests per second without an allocation, and their burst.
+/// The rate per second and the burst of requests on a connection that has no allocation.
 const REQUEST_RATE: (u32, u32) = (2, 20);
 
 /// One connection of the relay. Dropping it frees its allocation.
@@ -43,7 +44,7 @@ struct StreamPump {
     /// The bytes taken from the queue since the socket was last seen to keep up.
     unchecked_bytes: usize,
     requests: TokenBucket,
-    /// Reports the first allocation, and what it is for.
+    /// Tells the session about the connection's first allocation, with the kind of its grant.
     allocated: Option<oneshot::Sender<GrantKind>>,
 }
 
@@ -79,7 +80,7 @@ impl StreamPump {
         let mut has_dropped = self.handle(&[])?;
         let mut check = std::pin::pin!(sleep(CHECK_INTERVAL));
         loop {
-            // The receivers write what this read has queued before the next read adds to it.
+            // Let the recipients' tasks drain their queues before the next read adds more messages.
             if has_dropped {
                 sleep(DROP_PAUSE).await
             } else {
@@ -100,7 +101,7 @@ impl StreamPump {
         }
     }
 
-    /// Writes what is queued, and then reads once. Returns whether a message was dropped.
+    /// Writes the queued bytes, and then reads once. Returns whether a message was dropped.
     fn poll_io(&mut self, context: &mut Context<'_>) -> Poll<io::Result<bool>> {
         if let Poll::Ready(error) = self.poll_write(context) {
             return Poll::Ready(Err(error));

@@ -44,7 +44,7 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// One end of a link whose ends get the same grant.
 #[derive(Debug)]
 pub(in crate::server) struct SharedEnd {
-    /// Names the link among all of the cluster.
+    /// A name for the link that is unique within the cluster.
     link: String,
     kind: GrantKind,
     is_second: bool,
@@ -82,7 +82,7 @@ pub(in crate::server) struct RelayService {
     thread: RelayThread,
 }
 
-/// What the tasks of the relay's thread share.
+/// The state that the tasks on the relay's thread share.
 #[derive(Debug)]
 pub(in crate::server) struct RelayState {
     pub(super) turn: TurnServer,
@@ -164,7 +164,7 @@ impl RelayService {
 
     fn revoke_departed(&self, replica: &dyn RegistryReader) {
         let (holders, mut departed) = (self.lock().turn.holders(), Vec::new());
-        // In parts, because entries wait meanwhile.
+        // Check in batches: reading the registry blocks Raft from applying entries.
         for part in holders.chunks(1024) {
             replica.read_registry(&mut |registry, _| {
                 departed.extend(part.iter().filter(|it| registry.client(Serial(it.0)).is_none()));
@@ -173,7 +173,8 @@ impl RelayService {
         self.lock().turn.revoke(&departed, clock::now());
     }
 
-    /// Issues the credentials of a link: its shared ones for `link_end`, or else new ones.
+    /// Issues relay credentials for a link. With `link_end`, they belong to the grant that both
+    /// ends share. Otherwise they belong to a new grant.
     pub(in crate::server) fn grant(
         &self,
         route: Route,

@@ -56,7 +56,8 @@ fn doubled(first_ms: u64, times: u32) -> Duration {
 
 struct SimulatedClients {
     clients: Vec<SimulatedClient>,
-    /// The end of a backoff, or the timeout of the connection with this number.
+    /// Each timer has a deadline and a client. The last field is `None` for the end of a backoff,
+    /// or the number of the connection that times out.
     timers: BTreeSet<(Instant, usize, Option<u64>)>,
     backlog: VecDeque<(usize, u64)>,
     backlog_max: usize,
@@ -102,7 +103,7 @@ impl SimulatedClients {
             let jitter = f64::from(self.rng.next_u32()) / f64::from(u32::MAX);
             client.waiting = Some((self.dials, at + doubled(250, client.dials).mul_f64(jitter)));
             client.dials += 1;
-            // A client waits at least two seconds at its only instance.
+            // A client that knows only a single instance waits at least two seconds for HELLO.
             let timeout = doubled(400, client.timeouts).max(Duration::from_secs(2));
             if !is_listening {
                 self.close((number, self.dials), at);
@@ -171,8 +172,8 @@ fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
     assert_eq!(departures(Rules::V9), 0);
 }
 
-/// The costs are those of a paced resume in `proto-docs/performance.md`. The instance serves on
-/// two cores, because the pings of so many members fill one.
+/// The costs are those of a paced resume in `proto-docs/performance.md`. The instance serves on two
+/// cores, because the pings of so many members saturate a core.
 #[test]
 #[ignore = "long"]
 #[expect(clippy::print_stdout, reason = "the manual quotes these times")]

@@ -1,4 +1,4 @@
-//! The limits on the harm that a client can do to others.
+//! Tests of the limits that keep a client from harming other clients.
 
 use super::*;
 use crate::wire::AddressPolicy;
@@ -16,7 +16,7 @@ async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
         bench.tell(session, Part::Head, AfterSend::Close);
         assert_eq!(rest(&mut client).await, HEAD, "round {round}");
     }
-    // The newcomers' places were taken from the oldest; a hundred are left, or one fewer.
+    // New connections have evicted the oldest connections, so 99 or 100 remain.
     let kept = silent.split_off(silent.len() - 99);
     for client in &mut silent[..900] {
         assert_eq!(rest(client).await, b"");
@@ -25,13 +25,14 @@ async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
     assert!(bench.rejected("silent") >= 900);
 }
 
-/// Returns whether nothing was heard of a connection's end.
+/// Returns whether the client has received no FIN, RST or data.
 fn is_open(client: &TcpStream) -> bool {
     let read = client.try_read(&mut [0; 1]);
     read.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// Clients that have asked are not silent while it is the service that has no time for them.
+/// A client that has sent its request is not evicted as silent while the server is too busy to read
+/// the request.
 #[tokio::test]
 async fn clients_that_come_at_once_and_ask_are_all_heard() {
     let usual = ServerOptions { local_addresses_limited: true, ..ServerOptions::default() };
@@ -49,9 +50,10 @@ async fn clients_that_come_at_once_and_ask_are_all_heard() {
             client
         };
         let (mut clients, mut heard) = (Vec::new(), 0);
-        // Later bursts find all listeners waiting, and the places for requests taken.
+        // In the later bursts, all listeners are already waiting, and earlier requests hold the
+        // slots.
         for (ports, count) in [(&ports[..1], 100), (&ports[..], 50), (&ports[..], 50)] {
-            // They connect without a pause in which the service could run.
+            // The clients connect with blocking calls, so the server cannot run in between.
             clients.extend(ports.iter().cycle().take(count).map(ask));
             while heard + bench.rejected("silent") < clients.len() as u64 {
                 let command = bench.command().await;
@@ -65,8 +67,8 @@ async fn clients_that_come_at_once_and_ask_are_all_heard() {
     }
 }
 
-/// A connection that never asked has nothing to be told, so it is not said goodbye to: that takes
-/// as long as its client likes, and newcomers need its descriptor.
+/// An evicted connection without a request is closed without waiting for the client's FIN. It has
+/// no answer to lose, the client could prolong the wait, and new connections need the descriptor.
 #[tokio::test]
 async fn idle_emnet_connections_hold_up_no_other() {
     let hour = Duration::from_secs(3600);
@@ -87,13 +89,13 @@ async fn idle_emnet_connections_hold_up_no_other() {
 
 const PUBLIC: &[u8] = br#"{"msg":"CONNECT","head":"203.0.113.1:5000","tail":"203.0.113.1:5001"}"#;
 
-/// Connections from any address.
+/// A test harness whose loopback connections appear to come from any chosen address.
 struct Anywhere {
     bench: Bench,
     factory: SessionFactory,
     port: Port,
     commands: mpsc::Receiver<Queued>,
-    /// The number of them that are gone, as far as the commands say.
+    /// The number of `Disconnect` commands received so far.
     gone: usize,
     crowd: Vec<TcpStream>,
     sessions: JoinSet<()>,
@@ -117,7 +119,8 @@ impl Anywhere {
         Self { bench, factory, port, commands, gone: 0, crowd, sessions, _options }
     }
 
-    /// Takes half of the hundred places from elsewhere: from then on, one address has its bound.
+    /// Fills half of the 100 connections from unrelated addresses, which activates the per-address
+    /// limit.
     async fn crowded(options: ServerOptions) -> Self {
         let mut anywhere = Self::start(options);
         for number in 0..50 {
@@ -127,7 +130,7 @@ impl Anywhere {
         anywhere
     }
 
-    /// Returns a connection that says nothing.
+    /// Opens a connection that sends nothing.
     async fn silent(&mut self, from: &str) -> TcpStream {
         self.enter(Protocol::Chain, from).await
     }
@@ -144,7 +147,7 @@ impl Anywhere {
         self.sessions.spawn(self.factory.enter(protocol, stream, from));
     }
 
-    /// Has a client ask, and waits until it is heard.
+    /// Sends a CONNECT, and waits until its command is queued.
     async fn ask(&mut self, client: &mut TcpStream) {
         client.write_all(PUBLIC).await.unwrap();
         self.heard().await;
@@ -161,14 +164,14 @@ impl Anywhere {
         command
     }
 
-    /// Returns a connection that asks.
+    /// Opens a connection with a pending CONNECT.
     async fn asking(&mut self, from: &str) -> TcpStream {
         let mut client = self.silent(from).await;
         self.ask(&mut client).await;
         client
     }
 
-    /// Returns this number of them, all from one address, the oldest first.
+    /// Opens `count` connections with pending CONNECTs from the same address, oldest first.
     async fn all_asking(&mut self, from: &str, count: usize) -> Vec<TcpStream> {
         let mut all = Vec::new();
         for _ in 0..count {
@@ -177,7 +180,8 @@ impl Anywhere {
         all
     }
 
-    /// Makes sure that `count` clients that asked made room, and that the registry hears of it.
+    /// Asserts that `count` pending requests were displaced, and waits for their `Disconnect`
+    /// commands.
     async fn assert_displaced(&mut self, count: usize) {
         assert_eq!(self.bench.rejected("displaced"), count as u64);
         while self.gone < count {
@@ -190,7 +194,7 @@ fn of_site(subnet: usize) -> String {
     format!("2001:db8:7:{subnet:x}::1")
 }
 
-/// Returns a hundred connections, ten of one address, and so 25 of a /48.
+/// Returns options that allow 100 connections in total, 10 per address, and thus 25 per /48.
 fn a_hundred() -> ServerOptions {
     ServerOptions {
         connections_max: 100,
@@ -212,7 +216,7 @@ async fn one_ipv6_site_does_not_hold_all_places() {
     for subnet in 0..200 {
         open.push(anywhere.asking(&of_site(subnet)).await);
     }
-    // It may have seven eighths of a quarter of all.
+    // The /48 has 21 slots: seven eighths of its 25 connections.
     for client in &mut open[..179] {
         assert_eq!(rest(client).await, b"");
     }
@@ -220,7 +224,7 @@ async fn one_ipv6_site_does_not_hold_all_places() {
     assert!(open[179..].iter().chain(&others).all(is_open), "no other made room");
 }
 
-/// Where a source or a site has all it may have, what it has said nothing on makes room.
+/// When a source or a /48 is at its limit, a new connection evicts its oldest silent connection.
 #[tokio::test]
 async fn silent_connections_keep_no_neighbour_out() {
     for (attackers, neighbour, its_all) in [(1, of_site(0), 10), (3, of_site(9), 25)] {
@@ -236,8 +240,8 @@ async fn silent_connections_keep_no_neighbour_out() {
     }
 }
 
-/// A newcomer is served however many asks there are at its address: the oldest of them makes room,
-/// for a request and never for silence.
+/// A new client is served however many requests are pending from its address. A new request
+/// displaces the oldest request, but a silent connection never does.
 #[tokio::test]
 async fn asks_keep_no_neighbour_out() {
     let mut anywhere = Anywhere::crowded(a_hundred()).await;
@@ -257,7 +261,7 @@ async fn asks_keep_no_neighbour_out() {
     assert!(asking[2..].iter().chain(&silent[3..]).chain([&elsewhere]).all(is_open));
 }
 
-/// A carrier's address may have far more than its bound when places become scarce.
+/// A carrier-grade NAT may be far above the per-address limit by the time that limit applies.
 #[tokio::test]
 async fn an_address_above_its_bound_loses_one_for_each_newcomer() {
     let mut anywhere = Anywhere::start(a_hundred());
@@ -271,7 +275,7 @@ async fn an_address_above_its_bound_loses_one_for_each_newcomer() {
     assert!(old[5..].iter().chain(&newcomers).chain(&anywhere.crowd).all(is_open));
 }
 
-/// Each takes its time between its connection and its request, as with TLS.
+/// Each client pauses between connecting and sending its request, as a TLS client does.
 #[tokio::test]
 async fn newcomers_of_an_address_above_its_bound_do_not_close_each_other() {
     let mut anywhere = Anywhere::start(a_hundred());
@@ -287,8 +291,7 @@ async fn newcomers_of_an_address_above_its_bound_do_not_close_each_other() {
     assert!(old[10..].iter().all(is_open) && anywhere.bench.rejected("silent") == 0);
 }
 
-/// Where requests have all places, that of a newcomer is served at the cost of the source that has
-/// the most of them.
+/// When all slots are taken, a new request displaces a request of the source that has the most.
 #[tokio::test]
 async fn a_few_addresses_do_not_hold_all_places() {
     let mut anywhere = Anywhere::start(ServerOptions { connections_max: 32, ..a_hundred() });
@@ -300,12 +303,13 @@ async fn a_few_addresses_do_not_hold_all_places() {
     for number in 2..=9 {
         honest.push(anywhere.asking(&format!("198.51.100.{number}")).await);
     }
-    // Seven eighths of all may ask.
+    // There are 28 slots: seven eighths of the 32 connections.
     anywhere.assert_displaced(9 + 32 - 28).await;
     assert!(honest.iter().all(is_open), "none of them made room");
 }
 
-/// A client that is slow to ask keeps its place while one source takes all others, again and again.
+/// A client that sends its request slowly is not evicted while another source floods the server
+/// with silent connections.
 #[tokio::test]
 async fn of_silent_connections_those_of_the_busiest_source_or_site_make_room() {
     let options = ServerOptions { silent_max: 20, connections_per_address_max: 50, ..a_hundred() };
@@ -329,7 +333,7 @@ fn stay(session: SessionId, message: Message) -> Effect {
     Effect::Tell { session, message, then: AfterSend::Stay }
 }
 
-/// An id that is guessed takes the address of another, so wrong ids have a rate.
+/// Wrong ids are rate-limited, because a correct guess consumes another client's entry.
 #[tokio::test]
 async fn guesses_of_emnet_ids_have_a_rate_per_source() {
     let mut bench = Bench::start(ServerOptions::default());
@@ -349,7 +353,7 @@ async fn guesses_of_emnet_ids_have_a_rate_per_source() {
     let missed = bench.metrics.emnet_asks.with_label_values(&["missed"]);
     eventually("all are counted", || missed.get() == u64::from(asked)).await;
 
-    // Another source is asked for at once, and right ids cost nothing.
+    // Lookups from another source are not delayed, and successful lookups cost no token.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
     let mut other = socket.connect(bench.addresses.emnet.unwrap()).await.unwrap();
@@ -362,8 +366,8 @@ async fn guesses_of_emnet_ids_have_a_rate_per_source() {
     }
 }
 
-/// A client that was answered, and one that asks nothing, are silent: they make room before any ask
-/// does.
+/// An EMNet client counts as silent after its answer, or if its request is invalid. So it is
+/// evicted before any pending request.
 #[tokio::test]
 async fn an_answered_emnet_client_and_one_that_talks_nonsense_are_silent() {
     let mut anywhere = Anywhere::crowded(a_hundred()).await;
@@ -388,7 +392,7 @@ async fn an_answered_emnet_client_and_one_that_talks_nonsense_are_silent() {
     assert!(asks.iter().chain(&newcomers).all(is_open));
 }
 
-/// An answer that was written arrives, though the client sent more, and its place is needed.
+/// An answer that was written still arrives if the connection is evicted with unread input.
 #[tokio::test]
 async fn an_answer_arrives_although_the_place_is_needed_at_once() {
     let options = ServerOptions { connections_max: 1, ..a_hundred() };
@@ -425,7 +429,7 @@ async fn limits_may_change_while_clients_wait() {
     };
     asked().await;
     bench.options.send_modify(|options| options.datagrams_in_all = 10);
-    asked().await; // a new rule begins with all its tokens
+    asked().await; // the new rate limiter starts with a full bucket
     let dropped = bench.metrics.udp_dropped.with_label_values(&["rate"]);
     for _ in 0..100 {
         udp.send(b"?").await.unwrap();
@@ -433,7 +437,7 @@ async fn limits_may_change_while_clients_wait() {
     eventually("more are too many", || dropped.get() > 0).await;
 }
 
-/// Returns a client that waits, and a session that made room for it.
+/// Connects a waiting client, and asserts that it displaces the session `gone`.
 async fn waiting_in_place_of(bench: &mut Bench, gone: SessionId) -> (TcpStream, SessionId) {
     let mut client = bench.chain().await;
     client.write_all(CONNECT).await.unwrap();
@@ -449,7 +453,7 @@ async fn waiting_in_place_of(bench: &mut Bench, gone: SessionId) -> (TcpStream, 
 
 #[tokio::test]
 async fn one_address_may_hold_so_many_connections() {
-    // Half of all places are free for any address.
+    // The per-address limit applies only once half of all connections are in use.
     let limited = ServerOptions {
         connections_max: 4,
         connections_per_address_max: 3,
@@ -501,7 +505,7 @@ async fn a_drip_feeder_has_until_the_deadline() {
     bench.all_gone().await;
 }
 
-/// Runs both until the second ends.
+/// Polls both futures until `ending` completes.
 async fn select_first<T>(endless: impl Future<Output = ()>, ending: impl Future<Output = T>) -> T {
     tokio::select! {
         () = endless => unreachable!("endless"),
@@ -538,7 +542,7 @@ async fn a_slow_reader_is_cut_off_and_others_do_not_wait_for_it() {
     let mut slow = bench.emnet().await;
     SockRef::from(&slow).set_recv_buffer_size(4096).unwrap();
     let flood = async {
-        // Never reads; ends as the connection is reset.
+        // This client never reads. The loop ends when the server resets the connection.
         while slow.write_all(&b"{}".repeat(2048)).await.is_ok() {}
     };
     let others = async {

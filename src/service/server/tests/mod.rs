@@ -1,5 +1,5 @@
-//! The edge against real sockets on loopback. The registry is the test itself: it takes commands
-//! from the proposer's channel and hands effects to the outbox.
+//! Tests of the client-facing servers with real sockets on loopback. Each test plays the registry:
+//! it takes commands from the proposer's channel, and hands effects to the outbox.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "what was not expected is a panic")]
 
@@ -39,10 +39,10 @@ const HEAD: &[u8] = br#"{"msg":"CONNECT","part":"head","ip":"127.0.0.1:9"}"#;
 const TAIL: &[u8] = br#"{"msg":"CONNECT","part":"tail","ip":"127.0.0.1:9"}"#;
 const FAILED: &[u8] = b"{\"msg\":\"FAILED\"}\n";
 
-/// No single step of a test takes longer.
+/// The timeout for each step of a test.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Servers on free ports, and the test in the registry's place.
+/// Servers on free ports, with the channels through which a test plays the registry.
 struct Bench {
     addresses: Addresses,
     commands: mpsc::Receiver<Queued>,
@@ -137,7 +137,7 @@ impl Bench {
         self.metrics.rejected.with_label_values(&[reason]).get()
     }
 
-    /// Waits until no session is left, and checks that nothing else is.
+    /// Waits until all sessions have ended, and the connection gauges are back at zero.
     async fn all_gone(&self) {
         eventually("no session is left", || self.outbox.sessions() == 0).await;
         for server in ["chain", "repair", "emnet"] {

@@ -1,4 +1,5 @@
-//! What clients see of an instance that is full, slow, or fuller than the other instances.
+//! Tests of how an instance treats clients when it is full, slow, or fuller than the other
+//! instances.
 
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 

@@ -64,7 +64,7 @@ impl ChildServers {
         Self { process, output, chain, emnet }
     }
 
-    /// Sessions, pauses and the gauge of connections.
+    /// Returns the child's numbers of sessions, accept pauses and open chain connections.
     fn state(&mut self) -> [usize; 3] {
         self.process.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         let words = words_of(&mut self.output, "state");
@@ -170,7 +170,7 @@ fn ten_thousand_connects_and_disconnects_leave_nothing_behind() {
         servers.wait_for_sessions(0);
         resident_kib(servers.process.id())
     };
-    let before = churn(500); // what is allocated once is allocated now
+    let before = churn(500); // warm up, to exclude one-time allocations
     let grown = churn(10_000).saturating_sub(before);
     assert!(grown < 16 * 1024, "{grown} KiB more than before");
 }

@@ -1,4 +1,4 @@
-//! Conversations by protocol 2.
+//! Tests of protocol 2 sessions.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ pub(super) const SIGN_IN: &str = concat!(
     r#""secret":"0123456789012345678901","seq":7}"#
 );
 
-/// A client, and what it has heard of the next line.
+/// A client's connection, with the received bytes that it has not parsed yet.
 pub(super) struct V2Client(TcpStream, Vec<u8>);
 
 impl V2Client {
@@ -61,8 +61,8 @@ async fn a_refusal_is_explained_and_the_registry_hears_the_end() {
     bench.all_gone().await;
 }
 
-/// A client that says both in one breath is gone for good, however soon it hangs up, and also if
-/// an answer to something between the two cannot reach it.
+/// A LEAVE that is pipelined after a CONNECT takes effect however soon the client closes, even if
+/// the answer to a message between the two cannot be written.
 #[tokio::test]
 async fn what_follows_a_connect_has_it_count_when_the_client_goes() {
     for between in ["", r#"{"msg":"PING"}"#, r#"{"msg":"ID"}{"msg":"PING"}"#] {
@@ -100,7 +100,7 @@ async fn a_goodbye_counts_behind_a_mistake_and_for_no_other_client() {
     assert_eq!(bench.command().await, Command::Disconnect { session });
 }
 
-/// Not even the HELLO reaches it.
+/// The client resets its connection before the server can even write HELLO.
 #[tokio::test]
 async fn a_client_that_comes_back_only_to_leave_is_heard() {
     let mut bench = Bench::start(ServerOptions::default());
@@ -111,7 +111,7 @@ async fn a_client_that_comes_back_only_to_leave_is_heard() {
     assert!(matches!(bench.command().await, Command::Leave { .. }));
 }
 
-/// The registry has much to say to a client while its last word is on the way.
+/// Writes to the closed connection fail before the server has read the client's LEAVE.
 #[tokio::test]
 async fn a_goodbye_counts_when_the_client_cannot_be_told_any_more() {
     let mut bench = Bench::start(ServerOptions::default());
@@ -204,7 +204,8 @@ async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
     );
 }
 
-/// A CONNECT on its way behind a LEAVE would hold a session that is over, and no one would end it.
+/// A CONNECT that is pipelined after a LEAVE registers the closing session again. Without a
+/// `Disconnect`, the registry would never end that session.
 #[tokio::test]
 async fn the_registry_hears_the_end_behind_a_goodbye() {
     let mut bench = Bench::start(ServerOptions::default());
@@ -270,7 +271,7 @@ async fn a_client_must_say_which_one_it_is() {
 async fn a_message_behind_an_urgent_mark_is_read() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, _) = signed_in(&mut bench).await;
-    // No await in between, so the server gets one readiness event for all three.
+    // No await in between, so the server gets one readiness event for all three writes.
     let socket = SockRef::from(&v2_client.0);
     socket.send(br#"{"msg":"PING"}"#).unwrap();
     socket.send_out_of_band(b"\n").unwrap();
@@ -324,7 +325,7 @@ async fn a_client_that_was_sent_away_in_an_outage_has_time_to_return() {
     bench.outbox.set_deaf(true);
     client.say(r#"{"msg":"PING"}"#).await;
     assert_eq!(client.hear().await["msg"], "MOVE");
-    // The connection that it left behind may end after the outage.
+    // The client's old connection may close only after the outage has ended.
     bench.outbox.set_deaf(false);
     drop(client);
     assert_reported_after_the_longest_backoff(bench, session).await;
@@ -351,7 +352,8 @@ async fn the_time_to_return_is_the_configured_grace() {
     bench.outbox.set_deaf(false);
     let ended = clock::now();
     drop(client);
-    // This waits for less than the default grace.
+    // `command` times out before the default grace ends, so this passes only with the configured
+    // grace.
     assert_eq!(bench.command().await, Command::Disconnect { session });
     assert!(clock::now() - ended >= Duration::from_millis(400));
     assert_eq!(bench.metrics.v2_disconnects_deferred.get(), 1);

@@ -4,13 +4,13 @@ use std::net::UdpSocket as StdUdp;
 
 use super::*;
 
-/// Two reflectors and one datagram that seems to come from the other one.
+/// A datagram with a forged source must not start an endless exchange between two reflectors.
 #[tokio::test]
 async fn two_reflectors_cannot_be_made_to_talk_to_each_other() {
     let (one, two) =
         (Bench::start(ServerOptions::default()), Bench::start(ServerOptions::default()));
     let (at_one, at_two) = (one.addresses.reflectors[0], two.addresses.reflectors[0]);
-    // The first answer of the loop, as the second reflector would see it arrive.
+    // Send an ordinary request, and a payload that looks like another reflector's answer.
     for payload in [&b"x"[..], at_two.to_string().as_bytes()] {
         let sender = StdUdp::bind("127.0.0.1:0").unwrap();
         sender.send_to(payload, at_one).unwrap();

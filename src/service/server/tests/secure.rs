@@ -1,4 +1,4 @@
-//! Clients with TLS, beside others on the same port.
+//! Tests of TLS clients, which share their port with plaintext clients.
 
 use std::{fs, path::Path};
 
@@ -25,7 +25,7 @@ fn make_certificate(dir: &Path) -> ClientTls {
     ClientTls::read(&certificate, &key).unwrap()
 }
 
-/// Servers with a certificate, and how clients trust it.
+/// Starts servers with a certificate, and returns them with a connector that trusts it.
 pub(super) fn start(options: ServerOptions) -> (Bench, TlsConnector) {
     start_with(options, |_| {})
 }
@@ -68,7 +68,7 @@ async fn both_kinds_of_clients_are_answered_on_one_port() {
     let mut told = vec![0; TAIL.len()];
     client.read_exact(&mut told).await.unwrap();
     assert_eq!(told, TAIL);
-    // A goodbye of TLS is the FIN of a legacy client: it goes on reading.
+    // TLS's `close_notify` counts as a half-close, so the legacy client still gets its answer.
     client.shutdown().await.unwrap();
     assert_eq!(bench.command().await, Command::HalfClose { session });
     bench.tell(session, Part::Head, AfterSend::Close);
@@ -77,7 +77,8 @@ async fn both_kinds_of_clients_are_answered_on_one_port() {
     assert_eq!(told, HEAD);
 }
 
-/// A record holds more than one read takes, and none of it waits for the next record.
+/// A TLS record that is larger than the read buffer is handled fully, without waiting for more
+/// input.
 #[tokio::test]
 async fn a_long_record_is_read_to_its_end() {
     const COUNT: usize = 15;
@@ -94,7 +95,7 @@ async fn a_long_record_is_read_to_its_end() {
     bench.all_gone().await;
 }
 
-/// Its first answer cannot be written, and most of what it said is still encrypted.
+/// Writing the first PONG fails while most of the input, including the LEAVE, is still encrypted.
 #[tokio::test]
 async fn a_goodbye_counts_when_the_client_is_gone() {
     let (mut bench, connector) = start(ServerOptions::default());
@@ -102,7 +103,8 @@ async fn a_goodbye_counts_when_the_client_is_gone() {
     let mut told = Vec::new();
     client.write_all(protocol_2::SIGN_IN.as_bytes()).await.unwrap();
     let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
-    // Bytes that it leaves unread would have its kernel drop what it has yet to send.
+    // Read HELLO first. Closing a socket with unread input makes the kernel discard its unsent
+    // output.
     while !String::from_utf8_lossy(&told).contains('}') {
         client.read_buf(&mut told).await.unwrap();
     }
@@ -122,7 +124,7 @@ async fn a_handshake_has_the_time_of_a_first_request_and_counts_as_silent() {
     let mut crowd = Vec::new();
     for _ in 0..3 {
         let mut client = bench.chain().await;
-        client.write_all(&[22, 3, 1]).await.unwrap(); // and no more
+        client.write_all(&[22, 3, 1]).await.unwrap(); // an incomplete TLS record header
         crowd.push(client);
     }
     for client in &mut crowd {
@@ -130,13 +132,13 @@ async fn a_handshake_has_the_time_of_a_first_request_and_counts_as_silent() {
     }
     assert_eq!((bench.rejected("silent"), bench.rejected("overdue")), (1, 2));
 
-    // What begins like a handshake and is none is told so, and counted.
+    // Input that only begins like a TLS handshake gets an alert, and is counted.
     let mut client = bench.chain().await;
     client.write_all(&[22; 64]).await.unwrap();
     let _ = client.read(&mut [0; 64]).await;
     eventually("it is counted", || bench.rejected("tls") == 1).await;
 
-    // One that knows no authority goes by itself; a client after it is served.
+    // A client that does not trust the certificate aborts its handshake. The next client is served.
     let strict = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
         .with_protocol_versions(&[&TLS13])
         .unwrap()

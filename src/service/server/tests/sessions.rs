@@ -1,4 +1,5 @@
-//! Sessions from both sides: the bytes for a client, and the commands for the registry.
+//! Tests of legacy and EMNet sessions: the bytes that a client gets, and the commands for the
+//! registry.
 
 use std::{
     io::{Read, Write},
@@ -119,7 +120,7 @@ async fn what_a_client_sends_behind_our_fin_does_not_destroy_the_answer() {
     assert!(client.take_error().unwrap().is_none(), "no reset to the very end");
 }
 
-/// Behind it nothing more is read, the client's FIN neither.
+/// Beyond the limit the server stops reading, so it does not even see the client's FIN.
 #[tokio::test]
 async fn a_waiting_client_may_send_a_megabyte_and_no_byte_more() {
     let mut bench = Bench::start(ServerOptions::default());
@@ -261,7 +262,8 @@ async fn a_half_closed_client_does_not_keep_the_loop_busy() {
         clients.push(bench.half_closed().await);
     }
     let busy = || Handle::current().metrics().worker_total_busy_duration(0);
-    // The time in which the machine does other things counts too: one calm stretch is enough.
+    // The busy time also counts time in which the thread was preempted, so a single quiet interval
+    // is enough to pass.
     let mut spent = Duration::MAX;
     for _ in 0..50 {
         let before = busy();
@@ -315,7 +317,7 @@ async fn emnet_answers_one_request_after_the_other() {
     assert!(bench.commands.is_empty(), "nothing else is said of EMNet's clients");
 }
 
-/// A request that waits in the queue then is carried out for none.
+/// A request that is still in the proposer's queue is cancelled when its client disconnects.
 #[tokio::test]
 async fn a_client_that_hangs_up_takes_its_request_back() {
     let deadline = Duration::from_millis(50);
@@ -335,7 +337,8 @@ async fn a_client_that_hangs_up_takes_its_request_back() {
     assert!(!request.is_wanted());
     assert!(disconnect.is_wanted() && half_close.is_wanted(), "the session's end is told");
 
-    // EMNet's clients are sent away when no answer comes, and the registry hears nothing of it.
+    // An EMNet connection is closed when its answer times out, which cancels the queued request
+    // too.
     let mut client = bench.emnet().await;
     client.write_all(br#"{"msg":"ASK_IP","id":5}"#).await.unwrap();
     let request = bench.queued().await;
@@ -355,7 +358,8 @@ async fn a_client_that_asks_very_much_takes_turns_with_others() {
     let mut answered = 0;
     let began = clock::now();
     while answered < requests * FAILED.len() {
-        // This test and the session share one thread: what is here was written in a turn or two.
+        // The test shares its thread with the session, so each read returns the output of at most
+        // two polls of the session.
         tokio::task::yield_now().await;
         let turn = client.read(&mut buffer).unwrap_or(0);
         assert!(turn <= 256 * FAILED.len(), "{turn} bytes before another task had a turn");
@@ -397,7 +401,7 @@ async fn what_cannot_be_bound_is_named() {
     assert_eq!(error.to_string(), format!("the repair server cannot listen on {taken}"));
 }
 
-/// A session may wait for days.
+/// The size of a session's future matters, because a session may wait for days.
 #[tokio::test]
 async fn a_waiting_session_is_small() {
     let bench = Bench::start(ServerOptions::default());
@@ -415,7 +419,7 @@ async fn a_waiting_session_is_small() {
     assert!(size_of_val(&session) <= 280, "{} bytes", size_of_val(&session));
 }
 
-/// A connection whose far end gets nothing.
+/// A stream that discards all writes, and records whether it was aborted.
 #[derive(Debug)]
 struct Cut(TcpStream, Arc<AtomicBool>);
 
@@ -454,7 +458,8 @@ impl ClientStream for Cut {
     }
 }
 
-/// The network delivers an answer late; by then the partner in it has another one (rule 15).
+/// The connection is reset, because the network could otherwise deliver the answer after the
+/// offered partner has been linked to another client (rule 15).
 #[tokio::test]
 async fn an_offer_that_is_over_is_not_sent_any_more() {
     let (mut client, stream) = Port::open().connect().await;

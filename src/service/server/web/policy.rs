@@ -15,9 +15,10 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WebOptions {
     pub(crate) origins: Vec<WebOrigin>,
-    /// The proxies whose `X-Forwarded-For` is believed.
+    /// The proxies whose `X-Forwarded-For` is trusted.
     pub(crate) proxies: Vec<IpNetwork>,
-    /// The instances, as pages reach them. If empty, they are those of other clients.
+    /// The instances' URLs to advertise to pages. If empty, pages get the same addresses as other
+    /// clients.
     pub(crate) urls: Vec<WebSocketUrl>,
 }
 
@@ -47,12 +48,13 @@ impl WebOrigin {
         let (scheme, address) = text.strip_suffix('/').unwrap_or(&text).split_once("://")?;
         let default_port = if scheme == "https" { 443 } else { 80 };
         let (host, port) = host_port::parse(address, "", default_port).ok()?;
-        // A browser would send another name in Punycode.
+        // A non-ASCII name could never match, because browsers send it in Punycode.
         let is_valid = text.is_ascii() && !scheme.is_empty();
         is_valid.then(|| Self::Exact { scheme: scheme.to_owned(), host: host.to_owned(), port })
     }
 
-    /// `origin` is `None` for an opaque one, as of a file or a sandboxed frame.
+    /// Returns whether this set contains `origin`. `None` is an opaque origin, which a file or a
+    /// sandboxed frame has.
     fn contains(&self, origin: Option<&Self>) -> bool {
         match (self, origin) {
             (Self::Any, _) => true,
@@ -69,7 +71,8 @@ impl WebOrigin {
 /// Why a valid handshake is refused. Each text fits a close frame's 123 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(in crate::server) enum WebRefusal {
-    // The flag replaces the default, so without `loopback` it would lock out pages on localhost.
+    // The suggested flag includes `loopback`, because the flag replaces the default, and would
+    // otherwise lock out pages on localhost.
     #[error(
         "the service does not admit this page's origin; list it beside the others, as in \
          --web-origins loopback,ORIGIN"
@@ -88,7 +91,8 @@ impl WebOptions {
         headers: &HeaderMap,
         peer: IpAddr,
     ) -> Result<IpAddr, WebRefusal> {
-        // Only browsers send an origin, and any other program could as well use plain TCP.
+        // A request without an origin is allowed: it is not from a browser, and any other program
+        // could just as well use plain TCP.
         for origin in headers.get_all(ORIGIN) {
             let origin = origin.to_str().ok().and_then(WebOrigin::exact);
             if !self.origins.iter().any(|admitted| admitted.contains(origin.as_ref())) {
@@ -97,12 +101,14 @@ impl WebOptions {
         }
         let is_proxy = |ip: IpAddr| self.proxies.iter().any(|network| network.contains(ip));
         if !is_proxy(peer) {
-            // Its clients would get the rights of a local one: no limits, and any address.
+            // Refuse an unlisted local proxy. Its clients would appear to be local, so they would
+            // escape the per-address limits, and could announce any address.
             let is_unknown_proxy =
                 is_local(peer) && headers.keys().any(|name| is_proxy_header(name.as_str()));
             return if is_unknown_proxy { Err(WebRefusal::Proxy(peer)) } else { Ok(peer) };
         }
-        // Each proxy appends its peer, so what precedes the first stranger may be forged.
+        // Each proxy appends its peer's address. Read from the right, and stop at the first address
+        // that is not a trusted proxy, because the client can forge the entries before it.
         let lines = headers.get_all(FORWARDED_FOR).iter().rev();
         let mut client = Err(WebRefusal::Unforwarded);
         for hop in lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')) {
@@ -115,7 +121,7 @@ impl WebOptions {
     }
 }
 
-/// Some proxies add the port.
+/// Parses an entry of `X-Forwarded-For`, to which some proxies add a port.
 fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(hop).ok()?.trim();
     let ip: IpAddr =

@@ -1,5 +1,5 @@
 //! A client's stream, which a handshake may upgrade to WebSocket. The payloads of its messages then
-//! form the stream; where one ends means nothing.
+//! form the stream, and message boundaries have no meaning.
 
 use std::{
     io::{self, ErrorKind},
@@ -31,11 +31,11 @@ use crate::{
     telemetry::metrics::{GaugeGuard, Metrics},
 };
 
-/// A codec holds this much, and more only for a longer frame.
+/// The size of a codec's read buffer, which grows only for a longer frame.
 const READ_BUFFER_BYTES: usize = 2048;
 
-/// The bytes of frames that each byte of payload allows. Without a bound, pings and empty frames
-/// would pass every limit, because the session never sees them.
+/// Each byte of payload allows the client to send this many more bytes of frames. Without this
+/// budget, pings and empty frames would bypass every limit, because the session never sees them.
 const ALLOWANCE_PER_BYTE: usize = 16;
 
 /// A stream as it was accepted or, after [`Self::upgrade`], the WebSocket that runs on it.
@@ -50,12 +50,12 @@ struct WebSocketState {
     /// `None` between messages, so that an idle page holds no buffer.
     codec: Option<Box<WebSocketContext>>,
     traffic: FrameTraffic,
-    /// The rest of the last message.
+    /// The payload bytes of the last message that the session has not read yet.
     unread: Bytes,
     /// Whether a read would not block, even if nothing more arrives.
     is_readable: bool,
     has_ended: bool,
-    /// Whether the FIN is to follow what is still to be sent.
+    /// Whether to send the FIN once the buffered frames are written.
     is_finishing: bool,
     is_proxied: bool,
     metrics: Metrics,
@@ -66,7 +66,7 @@ struct WebSocketState {
 #[derive(Debug)]
 struct FrameTraffic {
     allowance: usize,
-    /// An upper bound on what the codec has read, and not returned as a message.
+    /// An upper bound on the bytes that the codec has read, but not yet returned in a message.
     undecoded: usize,
     unsent: Vec<u8>,
 }
@@ -91,7 +91,8 @@ impl io::Read for FrameIo<'_> {
 
 impl io::Write for FrameIo<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A client could pile up pongs by not reading them.
+        // Limit the buffer, which a client could otherwise grow by sending pings and never reading
+        // the pongs.
         if self.traffic.unsent.len() >= READ_BUFFER_BYTES {
             return Err(ErrorKind::WouldBlock.into());
         }
@@ -125,7 +126,7 @@ impl MaybeWebSocket {
         Self { inner, upgraded: OnceLock::new() }
     }
 
-    /// Switches to frames, which begin with the bytes that were `received` behind the handshake.
+    /// Switches to frames, which begin with the bytes that were `received` after the handshake.
     pub(in crate::server) fn upgrade(&self, received: &[u8], is_proxied: bool, metrics: &Metrics) {
         let undecoded = received.len();
         let state = WebSocketState {
@@ -146,7 +147,7 @@ impl MaybeWebSocket {
         self.upgraded.get().is_some()
     }
 
-    /// Returns whether it is a WebSocket that a listed proxy has passed on.
+    /// Returns whether the stream is a WebSocket that came through a trusted proxy.
     pub(in crate::server) fn is_proxied(&self) -> bool {
         self.state().is_some_and(|state| state.is_proxied)
     }
@@ -167,13 +168,14 @@ impl WebSocketState {
     fn read(&mut self, buffer: &mut [u8], inner: &dyn ClientStream) -> io::Result<usize> {
         self.is_readable = true;
         let decoded = self.decode(inner);
-        // The replies to a ping or a close. A broken connection shows in the next read.
+        // Send any reply to a ping or a close frame. Ignore errors, because the next read reports a
+        // broken connection.
         let _ = self.flush(inner);
         decoded?;
         let count = buffer.len().min(self.unread.len());
         buffer[..count].copy_from_slice(&self.unread.split_to(count));
         if self.unread.is_empty() {
-            self.unread = Bytes::new(); // it would keep the codec's buffer alive
+            self.unread = Bytes::new(); // an empty slice would keep the codec's buffer alive
             self.is_readable = self.has_ended || self.traffic.undecoded > 0;
         }
         Ok(count)
@@ -203,7 +205,7 @@ impl WebSocketState {
         Ok(())
     }
 
-    /// Ends the input, and tells the client if that is its fault.
+    /// Ends the input. If the client caused the error, it gets a close frame with the reason.
     #[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are invalid frames")]
     fn fail(&mut self, error: Error, inner: &dyn ClientStream) -> io::Result<()> {
         use tungstenite::error::ProtocolError::ResetWithoutClosingHandshake;
@@ -226,11 +228,11 @@ impl WebSocketState {
         Err(io::Error::other(text))
     }
 
-    /// Queues a close frame, unless there has been one.
+    /// Queues a close frame, unless the WebSocket is already closing.
     fn close(&mut self, inner: &dyn ClientStream, code: CloseCode, reason: &str) {
         let mut io = FrameIo { inner, traffic: &mut self.traffic };
         let codec = self.codec.get_or_insert_with(|| new_codec(&[]));
-        // A broken connection shows in the next flush.
+        // Ignore errors, because the next flush reports a broken connection.
         let _ = codec.close(&mut io, Some(CloseFrame { code, reason: reason.into() }));
     }
 
@@ -261,8 +263,9 @@ impl WebSocketState {
         inner.try_flush()
     }
 
-    /// Takes one frame's bytes. What the socket does not accept is buffered, and further writes
-    /// block until it is sent. The last frame shares a packet with the close frame and the FIN.
+    /// Writes at most one frame. Bytes that the socket does not accept are buffered, and further
+    /// writes block until they are sent. The last frame shares a packet with the close frame and
+    /// the FIN.
     fn write(
         &mut self,
         bytes: &[u8],
