@@ -601,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_source_has_a_site_around_it() {
+    fn ipv6_sources_in_the_same_48_share_a_site() {
         let of = |address: &str| Source::of(address.parse().unwrap());
         let (one, other) = (of("2001:db8:7:1::1"), of("2001:db8:7:2::1"));
         assert!(one != other && one.site() == other.site());

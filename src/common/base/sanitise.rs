@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// Marks, embeddings, overrides and isolates of the bidirectional algorithm (Unicode Standard Annex
 /// 9), and the two separators that some programs take for the end of a line.
-const TURNS: [std::ops::RangeInclusive<char>; 4] = [
+const LAYOUT_CONTROLS: [std::ops::RangeInclusive<char>; 4] = [
     '\u{61c}'..='\u{61c}',
     '\u{200e}'..='\u{200f}',
     '\u{2028}'..='\u{202e}',
@@ -32,7 +32,7 @@ pub fn shorten(text: &str) -> Cow<'_, str> {
 }
 
 fn is_plain(c: char) -> bool {
-    !c.is_control() && !TURNS.iter().any(|range| range.contains(&c))
+    !c.is_control() && !LAYOUT_CONTROLS.iter().any(|range| range.contains(&c))
 }
 
 /// Returns the text with each control character replaced by U+FFFD.
@@ -68,7 +68,7 @@ mod tests {
     const HOSTILE: &str = "a\u{9b}2J\u{7f}\u{202e}b\u{2069}\u{200f}é";
 
     #[test]
-    fn a_strangers_text_moves_and_turns_nothing() {
+    fn control_and_bidirectional_characters_are_replaced() {
         assert_eq!(plain(HOSTILE), "a\u{fffd}2J\u{fffd}\u{fffd}b\u{fffd}\u{fffd}é");
         assert_eq!(plain("tab\t and\nline"), "tab\u{fffd} and\u{fffd}line");
     }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn escaped_json_says_the_same() {
+    fn escaped_json_parses_to_the_same_value() {
         let json = serde_json::json!({"name": HOSTILE});
         let escaped = escaped(&json);
         assert_eq!(escaped, r#"{"name":"a\u009b2J\u007f\u202eb\u2069\u200fé"}"#);

@@ -41,13 +41,13 @@ mod tests {
     const UTC_TIME: u8 = 0x17;
     const GENERALIZED_TIME: u8 = 0x18;
 
-    fn moment(tag: u8, text: &[u8]) -> Option<i64> {
+    fn parse_time(tag: u8, text: &[u8]) -> Option<i64> {
         let der = [&[tag, u8::try_from(text.len()).unwrap()], text].concat();
         yasna::parse_der(&der, super::time).ok()
     }
 
     #[test]
-    fn moments_are_those_of_the_calendar() {
+    fn asn1_times_convert_to_unix_seconds() {
         for (kind, text, expected) in [
             (UTC_TIME, "700101000000Z", 0),
             (UTC_TIME, "491231235959Z", 2_524_607_999),
@@ -57,10 +57,10 @@ mod tests {
             (GENERALIZED_TIME, "40960101000000Z", 67_090_118_400),
             (GENERALIZED_TIME, "99991231235959Z", 253_402_300_799),
         ] {
-            assert_eq!(moment(kind, text.as_bytes()), Some(expected), "{text}");
+            assert_eq!(parse_time(kind, text.as_bytes()), Some(expected), "{text}");
         }
         for text in ["700101000000", "70010100000Z", "7001010000x0Z", ""] {
-            assert_eq!(moment(UTC_TIME, text.as_bytes()), None, "{text}");
+            assert_eq!(parse_time(UTC_TIME, text.as_bytes()), None, "{text}");
         }
     }
 

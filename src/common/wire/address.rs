@@ -301,7 +301,7 @@ mod tests {
     ];
 
     #[test]
-    fn every_address_of_the_table_is_judged() {
+    fn each_policy_gives_the_expected_verdict_for_each_address() {
         assert!(TABLE.len() >= 60);
         for (announced, outside, inside) in TABLE {
             assert_eq!(verdicts(AddressPolicy::Any, announced), [*outside, *inside], "{announced}");

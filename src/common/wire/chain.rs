@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_the_bytes_of_the_seed() {
+    fn join_replies_match_the_original_implementation() {
         let reply = |part, ip| String::from_utf8(reply(part, &Socket::parse(ip).unwrap())).unwrap();
         assert_eq!(
             reply(Part::Head, "1.2.3.4:5"),

@@ -123,13 +123,13 @@ impl Decoder {
     /// Consumes `input`, which is not empty, as far as the current state lasts.
     fn advance(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         match self.state {
-            State::Oversized(scanner, probe) => self.follow(scanner, probe, input),
+            State::Oversized(scanner, probe) => self.skip_oversized(scanner, probe, input),
             State::Between { junk } => self.seek(junk, input).map(WireEvent::Message),
             State::Discarding => {
                 *input = &[];
                 None
             }
-            State::Opening(seen) => self.begin(seen, input).map(Err).map(WireEvent::Message),
+            State::Opening(seen) => self.detect_http(seen, input).map(Err).map(WireEvent::Message),
             State::Within(scanner) => self.collect(scanner, 0, input).map(WireEvent::Message),
         }
     }
@@ -141,7 +141,7 @@ impl Decoder {
     }
 
     /// Detects an HTTP request line. The first byte that does not match is left for [`Self::seek`].
-    fn begin(&mut self, seen: Http, input: &mut &[u8]) -> Option<WireError> {
+    fn detect_http(&mut self, seen: Http, input: &mut &[u8]) -> Option<WireError> {
         let seen = match (seen, input[0]) {
             (Http::Nothing | Http::Method, b'A'..=b'Z') => Http::Method,
             (Http::Method, b' ') => Http::Space,
@@ -247,7 +247,7 @@ impl Decoder {
     }
 
     /// Skips a message that was already reported as too large.
-    fn follow(
+    fn skip_oversized(
         &mut self,
         mut scanner: Scanner,
         mut probe: Option<VersionProbe>,
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_messages_cost_no_memory_and_one_fault() {
+    fn an_endless_message_uses_bounded_memory_and_reports_one_error() {
         let request = br#"{"msg":"CONNECT"}"#;
         for (begin, forever) in [
             ("", "["),

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_the_bytes_of_the_seed() {
+    fn emnet_replies_match_the_original_implementation() {
         assert_eq!(encoded(Reply::Added(PeerId(123_456))), "{\"id\":123456,\"msg\":\"SUCCESS\"}\n");
         assert_eq!(encoded(Reply::Added(PeerId(0))), "{\"id\":0,\"msg\":\"SUCCESS\"}\n");
         assert_eq!(
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_has_a_limit() {
+    fn add_peer_refuses_an_overlong_address() {
         let add = |bytes: usize| {
             let json = format!(r#"{{"msg":"ADD_PEER","IP_Peer":"{}"}}"#, "a".repeat(bytes));
             PeerRequest::parse(&serde_json::from_str(&json).unwrap())

@@ -55,7 +55,7 @@ fn depth(json: &serde_json::Value) -> usize {
 
 /// Checks that an input which serde_json reads as an object decodes to a single message with the
 /// same fields.
-fn is_as_json_says(input: &[u8], found: &[Found]) {
+fn assert_matches_serde_json(input: &[u8], found: &[Found]) {
     let text = input.trim_ascii();
     let json = serde_json::from_slice::<serde_json::Value>(text).ok();
     let Some(json) = json.filter(|json| json.is_object()) else { return };
@@ -81,7 +81,7 @@ fn is_as_json_says(input: &[u8], found: &[Found]) {
 
 /// Fuzzes a port's decoder, with each input both whole and in pieces. `request` parses a message,
 /// and encodes it again if it is a valid request. That text must parse to the same request.
-fn port(
+fn fuzz_port(
     name: &'static str,
     dialect: Dialect,
     request: impl Fn(&Object, AddressPolicy, IpAddr) -> Option<String>,
@@ -93,7 +93,7 @@ fn port(
         let again = decode(dialect, &pieces(input, chance));
         let shown = |found: &[Found]| format!("{found:?}"); // a number may be NaN
         assert!(found == again || shown(&found) == shown(&again), "{found:?} and {again:?}");
-        is_as_json_says(input, &found);
+        assert_matches_serde_json(input, &found);
         let source: IpAddr = chance.pick(&SOURCES).parse().expect("an address");
         let policy = chance.pick(&POLICIES);
         let mut taken = false;
@@ -109,7 +109,7 @@ fn port(
 }
 
 /// Asserts that an accepted socket cannot direct other clients' packets at a third party.
-fn may_be_told(policy: AddressPolicy, source: IpAddr, socket: &Socket) {
+fn assert_safe_to_announce(policy: AddressPolicy, source: IpAddr, socket: &Socket) {
     let (endpoint, source) = (socket.endpoint(), source.to_canonical());
     assert!(endpoint.port != 0 && !endpoint.ip.is_unspecified() && !endpoint.ip.is_multicast());
     if !source.is_loopback() {
@@ -120,10 +120,10 @@ fn may_be_told(policy: AddressPolicy, source: IpAddr, socket: &Socket) {
 
 #[test]
 fn chain() {
-    port("chain", Dialect::Seed, |object, policy, source| {
+    fuzz_port("chain", Dialect::Seed, |object, policy, source| {
         let ConnectRequest { head, tail } = ConnectRequest::parse(object, policy, source).ok()?;
         for socket in [&head.0, &tail.0] {
-            may_be_told(policy, source, socket);
+            assert_safe_to_announce(policy, source, socket);
         }
         let (head, tail) = (head.0.to_string(), tail.0.to_string());
         Some(serde_json::json!({"msg": "CONNECT", "head": head, "tail": tail}).to_string())
@@ -132,10 +132,10 @@ fn chain() {
 
 #[test]
 fn repair() {
-    port("repair", Dialect::Seed, |object, policy, source| {
+    fuzz_port("repair", Dialect::Seed, |object, policy, source| {
         let ReconnectRequest { id, orphan } =
             ReconnectRequest::parse(object, policy, source).ok()?;
-        may_be_told(policy, source, &orphan.0);
+        assert_safe_to_announce(policy, source, &orphan.0);
         let ip = orphan.0.to_string();
         Some(serde_json::json!({"msg": "RECONNECT", "id": &*id.0, "ip": ip}).to_string())
     });
@@ -143,7 +143,7 @@ fn repair() {
 
 #[test]
 fn emnet() {
-    port("emnet", Dialect::Json, |object, _, _| {
+    fuzz_port("emnet", Dialect::Json, |object, _, _| {
         Some(match emnet::PeerRequest::parse(object).ok()? {
             emnet::PeerRequest::AddPeer(text) => {
                 assert!(text.len() <= PEER_TEXT_BYTES_MAX);
@@ -164,12 +164,12 @@ fn emnet() {
 /// that enter the Raft log have a bounded size.
 #[test]
 fn v2() {
-    port("v2", Dialect::Json, |object, policy, source| {
+    fuzz_port("v2", Dialect::Json, |object, policy, source| {
         let message = ClientMessage::parse(object, policy, source).ok()?;
         let json = match message {
             ClientMessage::Connect(connect) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
-                    may_be_told(policy, source, socket);
+                    assert_safe_to_announce(policy, source, socket);
                 }
                 let texts = |sockets: &[Socket]| -> Vec<String> {
                     assert!(sockets.iter().all(|socket| is_local(socket.endpoint().ip)));
@@ -202,7 +202,7 @@ fn v2() {
 /// size limit and arrives unchanged.
 #[test]
 fn ice() {
-    port("ice", Dialect::Json, |object, policy, source| {
+    fuzz_port("ice", Dialect::Json, |object, policy, source| {
         let confirmed = extensions::Capabilities {
             ice: true,
             identity: true,
@@ -215,7 +215,7 @@ fn ice() {
                 for socket in [&connect.head.0, &connect.tail.0] {
                     match socket.is_placeholder() {
                         true => assert!(capabilities.ice),
-                        false => may_be_told(policy, source, socket),
+                        false => assert_safe_to_announce(policy, source, socket),
                     }
                 }
                 assert_ne!(connect.head.0.endpoint(), connect.tail.0.endpoint());
@@ -262,7 +262,7 @@ fn ice() {
 /// The service's messages about keys and members survive a round trip.
 #[test]
 fn identity() {
-    port("identity", Dialect::Json, |object, _, _| {
+    fuzz_port("identity", Dialect::Json, |object, _, _| {
         let line = match (WelcomeIdentity::parse(object), MemberUpdate::parse(object)) {
             (Some(said), _) => {
                 let node = String::new();
@@ -313,7 +313,7 @@ fn certificate() {
 }
 
 /// Corrects a STUN message's length field, and its FINGERPRINT if present.
-fn right(input: &[u8]) -> Vec<u8> {
+fn fix_length_and_fingerprint(input: &[u8]) -> Vec<u8> {
     let mut message = input.to_vec();
     if let Some(length) = message.len().checked_sub(20) {
         message[2..4].copy_from_slice(&u16::try_from(length).expect("short").to_be_bytes());
@@ -335,7 +335,7 @@ fn source(chance: &mut TestRng) -> Endpoint {
 #[test]
 fn stun() {
     Target::new("stun", 64 * KIB).inputs_below(1500).run(20_000, |input, chance| {
-        let repaired = chance.percent(60).then(|| right(input));
+        let repaired = chance.percent(60).then(|| fix_length_and_fingerprint(input));
         let input = repaired.as_deref().unwrap_or(input);
         let source = source(chance);
         let Ok(answered) = answer(input, source) else { return false };

@@ -76,7 +76,8 @@ impl goldenscript::Runner for Connections {
         let mut args = command.consume_args();
         let output = match (server, command.name.as_str()) {
             ("udp", "datagram") => {
-                let source = args.take_key("source").ok_or("no source")?.parse::<Wanted>()?.0;
+                let source =
+                    args.take_key("source").ok_or("no source")?.parse::<SocketArgument>()?.0;
                 let hex = args.take_key("hex").is_some();
                 let payload = latin1(args.next_pos().ok_or("no payload")?);
                 match reflector::answer(&payload, source.endpoint()) {
@@ -91,11 +92,11 @@ impl goldenscript::Runner for Connections {
                     Some("tail") => Part::Tail,
                     _ => return Err("head or tail?".into()),
                 };
-                let ip = args.next_pos().ok_or("no ip")?.parse::<Wanted>()?.0;
+                let ip = args.next_pos().ok_or("no ip")?.parse::<SocketArgument>()?.0;
                 String::from_utf8(super::chain::reply(part, &ip))?
             }
             ("repair", "tell") => {
-                let ip = args.next_pos().ok_or("no ip")?.parse::<Wanted>()?.0;
+                let ip = args.next_pos().ok_or("no ip")?.parse::<SocketArgument>()?.0;
                 String::from_utf8(super::repair::reply(&ip))?
             }
             ("emnet", "added") => {
@@ -184,13 +185,13 @@ fn meaning(server: &str, sender: &Sender, found: Result<Object, WireError>) -> O
 }
 
 /// A socket as a script's argument.
-struct Wanted(Socket);
+struct SocketArgument(Socket);
 
-impl std::str::FromStr for Wanted {
+impl std::str::FromStr for SocketArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Socket::parse(text).map(Wanted).ok_or_else(|| format!("{text} is not a socket"))
+        Socket::parse(text).map(SocketArgument).ok_or_else(|| format!("{text} is not a socket"))
     }
 }
 

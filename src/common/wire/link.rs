@@ -182,7 +182,7 @@ mod tests {
 
     /// The table in `proto-docs/protocol/link.md`, which clients in other languages follow.
     #[test]
-    fn the_bytes_are_those_of_the_table() {
+    fn datagrams_match_the_specified_encoding() {
         let body = HelloBody { from: Tag(2), leave_id: LeaveId(3), time: 4 };
         let broadcast = Some(BroadcastId { origin: 6, count: 7 });
         let id = "00000000000000000000000000000003";
@@ -226,7 +226,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_as_they_would_be_written(
+        fn any_parsed_datagram_encodes_to_the_same_bytes(
             bytes in prop::collection::vec(any::<u8>(), 0..80),
         ) {
             if let Some(datagram) = Datagram::parse(&bytes) {

@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_message_ends_at_the_next() {
+    fn the_position_after_a_last_chunk_starts_the_next_message() {
         let last = LogOffset(1023);
         assert_eq!(last.span(RELIABLE_BYTES_MAX).len(), CHUNK_BYTES);
         assert_eq!(last.after(RELIABLE_BYTES_MAX).message(), 1);

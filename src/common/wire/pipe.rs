@@ -92,7 +92,7 @@ mod tests {
     use crate::fuzz::Target;
 
     #[test]
-    fn a_peer_cannot_have_a_name_looked_up() {
+    fn a_candidate_with_an_arbitrary_host_name_is_refused() {
         for text in ["printer.local:80", "a.example:80", "192.0.2.1", "[fe80::1%2]:80"] {
             assert_eq!(PipeCandidate::parse(text), None, "{text}");
         }

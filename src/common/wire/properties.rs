@@ -96,7 +96,7 @@ fn socket() -> impl Strategy<Value = Socket> {
 
 proptest! {
     #[test]
-    fn the_same_bytes_are_the_same_messages_however_they_are_cut(
+    fn decoding_does_not_depend_on_segmentation(
         bytes in almost_messages(),
         points in vec(any::<usize>(), 0..8),
     ) {
@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_survived_with_bounded_memory(bytes in vec(any::<u8>(), 0..5000)) {
+    fn random_input_is_decoded_with_bounded_memory(bytes in vec(any::<u8>(), 0..5000)) {
         let mut decoder = Decoder::new(Dialect::Seed);
         for mut input in bytes.chunks(100) {
             while decoder.next(&mut input).is_some() {}

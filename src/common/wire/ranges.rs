@@ -105,7 +105,7 @@ fn assert_judged(ip: IpAddr) {
 }
 
 /// Returns an address and, for IPv4, the IPv6 addresses that embed it.
-fn in_all_disguises(ip: IpAddr) -> Vec<IpAddr> {
+fn with_ipv6_embeddings(ip: IpAddr) -> Vec<IpAddr> {
     let (number, width) = bits(ip);
     let mut all = vec![ip];
     for (base, _, class) in RANGES {
@@ -123,7 +123,7 @@ fn ranges_end_where_their_rfcs_end_them() {
         let (first, last, width) = span(base, *prefix);
         let all = if width == 32 { u128::from(u32::MAX) } else { u128::MAX };
         for number in [first, last, first.wrapping_sub(1) & all, last.wrapping_add(1) & all] {
-            in_all_disguises(address(number, width)).into_iter().for_each(assert_judged);
+            with_ipv6_embeddings(address(number, width)).into_iter().for_each(assert_judged);
         }
     }
 }
@@ -139,7 +139,7 @@ proptest! {
         // Within the range, or one bit away from it.
         let within = first | any & (last - first);
         for number in [within, within ^ 1 << (flipped % width)] {
-            in_all_disguises(address(number, width)).into_iter().for_each(assert_judged);
+            with_ipv6_embeddings(address(number, width)).into_iter().for_each(assert_judged);
         }
     }
 }

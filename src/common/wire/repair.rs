@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_have_the_bytes_of_the_seed() {
+    fn repair_replies_match_the_original_implementation() {
         assert_eq!(
             String::from_utf8(reply(&Socket::parse("1.2.3.4:5").unwrap())).unwrap(),
             r#"{"msg":"CONNECT","ip":"1.2.3.4:5"}"#

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bracket_opens_a_value_and_no_key() {
+    fn a_bracket_nests_in_a_value_but_not_in_a_key() {
         assert_eq!(steps(r#""a":[1,2],"b":{"c":[3,4]}}"#), {
             [Step::Colon, Step::Comma, Step::Colon, Step::End]
         });

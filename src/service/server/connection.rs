@@ -477,7 +477,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_the_socket_does_not_take_is_kept_in_order() {
+    fn unwritten_bytes_are_buffered_in_order() {
         let socket = FakeSocket::default();
         let connection = socket.connection();
         socket.set_capacity(3);
@@ -505,7 +505,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_client_may_leave_so_many_bytes_unread_and_no_more() {
+    fn the_send_buffer_overflows_just_above_its_limit() {
         let socket = FakeSocket::default();
         let connection = socket.connection();
         let half = [b'x'; UNSENT_BYTES_MAX / 2];

@@ -173,11 +173,11 @@ mod tests {
 
     /// However many lookups wait at an address, a new lookup is still queued, with a bounded delay.
     #[test]
-    fn a_neighbour_of_guessers_waits_for_its_turn_and_for_those_that_left_it_does_not() {
+    fn lookup_delay_is_bounded_and_cancelled_lookups_are_refunded() {
         let (limiter, source) = (LookupLimiter::new(Metrics::new()), of_site(1));
         while guess(&limiter, source) {}
         let mut waiting: Vec<_> = (0..100).map(|_| limiter.reserve(source)).collect();
-        let of_turns = |turns: u32| {
+        let assert_wait_intervals = |turns: u32| {
             let wait = limiter.reserve(source).wait.as_ref().map_or(Duration::ZERO, |it| it.time);
             let most = turns * PEER_GUESS_INTERVAL;
             assert!(
@@ -188,12 +188,12 @@ mod tests {
         assert!(!waiting[83].spend(), "its turn went to a later one");
         let is_evicted = |token: &mut LookupToken<'_>| token.wait.as_mut().is_some_and(has_ended);
         assert_eq!(waiting.iter_mut().filter_map(|it| is_evicted(it).then_some(())).count(), 83);
-        of_turns(16);
-        of_turns(16);
+        assert_wait_intervals(16);
+        assert_wait_intervals(16);
         assert!(waiting[99].spend(), "the latest has its turn");
         waiting[99].record(true);
         drop(waiting);
-        of_turns(1);
+        assert_wait_intervals(1);
     }
 
     fn has_ended(wait: &mut Wait) -> bool {
@@ -202,7 +202,7 @@ mod tests {
 
     /// A successful lookup gets its token back, but a lookup without an answer does not.
     #[test]
-    fn right_ids_cost_no_turns() {
+    fn successful_lookups_cost_no_tokens() {
         let (limiter, source) = (LookupLimiter::new(Metrics::new()), of_site(1));
         let asked = |is_known: bool| {
             let mut token = limiter.reserve(source);

@@ -84,7 +84,7 @@ thread_local! {
 }
 
 /// Runs postcard at a version; returns its result and the version that the value needs.
-fn at<T>(version: u32, run: impl FnOnce() -> T) -> (T, u32) {
+fn with_version<T>(version: u32, run: impl FnOnce() -> T) -> (T, u32) {
     let outer = PASS.replace(Pass { version, needed: FIRST });
     let result = run();
     let pass = PASS.replace(outer);
@@ -104,7 +104,7 @@ pub fn append<T: Serialize + ?Sized>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     let start = bytes.len();
     let mut version = FIRST;
     loop {
-        let (encoded, needed) = at(version, || {
+        let (encoded, needed) = with_version(version, || {
             let bytes = postcard::to_extend(&version, bytes)?;
             postcard::to_extend(value, bytes)
         });
@@ -142,7 +142,7 @@ pub fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), Undecodable
     if version < FIRST {
         return Err(Undecodable::Malformed);
     }
-    let (decoded, _) = at(version, || postcard::take_from_bytes(rest));
+    let (decoded, _) = with_version(version, || postcard::take_from_bytes(rest));
     decoded.map_err(|_| Undecodable::Malformed)
 }
 
@@ -263,11 +263,11 @@ mod tests {
     /// Decodes without checking that this binary supports the version.
     fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
         let (version, rest) = postcard::take_from_bytes::<u32>(bytes)?;
-        at(version, || postcard::from_bytes(rest)).0
+        with_version(version, || postcard::from_bytes(rest)).0
     }
 
     #[test]
-    fn what_uses_nothing_new_has_the_bytes_of_the_version_before() {
+    fn a_value_without_new_fields_keeps_the_old_encoding() {
         let old = encode(&before());
         assert_eq!(old, [2, 1, b'a', 1, 0, 9]);
         assert_eq!(encode(&after(None, vec![AfterKind::Plain])), old);
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_field_and_a_new_variant_raise_the_version_of_what_holds_them() {
+    fn a_new_field_or_variant_raises_the_encoded_version() {
         let noted = after(Some(7), vec![AfterKind::Plain]);
         assert_eq!(encode(&noted), [3, 1, b'a', 1, 7, 1, 0, 9]);
         assert_eq!(read::<After>(&encode(&noted)), Ok(noted));
@@ -287,13 +287,13 @@ mod tests {
     }
 
     #[test]
-    fn a_variant_is_refused_in_a_version_that_has_none() {
+    fn a_new_variant_is_refused_in_an_older_version() {
         assert_eq!(decode::<After>(&[2, 1, b'a', 1, 1, 5, 9]), Err(Undecodable::Malformed));
         assert_eq!(decode::<Before>(&[2, 1, b'a', 1, 1, 5, 9]), Err(Undecodable::Malformed));
     }
 
     #[test]
-    fn a_later_version_is_told_from_damage_and_both_versions_are_named() {
+    fn a_newer_version_is_reported_differently_from_corruption() {
         let mut bytes = encode(&before());
         bytes[0] = u8::try_from(NEWEST).unwrap() + 1;
         let error = decode::<Before>(&bytes).unwrap_err();

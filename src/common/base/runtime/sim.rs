@@ -17,7 +17,7 @@ use crate::base::mutex;
 
 thread_local! {
     /// The process whose task is being polled on this thread.
-    static PRESENT: RefCell<Option<Process>> = const { RefCell::new(None) };
+    static CURRENT_PROCESS: RefCell<Option<Process>> = const { RefCell::new(None) };
 }
 
 /// Spawns a task. In a simulation, the task belongs to the same process as its parent.
@@ -26,7 +26,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    match PRESENT.with_borrow(Clone::clone) {
+    match CURRENT_PROCESS.with_borrow(Clone::clone) {
         Some(process) => tokio::spawn(process.run(future)),
         None => tokio::spawn(future),
     }
@@ -39,7 +39,7 @@ pub struct Process(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     is_paused: bool,
-    is_over: bool,
+    is_killed: bool,
     tasks: u64,
     /// The waker of each task, in the order in which the tasks were spawned.
     wakers: BTreeMap<u64, Waker>,
@@ -73,7 +73,7 @@ impl Process {
 
     /// Kills all tasks at their current await points. Only their destructors still run.
     pub fn kill(&self) {
-        self.lock().is_over = true;
+        self.lock().is_killed = true;
         self.wake_all();
     }
 
@@ -105,16 +105,16 @@ impl<F: Future> Future for ProcessTask<F> {
             if known.is_none_or(|known| !known.will_wake(context.waker())) {
                 state.wakers.insert(self.number, context.waker().clone());
             }
-            if state.is_paused && !state.is_over {
+            if state.is_paused && !state.is_killed {
                 return Poll::Pending;
             }
-            if state.is_over {
+            if state.is_killed {
                 drop(state);
                 self.future = None;
                 return Poll::Pending;
             }
         }
-        let _present = Present::enter(&self.process);
+        let _current = CurrentProcessGuard::enter(&self.process);
         match &mut self.future {
             Some(future) => future.as_mut().poll(context),
             None => Poll::Pending,
@@ -129,17 +129,17 @@ impl<F> Drop for ProcessTask<F> {
 }
 
 /// Makes a process the thread's current process, and restores the previous value on drop.
-struct Present(Option<Process>);
+struct CurrentProcessGuard(Option<Process>);
 
-impl Present {
+impl CurrentProcessGuard {
     fn enter(process: &Process) -> Self {
-        Self(PRESENT.replace(Some(process.clone())))
+        Self(CURRENT_PROCESS.replace(Some(process.clone())))
     }
 }
 
-impl Drop for Present {
+impl Drop for CurrentProcessGuard {
     fn drop(&mut self) {
-        PRESENT.set(self.0.take());
+        CURRENT_PROCESS.set(self.0.take());
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
     const TICK: Duration = Duration::from_millis(10);
 
     #[tokio::test(start_paused = true)]
-    async fn tasks_stop_and_go_on_together() {
+    async fn tasks_of_a_process_pause_and_resume_together() {
         let process = Process::default();
         let begun = crate::base::clock::now();
         let outer = tokio::spawn(process.run(async {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_killed_runs_no_further() {
+    async fn a_killed_task_never_runs_again() {
         let process = Process::default();
         let (sender, receiver) = tokio::sync::oneshot::channel::<()>();
         let task = tokio::spawn(process.run(async move {

@@ -21,25 +21,25 @@ pub struct OrderedWatch;
 pub struct Sender<T> {
     value: watch::Sender<T>,
     /// Declared after `value`, so that on drop the channel closes before the receivers are woken.
-    bell: ChangeNotifier,
+    notifier: ChangeNotifier,
 }
 
 /// The receiving half of the channel.
 #[derive(Debug)]
 pub struct Receiver<T> {
     value: watch::Receiver<T>,
-    bell: Arc<Notify>,
+    notifier: Arc<Notify>,
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), bell: self.bell.clone() }
+        Self { value: self.value.clone(), notifier: self.notifier.clone() }
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self { value: self.value.clone(), bell: Arc::clone(&self.bell) }
+        Self { value: self.value.clone(), notifier: Arc::clone(&self.notifier) }
     }
 }
 
@@ -60,23 +60,23 @@ impl Watch for OrderedWatch {
 
     fn channel<T: OptionalSend + OptionalSync>(first: T) -> (Sender<T>, Receiver<T>) {
         let (sender, receiver) = watch::channel(first);
-        let bell = Arc::new(Notify::new());
-        let receiver = Receiver { value: receiver, bell: Arc::clone(&bell) };
-        (Sender { value: sender, bell: ChangeNotifier(bell) }, receiver)
+        let notifier = Arc::new(Notify::new());
+        let receiver = Receiver { value: receiver, notifier: Arc::clone(&notifier) };
+        (Sender { value: sender, notifier: ChangeNotifier(notifier) }, receiver)
     }
 }
 
 impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
         self.value.send(value).map_err(|error| SendError(error.0))?;
-        self.bell.0.notify_waiters();
+        self.notifier.0.notify_waiters();
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
         let modified = self.value.send_if_modified(modify);
         if modified {
-            self.bell.0.notify_waiters();
+            self.notifier.0.notify_waiters();
         }
         modified
     }
@@ -86,7 +86,7 @@ impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> 
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        Receiver { value: self.value.subscribe(), bell: Arc::clone(&self.bell.0) }
+        Receiver { value: self.value.subscribe(), notifier: Arc::clone(&self.notifier.0) }
     }
 }
 
@@ -94,8 +94,8 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
     async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
             // Subscribe before checking, so that no change is missed in between.
-            let mut rung = pin!(self.bell.notified());
-            rung.as_mut().enable();
+            let mut notified = pin!(self.notifier.notified());
+            notified.as_mut().enable();
             if self.value.borrow().has_changed() {
                 self.value.mark_unchanged();
                 return Ok(());
@@ -103,7 +103,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver
             if self.value.has_changed().is_err() {
                 return Err(RecvError(()));
             }
-            rung.await;
+            notified.await;
         }
     }
 
@@ -123,25 +123,25 @@ mod tests {
     use super::*;
 
     /// Awaits a future, and panics after 30 s.
-    async fn soon<T>(what: impl Future<Output = T>) -> T {
+    async fn with_timeout<T>(what: impl Future<Output = T>) -> T {
         tokio::time::timeout(Duration::from_secs(30), what).await.expect("it came in time")
     }
 
     #[tokio::test]
-    async fn changes_are_seen_and_the_last_one_even_when_the_sender_is_gone() {
+    async fn receivers_see_the_last_change_after_the_sender_is_dropped() {
         let (sender, mut first) = OrderedWatch::channel(1);
         let mut second = sender.subscribe();
         sender.send(2).unwrap();
-        soon(first.changed()).await.unwrap();
+        with_timeout(first.changed()).await.unwrap();
         assert_eq!(*first.borrow_watched(), 2);
         assert_eq!(*second.borrow_and_update(), 2);
         let waiting = tokio::spawn(async move { second.changed().await.is_err() });
         assert!(!sender.send_if_modified(|_| false));
         sender.send(3).unwrap();
         drop(sender);
-        soon(first.changed()).await.unwrap();
-        assert!(soon(first.changed()).await.is_err());
-        assert!(!soon(waiting).await.unwrap(), "it saw the last change");
+        with_timeout(first.changed()).await.unwrap();
+        assert!(with_timeout(first.changed()).await.is_err());
+        assert!(!with_timeout(waiting).await.unwrap(), "it saw the last change");
     }
 
     #[tokio::test]
@@ -150,6 +150,6 @@ mod tests {
         let waiting = tokio::spawn(async move { receiver.changed().await.is_err() });
         tokio::task::yield_now().await;
         drop(sender);
-        assert!(soon(waiting).await.unwrap());
+        assert!(with_timeout(waiting).await.unwrap());
     }
 }

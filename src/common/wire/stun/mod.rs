@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_of_rfc_3489_are_answered_and_broken_ones_are_none() {
+    fn only_well_formed_rfc_3489_binding_requests_are_answered() {
         let id = "000102030405060708090a0b0c0d0e0f";
         for kind in ["0101", "0111", "0002", "0102", "0112"] {
             let message = hex(&format!("{kind}0000 {id}"));
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_must_be_understood_and_is_not_gets_error_420() {
+    fn unknown_required_attributes_get_error_420() {
         let parsed = BindingRequest::parse(&hex(REQUEST)).unwrap();
         assert_eq!(parsed.unknown, [0x0024], "the PRIORITY of ICE is for peers, not for servers");
         let asks = request(&[(0x0003, &[0, 0, 0, 6]), (0x0026, b"pad"), (0x7fff, b"")]);
@@ -400,11 +400,11 @@ mod tests {
             assert!(BindingRequest::parse(&good[..end]).is_err(), "cut at {end}");
         }
         for bit in 0..good.len() * 8 {
-            let mut bent = good.clone();
-            bent[bit / 8] ^= 1 << (bit % 8);
+            let mut corrupt = good.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
             // Some flips turn the fingerprint into another attribute, or hide it in an attribute's
             // value.
-            let passed = BindingRequest::parse(&bent).is_ok_and(|request| request.fingerprint);
+            let passed = BindingRequest::parse(&corrupt).is_ok_and(|request| request.fingerprint);
             assert!(!passed, "bit {bit} flipped");
         }
         let mut longer = good;
@@ -423,9 +423,13 @@ mod tests {
             assert!(BindingRequest::parse(&good).is_ok());
             let right = be16(&good[2..4]);
             for wrong in (0..=right + 24).filter(|length| *length != right) {
-                let mut bent = good.clone();
-                bent[2..4].copy_from_slice(&wrong.to_be_bytes());
-                assert_eq!(BindingRequest::parse(&bent), Err(Unanswerable), "{wrong} for {right}");
+                let mut corrupt = good.clone();
+                corrupt[2..4].copy_from_slice(&wrong.to_be_bytes());
+                assert_eq!(
+                    BindingRequest::parse(&corrupt),
+                    Err(Unanswerable),
+                    "{wrong} for {right}"
+                );
             }
             for more in 1..=24 {
                 let mut longer = good.clone();
@@ -434,11 +438,11 @@ mod tests {
             }
         }
         // A wrong length is refused even if the fingerprint matches.
-        let mut bent = request(&[]);
+        let mut corrupt = request(&[]);
         for wrong in [0_u16, 4, 12] {
-            bent[2..4].copy_from_slice(&wrong.to_be_bytes());
-            let checksum = fingerprint(&bent);
-            let mut message = bent.clone();
+            corrupt[2..4].copy_from_slice(&wrong.to_be_bytes());
+            let checksum = fingerprint(&corrupt);
+            let mut message = corrupt.clone();
             put_attribute(&mut message, FINGERPRINT, &checksum);
             assert_eq!(BindingRequest::parse(&message), Err(Unanswerable), "{wrong} for 8");
         }
@@ -446,7 +450,7 @@ mod tests {
 
     /// An attribute, including its padding, must end within the message.
     #[test]
-    fn an_attribute_that_ends_behind_the_message_is_never_answered() {
+    fn a_request_with_a_truncated_attribute_is_not_answered() {
         let whole = request(&[(0x8022, b"abcde")]);
         assert!(BindingRequest::parse(&whole).is_ok());
         for cut in 1..12 {
@@ -455,9 +459,9 @@ mod tests {
             assert_eq!(BindingRequest::parse(&short), Err(Unanswerable), "{cut} bytes cut off");
         }
         for value in [0x000c_u16, 0x000d, 0x0100, 0xfffd, 0xffff] {
-            let mut bent = request(&[(0x8022, b"abcdefgh")]);
-            bent[22..24].copy_from_slice(&value.to_be_bytes());
-            assert_eq!(BindingRequest::parse(&bent), Err(Unanswerable), "{value} of 8 bytes");
+            let mut corrupt = request(&[(0x8022, b"abcdefgh")]);
+            corrupt[22..24].copy_from_slice(&value.to_be_bytes());
+            assert_eq!(BindingRequest::parse(&corrupt), Err(Unanswerable), "{value} of 8 bytes");
         }
     }
 
@@ -476,17 +480,17 @@ mod tests {
     }
 
     #[test]
-    fn stun_is_told_by_its_cookie_and_two_zero_bits() {
+    fn stun_is_recognised_by_its_cookie_and_two_zero_bits() {
         let good = request(&[]);
         assert!(is_stun(&good) && !is_stun(&good[..19]));
         for bit in 0..64 {
-            let mut bent = good.clone();
-            bent[bit / 8] ^= 0x80 >> (bit % 8);
+            let mut corrupt = good.clone();
+            corrupt[bit / 8] ^= 0x80 >> (bit % 8);
             // With the cookie, a datagram counts as STUN whatever its type and length. With a
             // damaged cookie, it counts as an RFC 3489 request if its length is correct.
-            assert_eq!(is_stun(&bent), bit >= 2, "bit {bit}");
-            bent[3] = 4;
-            assert_eq!(is_stun(&bent), (2..32).contains(&bit), "bit {bit}, and the length");
+            assert_eq!(is_stun(&corrupt), bit >= 2, "bit {bit}");
+            corrupt[3] = 4;
+            assert_eq!(is_stun(&corrupt), (2..32).contains(&bit), "bit {bit}, and the length");
         }
     }
 

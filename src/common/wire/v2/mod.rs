@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_later_version_says_is_no_mistake() {
+    fn unknown_requests_and_fields_are_not_errors() {
         assert_eq!(read(r#""msg":"SING""#), Ok(ClientMessage::Unknown));
         assert_eq!(read(r#""msg":"PING","loud":true"#), Ok(ClientMessage::Ping));
         let lost = ClientMessage::Lost { part: Part::Tail, link: 12 };
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn only_json_with_the_number_2_asks_for_it() {
+    fn only_valid_json_with_v_2_selects_protocol_2() {
         let asks = |text: &[u8]| {
             let mut decoder = super::super::Decoder::new(super::super::Dialect::Seed);
             let mut text = text;

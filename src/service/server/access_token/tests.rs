@@ -137,7 +137,7 @@ fn a_private_key_signs_and_a_public_one_does_not() {
 }
 
 #[test]
-fn a_line_that_is_no_key_is_named_and_never_taken_for_a_secret() {
+fn an_invalid_key_is_refused_with_its_line_number() {
     let curve =
         rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap().public_key_pem();
     let body = PUBLIC.lines().nth(1).unwrap();
@@ -150,7 +150,7 @@ fn a_line_that_is_no_key_is_named_and_never_taken_for_a_secret() {
 }
 
 #[test]
-fn no_encoding_of_a_public_key_is_a_secret_and_random_text_is_one() {
+fn encoded_public_keys_are_refused_as_secrets_but_random_text_is_not() {
     let certificate = rcgen::generate_simple_self_signed([]).unwrap().cert.pem();
     let mut texts = vec!["HTTPS://login.example/.well-known/jwks.json".to_owned()];
     texts.push(BASE64_STANDARD.encode(r#"{"keys":[{"kty":"RSA","e":"AQAB"}]}"#));

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_instance_turns_clients_away_and_spares_an_office() {
+    fn a_full_instance_refuses_clients_instead_of_displacing_a_small_source() {
         let mut table = table(SCHOOL, 16, 874);
         assert_eq!(apply(&mut table, "192.0.2.1", NEWCOMER), Some(None));
         for applicant in [NEWCOMER, Applicant::Member, Applicant::Request] {

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_addresses_replace_the_own_ones() {
+    fn configured_relay_addresses_replace_the_listen_addresses() {
         let configured = [
             PublicAddress::Host("192.0.2.7".parse().unwrap()),
             PublicAddress::Tcp("192.0.2.8:443".parse().unwrap()),

@@ -4,7 +4,7 @@ use super::*;
 use crate::wire::AddressPolicy;
 
 #[tokio::test]
-async fn silent_connections_hold_up_no_other_and_the_oldest_go_first() {
+async fn silent_connections_block_no_client_and_the_oldest_are_evicted() {
     let options = ServerOptions { silent_max: 100, ..ServerOptions::default() };
     let mut bench = Bench::start(options);
     let mut silent = Vec::new();
@@ -34,7 +34,7 @@ fn is_open(client: &TcpStream) -> bool {
 /// A client that has sent its request is not evicted as silent while the server is too busy to read
 /// the request.
 #[tokio::test]
-async fn clients_that_come_at_once_and_ask_are_all_heard() {
+async fn no_client_in_a_burst_of_requests_is_evicted_as_silent() {
     let usual = ServerOptions { local_addresses_limited: true, ..ServerOptions::default() };
     for options in [
         ServerOptions { silent_max: 40, ..usual.clone() },
@@ -70,7 +70,7 @@ async fn clients_that_come_at_once_and_ask_are_all_heard() {
 /// An evicted connection without a request is closed without waiting for the client's FIN. It has
 /// no answer to lose, the client could prolong the wait, and new connections need the descriptor.
 #[tokio::test]
-async fn idle_emnet_connections_hold_up_no_other() {
+async fn idle_emnet_connections_do_not_block_new_clients() {
     let hour = Duration::from_secs(3600);
     let options =
         ServerOptions { silent_max: 10, linger_deadline: hour, ..ServerOptions::default() };
@@ -90,7 +90,7 @@ async fn idle_emnet_connections_hold_up_no_other() {
 const PUBLIC: &[u8] = br#"{"msg":"CONNECT","head":"203.0.113.1:5000","tail":"203.0.113.1:5001"}"#;
 
 /// A test harness whose loopback connections appear to come from any chosen address.
-struct Anywhere {
+struct MultiSourceBench {
     bench: Bench,
     factory: SessionFactory,
     port: Port,
@@ -102,7 +102,7 @@ struct Anywhere {
     _options: watch::Sender<ServerOptions>,
 }
 
-impl Anywhere {
+impl MultiSourceBench {
     fn start(options: ServerOptions) -> Self {
         let bench = Bench::start(options.clone());
         let (sender, commands) = mpsc::channel(1000);
@@ -122,12 +122,12 @@ impl Anywhere {
     /// Fills half of the 100 connections from unrelated addresses, which activates the per-address
     /// limit.
     async fn crowded(options: ServerOptions) -> Self {
-        let mut anywhere = Self::start(options);
+        let mut harness = Self::start(options);
         for number in 0..50 {
-            let client = anywhere.silent(&format!("198.18.0.{number}")).await;
-            anywhere.crowd.push(client);
+            let client = harness.silent(&format!("198.18.0.{number}")).await;
+            harness.crowd.push(client);
         }
-        anywhere
+        harness
     }
 
     /// Opens a connection that sends nothing.
@@ -195,7 +195,7 @@ fn of_site(subnet: usize) -> String {
 }
 
 /// Returns options that allow 100 connections in total, 10 per address, and thus 25 per /48.
-fn a_hundred() -> ServerOptions {
+fn small_limits() -> ServerOptions {
     ServerOptions {
         connections_max: 100,
         connections_per_address_max: 10,
@@ -206,124 +206,126 @@ fn a_hundred() -> ServerOptions {
 
 /// One customer has a /48, and so 65,536 sources.
 #[tokio::test]
-async fn one_ipv6_site_does_not_hold_all_places() {
-    let mut anywhere = Anywhere::crowded(a_hundred()).await;
+async fn one_ipv6_site_cannot_take_all_slots() {
+    let mut harness = MultiSourceBench::crowded(small_limits()).await;
     let mut others = Vec::new();
     for other in ["2001:db8:8::1", "203.0.113.9", "127.0.0.1"] {
-        others.push(anywhere.asking(other).await);
+        others.push(harness.asking(other).await);
     }
     let mut open = Vec::new();
     for subnet in 0..200 {
-        open.push(anywhere.asking(&of_site(subnet)).await);
+        open.push(harness.asking(&of_site(subnet)).await);
     }
     // The /48 has 21 slots: seven eighths of its 25 connections.
     for client in &mut open[..179] {
         assert_eq!(rest(client).await, b"");
     }
-    anywhere.assert_displaced(179).await;
+    harness.assert_displaced(179).await;
     assert!(open[179..].iter().chain(&others).all(is_open), "no other made room");
 }
 
 /// When a source or a /48 is at its limit, a new connection evicts its oldest silent connection.
 #[tokio::test]
-async fn silent_connections_keep_no_neighbour_out() {
-    for (attackers, neighbour, its_all) in [(1, of_site(0), 10), (3, of_site(9), 25)] {
-        let mut anywhere = Anywhere::crowded(a_hundred()).await;
+async fn silent_connections_do_not_lock_out_their_own_network() {
+    for (attackers, neighbour, limit) in [(1, of_site(0), 10), (3, of_site(9), 25)] {
+        let mut harness = MultiSourceBench::crowded(small_limits()).await;
         let mut silent = Vec::new();
-        for number in 0..its_all {
-            silent.push(anywhere.silent(&of_site(number % attackers)).await);
+        for number in 0..limit {
+            silent.push(harness.silent(&of_site(number % attackers)).await);
         }
-        let mut client = anywhere.silent(&neighbour).await;
+        let mut client = harness.silent(&neighbour).await;
         assert_eq!(rest(&mut silent[0]).await, b"", "the oldest made room");
-        anywhere.ask(&mut client).await;
-        assert_eq!(anywhere.bench.rejected("silent"), 1, "and no other");
+        harness.ask(&mut client).await;
+        assert_eq!(harness.bench.rejected("silent"), 1, "and no other");
     }
 }
 
 /// A new client is served however many requests are pending from its address. A new request
 /// displaces the oldest request, but a silent connection never does.
 #[tokio::test]
-async fn asks_keep_no_neighbour_out() {
-    let mut anywhere = Anywhere::crowded(a_hundred()).await;
-    let elsewhere = anywhere.asking("203.0.113.8").await;
-    let mut asking = anywhere.all_asking("203.0.113.7", 8).await;
+async fn pending_requests_do_not_lock_out_their_own_address() {
+    let mut harness = MultiSourceBench::crowded(small_limits()).await;
+    let elsewhere = harness.asking("203.0.113.8").await;
+    let mut asking = harness.all_asking("203.0.113.7", 8).await;
     let mut silent = Vec::new();
     for _ in 0..5 {
-        silent.push(anywhere.silent("203.0.113.7").await);
+        silent.push(harness.silent("203.0.113.7").await);
     }
-    assert_eq!((anywhere.bench.rejected("silent"), anywhere.gone), (3, 0));
+    assert_eq!((harness.bench.rejected("silent"), harness.gone), (3, 0));
     assert!(asking.iter().all(is_open));
     for (newcomer, oldest) in silent[3..].iter_mut().zip(&mut asking) {
-        anywhere.ask(newcomer).await;
+        harness.ask(newcomer).await;
         assert_eq!(rest(oldest).await, b"");
     }
-    anywhere.assert_displaced(2).await;
+    harness.assert_displaced(2).await;
     assert!(asking[2..].iter().chain(&silent[3..]).chain([&elsewhere]).all(is_open));
 }
 
 /// A carrier-grade NAT may be far above the per-address limit by the time that limit applies.
 #[tokio::test]
-async fn an_address_above_its_bound_loses_one_for_each_newcomer() {
-    let mut anywhere = Anywhere::start(a_hundred());
-    let old = anywhere.all_asking("203.0.113.7", 40).await;
+async fn an_address_above_its_limit_loses_one_request_per_new_request() {
+    let mut harness = MultiSourceBench::start(small_limits());
+    let old = harness.all_asking("203.0.113.7", 40).await;
     for number in 0..20 {
-        let client = anywhere.silent(&format!("198.18.0.{number}")).await;
-        anywhere.crowd.push(client);
+        let client = harness.silent(&format!("198.18.0.{number}")).await;
+        harness.crowd.push(client);
     }
-    let newcomers = anywhere.all_asking("203.0.113.7", 5).await;
-    anywhere.assert_displaced(5).await;
-    assert!(old[5..].iter().chain(&newcomers).chain(&anywhere.crowd).all(is_open));
+    let newcomers = harness.all_asking("203.0.113.7", 5).await;
+    harness.assert_displaced(5).await;
+    assert!(old[5..].iter().chain(&newcomers).chain(&harness.crowd).all(is_open));
 }
 
 /// Each client pauses between connecting and sending its request, as a TLS client does.
 #[tokio::test]
 async fn newcomers_of_an_address_above_its_bound_do_not_close_each_other() {
-    let mut anywhere = Anywhere::start(a_hundred());
-    let mut old = anywhere.all_asking("203.0.113.7", 50).await;
+    let mut harness = MultiSourceBench::start(small_limits());
+    let mut old = harness.all_asking("203.0.113.7", 50).await;
     for _ in 0..5 {
-        let mut both = [anywhere.silent("203.0.113.7").await, anywhere.silent("203.0.113.7").await];
+        let mut both = [harness.silent("203.0.113.7").await, harness.silent("203.0.113.7").await];
         for client in &mut both {
-            anywhere.ask(client).await;
+            harness.ask(client).await;
         }
         old.extend(both);
     }
-    anywhere.assert_displaced(10).await;
-    assert!(old[10..].iter().all(is_open) && anywhere.bench.rejected("silent") == 0);
+    harness.assert_displaced(10).await;
+    assert!(old[10..].iter().all(is_open) && harness.bench.rejected("silent") == 0);
 }
 
 /// When all slots are taken, a new request displaces a request of the source that has the most.
 #[tokio::test]
-async fn a_few_addresses_do_not_hold_all_places() {
-    let mut anywhere = Anywhere::start(ServerOptions { connections_max: 32, ..a_hundred() });
-    let mut honest = vec![anywhere.asking("198.51.100.1").await];
+async fn a_few_addresses_cannot_take_all_slots() {
+    let mut harness =
+        MultiSourceBench::start(ServerOptions { connections_max: 32, ..small_limits() });
+    let mut honest = vec![harness.asking("198.51.100.1").await];
     let mut crowd = Vec::new();
     for number in 0..32 {
-        crowd.push(anywhere.asking(&format!("203.0.113.{}", number % 4)).await);
+        crowd.push(harness.asking(&format!("203.0.113.{}", number % 4)).await);
     }
     for number in 2..=9 {
-        honest.push(anywhere.asking(&format!("198.51.100.{number}")).await);
+        honest.push(harness.asking(&format!("198.51.100.{number}")).await);
     }
     // There are 28 slots: seven eighths of the 32 connections.
-    anywhere.assert_displaced(9 + 32 - 28).await;
+    harness.assert_displaced(9 + 32 - 28).await;
     assert!(honest.iter().all(is_open), "none of them made room");
 }
 
 /// A client that sends its request slowly is not evicted while another source floods the server
 /// with silent connections.
 #[tokio::test]
-async fn of_silent_connections_those_of_the_busiest_source_or_site_make_room() {
-    let options = ServerOptions { silent_max: 20, connections_per_address_max: 50, ..a_hundred() };
+async fn silent_connections_are_evicted_from_the_busiest_source_or_site() {
+    let options =
+        ServerOptions { silent_max: 20, connections_per_address_max: 50, ..small_limits() };
     for crowd in [|_| "203.0.113.66".to_owned(), of_site] {
-        let mut anywhere = Anywhere::start(options.clone());
-        let mut slow = anywhere.silent("198.51.100.2").await;
+        let mut harness = MultiSourceBench::start(options.clone());
+        let mut slow = harness.silent("198.51.100.2").await;
         slow.write_all(&PUBLIC[..20]).await.unwrap();
         let mut silent = Vec::new();
         for number in 0..50 {
-            silent.push(anywhere.silent(&crowd(number)).await);
+            silent.push(harness.silent(&crowd(number)).await);
         }
-        eventually("room was made", || anywhere.bench.rejected("silent") == 31).await;
+        eventually("room was made", || harness.bench.rejected("silent") == 31).await;
         slow.write_all(&PUBLIC[20..]).await.unwrap();
-        anywhere.heard().await;
+        harness.heard().await;
     }
 }
 
@@ -369,41 +371,41 @@ async fn guesses_of_emnet_ids_have_a_rate_per_source() {
 /// An EMNet client counts as silent after its answer, or if its request is invalid. So it is
 /// evicted before any pending request.
 #[tokio::test]
-async fn an_answered_emnet_client_and_one_that_talks_nonsense_are_silent() {
-    let mut anywhere = Anywhere::crowded(a_hundred()).await;
-    let asks = [anywhere.asking("203.0.113.7").await, anywhere.asking("203.0.113.7").await];
+async fn emnet_clients_count_as_silent_after_an_answer_or_an_invalid_request() {
+    let mut harness = MultiSourceBench::crowded(small_limits()).await;
+    let asks = [harness.asking("203.0.113.7").await, harness.asking("203.0.113.7").await];
     let mut idle = Vec::new();
     for number in 0..8 {
-        let mut client = anywhere.enter(Protocol::Emnet, "203.0.113.7").await;
+        let mut client = harness.enter(Protocol::Emnet, "203.0.113.7").await;
         client.write_all(if number < 4 { b"{}" } else { ASK }).await.unwrap();
         if number >= 4 {
-            let Command::AskIp { session, .. } = anywhere.command().await else { panic!() };
-            anywhere.bench.outbox.dispatch(&[stay(session, Message::PeerFailed)]);
+            let Command::AskIp { session, .. } = harness.command().await else { panic!() };
+            harness.bench.outbox.dispatch(&[stay(session, Message::PeerFailed)]);
         }
         assert_eq!(read(&mut client, FAILED.len()).await, FAILED);
         idle.push(client);
     }
     let mut newcomers = Vec::new();
     for client in &mut idle {
-        newcomers.push(anywhere.silent("203.0.113.7").await);
+        newcomers.push(harness.silent("203.0.113.7").await);
         assert_eq!(rest(client).await, b"", "the oldest makes room");
     }
-    assert_eq!((anywhere.bench.rejected("silent"), anywhere.bench.rejected("displaced")), (8, 0));
+    assert_eq!((harness.bench.rejected("silent"), harness.bench.rejected("displaced")), (8, 0));
     assert!(asks.iter().chain(&newcomers).all(is_open));
 }
 
 /// An answer that was written still arrives if the connection is evicted with unread input.
 #[tokio::test]
-async fn an_answer_arrives_although_the_place_is_needed_at_once() {
-    let options = ServerOptions { connections_max: 1, ..a_hundred() };
-    let mut anywhere = Anywhere::start(options);
-    let mut client = anywhere.enter(Protocol::Emnet, "203.0.113.7").await;
+async fn an_answer_arrives_despite_an_immediate_eviction() {
+    let options = ServerOptions { connections_max: 1, ..small_limits() };
+    let mut harness = MultiSourceBench::start(options);
+    let mut client = harness.enter(Protocol::Emnet, "203.0.113.7").await;
     client.write_all(ASK).await.unwrap();
-    let Command::AskIp { session, .. } = anywhere.command().await else { panic!() };
+    let Command::AskIp { session, .. } = harness.command().await else { panic!() };
     client.write_all(&b" ".repeat(6000)).await.unwrap(); // it is not read before the answer
-    let (_newcomer, at_the_door) = anywhere.port.connect().await;
-    anywhere.bench.outbox.dispatch(&[stay(session, Message::PeerFailed)]);
-    anywhere.let_in(Protocol::Chain, at_the_door, "203.0.113.7");
+    let (_newcomer, accepted) = harness.port.connect().await;
+    harness.bench.outbox.dispatch(&[stay(session, Message::PeerFailed)]);
+    harness.let_in(Protocol::Chain, accepted, "203.0.113.7");
     assert_eq!(rest(&mut client).await, FAILED);
 }
 
@@ -452,7 +454,7 @@ async fn waiting_in_place_of(bench: &mut Bench, gone: SessionId) -> (TcpStream, 
 }
 
 #[tokio::test]
-async fn one_address_may_hold_so_many_connections() {
+async fn the_per_address_limit_applies_only_when_connections_are_scarce() {
     // The per-address limit applies only once half of all connections are in use.
     let limited = ServerOptions {
         connections_max: 4,
@@ -485,7 +487,7 @@ async fn one_address_may_hold_so_many_connections() {
 }
 
 #[tokio::test]
-async fn a_drip_feeder_has_until_the_deadline() {
+async fn trickling_bytes_does_not_extend_the_first_request_timeout() {
     let deadline = Duration::from_millis(200);
     let options = ServerOptions { first_message_deadline: deadline, ..ServerOptions::default() };
     let bench = Bench::start(options);

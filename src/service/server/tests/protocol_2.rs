@@ -50,7 +50,7 @@ pub(super) async fn signed_in(bench: &mut Bench) -> (V2Client, SessionId) {
 }
 
 #[tokio::test]
-async fn a_refusal_is_explained_and_the_registry_hears_the_end() {
+async fn a_refusal_sends_an_error_and_reports_a_disconnect() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
     bench.outbox.dispatch(&[Effect::Refuse { session, why: Refusal::AddressTaken(Part::Tail) }]);
@@ -64,7 +64,7 @@ async fn a_refusal_is_explained_and_the_registry_hears_the_end() {
 /// A LEAVE that is pipelined after a CONNECT takes effect however soon the client closes, even if
 /// the answer to a message between the two cannot be written.
 #[tokio::test]
-async fn what_follows_a_connect_has_it_count_when_the_client_goes() {
+async fn a_pipelined_leave_keeps_its_connect_from_being_cancelled() {
     for between in ["", r#"{"msg":"PING"}"#, r#"{"msg":"ID"}{"msg":"PING"}"#] {
         let mut bench = Bench::start(ServerOptions::default());
         let mut client = bench.chain().await;
@@ -82,7 +82,7 @@ async fn what_follows_a_connect_has_it_count_when_the_client_goes() {
 }
 
 #[tokio::test]
-async fn a_goodbye_counts_behind_a_mistake_and_for_no_other_client() {
+async fn a_leave_applies_after_an_error_but_not_after_another_clients_connect() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
     v2_client.say("{\"msg\":\"LOST\",\"part\":3}\n").await;
@@ -102,7 +102,7 @@ async fn a_goodbye_counts_behind_a_mistake_and_for_no_other_client() {
 
 /// The client resets its connection before the server can even write HELLO.
 #[tokio::test]
-async fn a_client_that_comes_back_only_to_leave_is_heard() {
+async fn connect_and_leave_apply_despite_an_immediate_reset() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut client = bench.chain().await;
     client.write_all([SIGN_IN, r#"{"msg":"LEAVE"}"#].concat().as_bytes()).await.unwrap();
@@ -113,7 +113,7 @@ async fn a_client_that_comes_back_only_to_leave_is_heard() {
 
 /// Writes to the closed connection fail before the server has read the client's LEAVE.
 #[tokio::test]
-async fn a_goodbye_counts_when_the_client_cannot_be_told_any_more() {
+async fn a_leave_applies_after_a_failed_write() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
     v2_client.say("{\"msg\":\"LEAVE\"}\n").await;
@@ -126,7 +126,7 @@ async fn a_goodbye_counts_when_the_client_cannot_be_told_any_more() {
 }
 
 #[tokio::test]
-async fn a_client_without_a_chain_belongs_to_that_of_its_port() {
+async fn a_connect_without_a_chain_joins_the_ports_default_chain() {
     let mut bench = Bench::start(ServerOptions { chains_listed: true, ..Default::default() });
     bench.addresses.chains.swap(0, 1);
     let named = SIGN_IN.replace(r#","seq":7"#, r#","seq":7,"chain":"red","token":"open-sesame""#);
@@ -165,7 +165,7 @@ async fn a_client_that_stops_talking_is_disconnected() {
 }
 
 #[tokio::test]
-async fn a_client_that_says_too_much_is_heard_more_slowly() {
+async fn messages_beyond_the_session_burst_are_throttled() {
     let bench = Bench::start(ServerOptions::default());
     let mut v2_client = V2Client::start(&bench, "{\"msg\":\"PING\",\"v\":2}\n").await;
     let begin = clock::now();
@@ -179,7 +179,7 @@ async fn a_client_that_says_too_much_is_heard_more_slowly() {
 }
 
 #[tokio::test]
-async fn what_is_no_message_ends_when_it_is_too_much() {
+async fn a_flood_of_whitespace_closes_the_session() {
     let bench = Bench::start(ServerOptions::default());
     let mut v2_client = V2Client::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await;
     let flood = vec![b'\n'; 2 * JUNK_BYTES_MAX];
@@ -207,7 +207,7 @@ async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
 /// A CONNECT that is pipelined after a LEAVE registers the closing session again. Without a
 /// `Disconnect`, the registry would never end that session.
 #[tokio::test]
-async fn the_registry_hears_the_end_behind_a_goodbye() {
+async fn a_disconnect_is_reported_even_after_a_leave() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
     v2_client.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + SIGN_IN + "\n")).await;
@@ -221,7 +221,7 @@ async fn the_registry_hears_the_end_behind_a_goodbye() {
 }
 
 #[tokio::test]
-async fn an_answer_takes_back_no_later_request() {
+async fn a_welcome_does_not_cancel_a_later_connect() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut v2_client = V2Client::start(&bench, SIGN_IN).await;
     v2_client.say(&(SIGN_IN.replace(r#""seq":7"#, r#""seq":8"#) + "\n")).await;
@@ -237,7 +237,7 @@ async fn an_answer_takes_back_no_later_request() {
 }
 
 #[tokio::test]
-async fn a_deaf_instance_sends_its_clients_elsewhere_and_a_crowded_one_says_so() {
+async fn an_unavailable_instance_sends_move_and_an_eviction_sends_not_ready() {
     let options = ServerOptions { connections_max: 1, ..ServerOptions::default() };
     let mut bench = Bench::start(options);
     let (mut v2_client, _) = signed_in(&mut bench).await;
@@ -257,7 +257,7 @@ async fn a_deaf_instance_sends_its_clients_elsewhere_and_a_crowded_one_says_so()
 }
 
 #[tokio::test]
-async fn a_client_must_say_which_one_it_is() {
+async fn leave_status_and_lost_are_refused_before_connect() {
     let bench = Bench::start(ServerOptions::default());
     for word in ["LEAVE", "STATUS", "LOST\",\"part\":\"tail\",\"link\":3,\"x\":\""] {
         let mut v2_client =
@@ -268,7 +268,7 @@ async fn a_client_must_say_which_one_it_is() {
 }
 
 #[tokio::test]
-async fn a_message_behind_an_urgent_mark_is_read() {
+async fn a_message_after_tcp_urgent_data_is_read() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, _) = signed_in(&mut bench).await;
     // No await in between, so the server gets one readiness event for all three writes.

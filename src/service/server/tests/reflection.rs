@@ -21,7 +21,7 @@ async fn two_reflectors_cannot_be_made_to_talk_to_each_other() {
 }
 
 #[tokio::test]
-async fn the_reflector_tells_text_and_stun() {
+async fn the_reflector_answers_text_and_stun_requests() {
     let bench = Bench::start(ServerOptions::default());
     let reflector = bench.addresses.reflectors[0];
     let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();

@@ -57,7 +57,7 @@ pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsSt
 }
 
 #[tokio::test]
-async fn both_kinds_of_clients_are_answered_on_one_port() {
+async fn tls_and_plaintext_clients_share_a_port() {
     let (mut bench, connector) = start(ServerOptions::default());
     let mut client = secure(&connector, bench.chain().await).await;
     client.write_all(CONNECT).await.unwrap();
@@ -97,7 +97,7 @@ async fn a_long_record_is_read_to_its_end() {
 
 /// Writing the first PONG fails while most of the input, including the LEAVE, is still encrypted.
 #[tokio::test]
-async fn a_goodbye_counts_when_the_client_is_gone() {
+async fn a_leave_over_tls_applies_after_the_client_has_closed() {
     let (mut bench, connector) = start(ServerOptions::default());
     let mut client = secure(&connector, bench.chain().await).await;
     let mut told = Vec::new();
@@ -117,7 +117,7 @@ async fn a_goodbye_counts_when_the_client_is_gone() {
 }
 
 #[tokio::test]
-async fn a_handshake_has_the_time_of_a_first_request_and_counts_as_silent() {
+async fn a_stalled_tls_handshake_times_out_and_counts_as_silent() {
     let first_message_deadline = Duration::from_millis(300);
     let options = ServerOptions { first_message_deadline, silent_max: 2, ..Default::default() };
     let (bench, connector) = start(options);

@@ -58,7 +58,7 @@ async fn commands_carry_the_session_the_source_and_the_request() {
 }
 
 #[tokio::test]
-async fn junk_is_met_with_silence_and_a_later_request_is_heard() {
+async fn junk_is_ignored_and_a_later_request_is_accepted() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut client = bench.chain().await;
     client.write_all(b"hello\n{\"msg\":\"connect\"}").await.unwrap();
@@ -87,7 +87,7 @@ async fn a_refused_request_leaves_the_connection_open_for_another_one() {
 }
 
 #[tokio::test]
-async fn what_a_client_sends_behind_its_request_does_not_turn_the_close_into_a_reset() {
+async fn extra_input_after_a_request_causes_no_reset() {
     let mut bench = Bench::start(ServerOptions::default());
     for extra in [&b"\n"[..], CONNECT, &[b'x'; 100_000]] {
         let (mut client, session) = bench.waiting().await;
@@ -104,7 +104,7 @@ async fn what_a_client_sends_behind_its_request_does_not_turn_the_close_into_a_r
 }
 
 #[tokio::test]
-async fn what_a_client_sends_behind_our_fin_does_not_destroy_the_answer() {
+async fn input_after_our_fin_does_not_destroy_the_answer() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.waiting().await;
     bench.tell(session, Part::Head, AfterSend::Close);
@@ -143,7 +143,7 @@ async fn a_released_client_gets_a_fin_and_no_byte() {
 }
 
 #[tokio::test]
-async fn effects_of_others_are_dropped() {
+async fn effects_for_unknown_sessions_are_dropped() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.waiting().await;
     for stranger in [
@@ -158,7 +158,7 @@ async fn effects_of_others_are_dropped() {
 }
 
 #[tokio::test]
-async fn a_half_closed_client_that_reads_is_told_and_that_is_reported() {
+async fn delivery_to_a_half_closed_client_is_confirmed() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.half_closed().await;
     bench.tell(session, Part::Head, AfterSend::Confirm);
@@ -190,7 +190,7 @@ async fn nothing_is_reported_while_the_clients_kernel_has_not_taken_the_bytes() 
 }
 
 #[tokio::test]
-async fn a_client_that_exited_is_found_out_by_telling_it() {
+async fn writing_an_answer_detects_a_client_that_has_exited() {
     let mut bench = Bench::start(ServerOptions::default());
     for _ in 0..20 {
         let (client, session) = bench.waiting().await;
@@ -203,7 +203,7 @@ async fn a_client_that_exited_is_found_out_by_telling_it() {
 }
 
 #[tokio::test]
-async fn a_process_that_was_killed_is_found_out_too() {
+async fn writing_an_answer_detects_a_killed_client_process() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut client = Process::new("bash")
         .args([
@@ -277,7 +277,7 @@ async fn a_half_closed_client_does_not_keep_the_loop_busy() {
 }
 
 #[tokio::test]
-async fn effects_reach_the_wires_in_their_order_across_connections() {
+async fn effects_are_written_in_order_across_connections() {
     let mut bench = Bench::start(ServerOptions::default());
     for round in 0..200 {
         let (earlier, first) = bench.waiting().await;
@@ -319,7 +319,7 @@ async fn emnet_answers_one_request_after_the_other() {
 
 /// A request that is still in the proposer's queue is cancelled when its client disconnects.
 #[tokio::test]
-async fn a_client_that_hangs_up_takes_its_request_back() {
+async fn a_disconnect_cancels_the_queued_request() {
     let deadline = Duration::from_millis(50);
     let mut bench =
         Bench::start(ServerOptions { idle_deadline: deadline, ..ServerOptions::default() });
@@ -348,7 +348,7 @@ async fn a_client_that_hangs_up_takes_its_request_back() {
 }
 
 #[tokio::test]
-async fn a_client_that_asks_very_much_takes_turns_with_others() {
+async fn pipelined_emnet_requests_do_not_starve_other_tasks() {
     let requests = 1024;
     let bench = Bench::start(ServerOptions::default());
     let mut client = StdStream::connect(bench.addresses.emnet.unwrap()).unwrap();
@@ -391,7 +391,7 @@ async fn an_instance_drains_and_stops() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_bound_is_named() {
+async fn a_bind_error_names_the_server_and_its_address() {
     let bench = Bench::start(ServerOptions::default());
     let taken = bench.addresses.repair;
     let free = ("127.0.0.1:0".parse().unwrap(), ChainName::default());
@@ -421,9 +421,9 @@ async fn a_waiting_session_is_small() {
 
 /// A stream that discards all writes, and records whether it was aborted.
 #[derive(Debug)]
-struct Cut(TcpStream, Arc<AtomicBool>);
+struct DiscardingStream(TcpStream, Arc<AtomicBool>);
 
-impl ClientStream for Cut {
+impl ClientStream for DiscardingStream {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         ClientStream::try_read(&self.0, buffer)
     }
@@ -461,7 +461,7 @@ impl ClientStream for Cut {
 /// The connection is reset, because the network could otherwise deliver the answer after the
 /// offered partner has been linked to another client (rule 15).
 #[tokio::test]
-async fn an_offer_that_is_over_is_not_sent_any_more() {
+async fn an_expired_offer_resets_the_connection() {
     let (mut client, stream) = Port::open().connect().await;
     let peer = client.local_addr().unwrap();
     let (commands, mut queue) = mpsc::channel(8);
@@ -471,7 +471,7 @@ async fn an_offer_that_is_over_is_not_sent_any_more() {
     let (_phase, phase) = watch::channel(Phase::Serving);
     let factory = SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
     let is_aborted = Arc::new(AtomicBool::new(false));
-    let stream = Box::new(Cut(stream, Arc::clone(&is_aborted)));
+    let stream = Box::new(DiscardingStream(stream, Arc::clone(&is_aborted)));
     let session = tokio::spawn(factory.enter(Protocol::Chain, stream, peer));
     client.write_all(CONNECT).await.unwrap();
     client.shutdown().await.unwrap();

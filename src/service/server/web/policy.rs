@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn any_header_of_a_proxy_reveals_an_unlisted_one() {
+    fn an_unlisted_local_proxy_is_detected_by_any_proxy_header() {
         let local = IpAddr::from([127, 0, 0, 1]);
         for name in ["forwarded", "x-real-ip", "via", "x-forwarded-proto"] {
             let mut headers = HeaderMap::new();
