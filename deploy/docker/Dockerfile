@@ -1,8 +1,9 @@
-# One instance in a container with nothing else in it: no shell, no package manager, no root.
+# A minimal image that runs one instance as a non-root user. It has no shell or package manager.
 #
 #     docker build -f deploy/docker/Dockerfile -t emnetchain -t emnetchain:0.6.0-dev .
 #
-# With `--build-arg FEATURES=otlp` it can send traces. `--build-arg PROFILE=release` builds faster.
+# Add `--build-arg FEATURES=otlp` to let the instance export traces, or
+# `--build-arg PROFILE=release` for a faster build.
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
@@ -10,14 +11,14 @@ COPY . .
 ARG FEATURES=
 ARG PROFILE=dist
 RUN cargo build --locked --profile "$PROFILE" --features "$FEATURES" --bin EMNetChain
-# `check` and `backup --data-dir` work on a copy in /tmp.
+# The image needs /tmp, because `check` and `backup --data-dir` work on a copy of the data there.
 RUN mkdir -p /image/usr/bin /image/data && mkdir -m 1777 /image/tmp
 RUN if [ "$PROFILE" = dev ]; then built=target/debug; else built="target/$PROFILE"; fi \
     && strip -g -o /image/usr/bin/EMNetChain "$built/EMNetChain"
-# The libraries that it loads, and the public CAs for `node emnets://`.
+# Copy the program's shared libraries, and the public CA certificates that `node emnets://` needs.
 RUN ldd /image/usr/bin/EMNetChain | grep -o '/[^ ]*' | xargs -I {} cp -L --parents {} /image
 RUN cp -L --parents /etc/ssl/certs/ca-certificates.crt /image
-# The licences of all that the image holds.
+# Copy the licences of all software in the image.
 RUN install -D -m 644 -t /image/usr/share/doc/emnetchain LICENSE LICENSE-THIRD-PARTY
 RUN cp -RL --parents /usr/share/common-licenses /usr/share/doc/ca-certificates/copyright \
     /usr/share/doc/libc6/copyright /usr/share/doc/libgcc-s1/copyright /image
@@ -31,12 +32,14 @@ ENV EMNETCHAIN_CHAIN_ADDR=[::]:8081 \
     EMNETCHAIN_HTTP_ADDR=[::]:9180 \
     EMNETCHAIN_METRICS_CHAIN_NAMES=off \
     EMNETCHAIN_DATA_DIR=/data/emnetchain
-# Chain server and relay, repair server, STUN and relay, raft, HTTP.
+# 8081: chain server and TCP relay. 8080: repair server. 3478: STUN and UDP relay. 7000: Raft. 9180:
+# HTTP API and metrics.
 EXPOSE 8081 8080 3478/udp 7000 9180
 VOLUME /data
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \
     CMD ["/usr/bin/EMNetChain", "health"]
-# Without this, Docker takes SIGHUP for a request to stop, and does not restart after the next crash.
+# Without an explicit stop signal, Docker treats the SIGHUP of a reload as a request to stop, and
+# does not restart the container after its next crash.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/bin/EMNetChain"]
 CMD ["serve"]

@@ -2,13 +2,14 @@
 #
 #     docker compose -f deploy/docker/compose.yml up --build
 #
-# Everything runs in the host's network and listens on loopback only. Published ports would hide
-# the clients' addresses, and the instances would take the operator for a stranger.
-# Addresses and commands: ../README.md.
+# All containers use the host's network and listen on loopback only. Published ports would hide the
+# clients' source addresses, and the instances would not recognise the operator's requests as local.
+# See ../README.md for addresses and commands.
 #
-# A web page on localhost joins ws://127.0.0.1:8081/CHAIN with these settings, and is told all three
-# instances. Another origin needs EMNETCHAIN_WEB_ORIGINS in x-environment. A proxy in front also
-# needs EMNETCHAIN_WEB_PROXIES, and EMNETCHAIN_WEB_URLS with a URL for each instance (../web.md).
+# With these settings, a web page on localhost can join ws://127.0.0.1:8081/CHAIN, and learns the
+# URLs of all three instances. For another origin, set EMNETCHAIN_WEB_ORIGINS in x-environment.
+# Behind a proxy, also set EMNETCHAIN_WEB_PROXIES, and EMNETCHAIN_WEB_URLS with a URL for each
+# instance (../web.md).
 
 x-instance: &instance
   image: emnetchain

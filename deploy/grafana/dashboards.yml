@@ -1,4 +1,5 @@
-# /etc/grafana/provisioning/dashboards/emnetchain.yml; the dashboards themselves lie in the path below.
+# Install this file as /etc/grafana/provisioning/dashboards/emnetchain.yml, and put the dashboards
+# in the directory that `path` names.
 apiVersion: 1
 providers:
   - name: emnetchain

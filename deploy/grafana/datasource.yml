@@ -1,4 +1,4 @@
-# /etc/grafana/provisioning/datasources/emnetchain.yml
+# Install this file as /etc/grafana/provisioning/datasources/emnetchain.yml.
 apiVersion: 1
 datasources:
   - name: Prometheus

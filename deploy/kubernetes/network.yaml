@@ -1,5 +1,6 @@
-# Anybody reaches the listeners for clients, and the instances reach each other. The HTTP port shows
-# its metrics without a token, so only Prometheus's namespace and labelled back ends reach it.
+# The client ports are open to all sources, and the Raft port only to the instances. The HTTP port
+# serves metrics without a token, so it is open only to Prometheus's namespace and to pods that are
+# labelled as back ends.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

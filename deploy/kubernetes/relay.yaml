@@ -1,6 +1,6 @@
-# An address for the relay of each pod, because both ends of a link must reach the same one.
-# It takes three more load balancers, so kustomization.yaml leaves it out. See README.md.
-# For web pages, each of web_urls leads to one of these Services, directly or through an ingress.
+# Gives each pod's relay its own address, because both ends of a link must reach the same relay.
+# This needs three more load balancers, so kustomization.yaml omits this file. See README.md. For
+# web pages, point each URL in web_urls at its pod's Service, directly or through an ingress.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   type: LoadBalancer
   ipFamilyPolicy: PreferDualStack
   externalTrafficPolicy: Local
-  # The relay works without a quorum, when no pod is ready.
+  # Without a quorum no pod is ready, but the relay still works and must stay reachable.
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: emnetchain-1}
   ports:

@@ -1,5 +1,5 @@
-# How instances find each other: a name for each, also before it is ready, for without the others
-# none can become ready.
+# Gives each instance a DNS name for Raft. The names must resolve before the pods are ready, because
+# an instance becomes ready only after it has reached its peers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,8 +12,9 @@ spec:
   ports:
     - {name: raft, port: 7000, targetPort: raft}
 ---
-# How clients find them: any ready instance answers. Clients must arrive with their own addresses,
-# for these decide what they may announce, so no node passes them on to another one.
+# Routes clients to any ready instance. A client's source address decides which addresses it may
+# announce. `externalTrafficPolicy: Local` preserves the source address, because Kubernetes then
+# does not forward traffic between its nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,7 +30,7 @@ spec:
     - {name: repair, port: 8080, targetPort: repair}
     - {name: udp, port: 3478, targetPort: udp, protocol: UDP}
 ---
-# How back ends find a ready instance. This is plain HTTP, so it stays inside the cluster.
+# Routes back ends to a ready instance. It is plain HTTP, so it is not exposed outside Kubernetes.
 apiVersion: v1
 kind: Service
 metadata:

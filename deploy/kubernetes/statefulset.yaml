@@ -1,5 +1,5 @@
-# Three instances. The node id is the number in the pod's name; it begins at 1, for 0 is none.
-# `ordinals` and the pod-index label need Kubernetes 1.28.
+# Runs three instances. The node id is the number in the pod's name. Numbering starts at 1, because
+# 0 is not a valid node id. `ordinals` and the pod-index label need Kubernetes 1.28.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,7 +9,8 @@ spec:
   replicas: 3
   serviceName: emnetchain-raft
   ordinals: {start: 1}
-  # Founding needs all first members at once: started in order, the first would never be ready.
+  # Bootstrapping needs all initial members to run at the same time. If the pods started in order,
+  # the first pod would never become ready.
   podManagementPolicy: Parallel
   # A rolling update ignores the disruption budget, and would stop a second pod while one is down.
   # So a change takes effect only through restart.sh, which evicts the pods within the budget.
@@ -24,9 +25,11 @@ spec:
         prometheus.io/port: "9180"
     spec:
       automountServiceAccountToken: false
-      # The variables of a Service named emnetchain would look like misspelt settings.
+      # Kubernetes would inject environment variables for the Service named emnetchain, and the
+      # instance would take them for misspelt settings.
       enableServiceLinks: false
-      # More than the shutdown deadline, within which clients are told and leadership is handed over.
+      # This must exceed the shutdown deadline, within which the instance notifies its clients and
+      # transfers the leadership.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -56,7 +59,7 @@ spec:
             - name: EMNETCHAIN_INITIAL_CLUSTER
               value: >-
                 1=emnetchain-1.emnetchain-raft:7000,2=emnetchain-2.emnetchain-raft:7000,3=emnetchain-3.emnetchain-raft:7000
-            # The secret is made of what `EMNetChain cluster certs` writes; see README.md.
+            # The TLS Secret holds the files that `EMNetChain cluster certs` writes; see README.md.
             - name: EMNETCHAIN_RAFT_TLS_CA
               value: /tls/ca.pem
             - name: EMNETCHAIN_RAFT_TLS_CERT
@@ -108,7 +111,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: relay, mountPath: /relay, readOnly: true}
-            # File by file, so that a container sees no key but its own.
+            # Mount each file separately, so that a container sees only its own private key.
             - {name: tls, mountPath: /tls/ca.pem, subPath: ca.pem, readOnly: true}
             - name: tls
               mountPath: /tls/node.pem

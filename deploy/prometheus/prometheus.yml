@@ -1,4 +1,4 @@
-# Three instances as one scrape job: a job is a cluster, and its name begins with emnetchain.
+# Scrapes three instances. Use one job for each cluster, with a name that begins with emnetchain.
 
 global:
   scrape_interval: 10s

@@ -142,7 +142,8 @@ groups:
           runbook: deploy/RUNBOOK.md#partial-failures
 
       - alert: EMNetChainLeaderStalled
-        # If a path of the instance is broken, an alert above names that cause. A DNS fault stalls nothing.
+        # An instance with a broken network path to a peer is excluded, because an alert above names
+        # that cause. DNS faults do not count, because they cause no stall.
         expr: |
           increase(emnetchain_raft_handovers_total{reason="stalled"}[15m]) > 0
           unless on (job, instance) last_over_time(emnetchain_raft_peer_fault{fault!="dns"}[15m])
@@ -177,8 +178,8 @@ groups:
           runbook: deploy/RUNBOOK.md#versions-differ
 
       - alert: EMNetChainAnswersStuck
-        # By then the instance already reports that it is not ready. The metric is the age of a single
-        # request, so many requests that are merely slow do not trigger this alert.
+        # At this threshold the instance already reports that it is not ready. The metric is the age
+        # of a single request, so many requests that are merely slow do not trigger this alert.
         expr: emnetchain_oldest_proposal_seconds > 5
         for: 15s
         labels: {severity: critical}
