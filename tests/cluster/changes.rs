@@ -26,7 +26,7 @@ fn with_a_dead_follower() -> (Cluster, usize, usize, usize) {
 }
 
 #[test]
-fn the_leadership_goes_to_a_member_that_is_heard() {
+fn leadership_is_transferred_only_to_a_responsive_member() {
     let (cluster, leader, dead, living) = with_a_dead_follower();
     let leads = format!("instance {leader} keeps the leadership");
     // A busy machine may take its time now and then; a wait for the dead one would be there always.

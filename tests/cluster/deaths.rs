@@ -21,7 +21,7 @@ fn ask((id, socket): &(String, String), cluster: &Cluster, at: usize) -> Client 
 }
 
 #[test]
-fn clients_of_a_killed_leader_are_told_elsewhere_and_the_others_where_they_wait() {
+fn clients_of_a_killed_leader_resume_elsewhere_and_other_clients_stay_connected() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let leader = cluster.leader();
     let [one, other] = cluster.followers()[..] else { panic!("there are two followers") };
@@ -63,7 +63,7 @@ fn clients_of_a_killed_leader_are_told_elsewhere_and_the_others_where_they_wait(
 }
 
 #[test]
-fn clients_of_a_dead_instance_that_do_not_come_back_are_linked_to_no_other() {
+fn clients_of_a_dead_instance_are_not_linked_until_they_return() {
     let mut cluster = Cluster::start(&["--resume-grace", "1s"]);
     let [dying, living] = cluster.followers()[..] else { panic!("there are two followers") };
     let [first, dead, newcomer] = [0, 1, 2].map(Member);
@@ -182,7 +182,7 @@ fn a_leader_that_was_killed_does_not_go_on_in_its_old_term() {
 /// A leader that was stopped itself has heard no instance, and is not one to judge.
 #[test]
 #[ignore = "long"]
-fn a_pause_of_all_instances_ends_no_life() {
+fn a_pause_of_all_instances_ends_no_incarnation() {
     let cluster = Cluster::start(&["--resume-grace", "10min"]);
     let mut waiting: Vec<Client> =
         cluster.ids().map(|id| ask(&strangers(id)[0], &cluster, id)).collect();

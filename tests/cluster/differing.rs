@@ -32,7 +32,7 @@ fn expect_in_service(cluster: &Cluster, id: usize) {
 
 #[test]
 #[ignore = "slow"]
-fn one_that_differs_from_the_majority_tells_no_client_anything() {
+fn a_replica_that_differs_from_the_majority_serves_no_clients() {
     let members = [0, 1, 2, 3].map(Member);
     let mut cluster = Cluster::start(&[]);
     let tip = chain_through(&members[..3], || cluster.at(1));
@@ -76,7 +76,7 @@ fn leader_of(cluster: &Cluster) -> usize {
 
 #[test]
 #[ignore = "long"]
-fn without_a_majority_none_answers_until_there_is_one() {
+fn differing_replicas_serve_no_clients_until_a_quorum_agrees() {
     let members = [0, 1, 2].map(Member);
     let mut cluster = Cluster::start(&[]);
     drop(chain_through(&members, || cluster.at(1)));

@@ -122,31 +122,31 @@ fn another_leader_is_elected(takes: u64, bound: u64) {
 
 #[test]
 #[ignore = "needs cc"]
-fn syncs_of_20_ms_elect() {
+fn elects_a_leader_with_syncs_of_20_ms() {
     another_leader_is_elected(20, 5);
 }
 
 #[test]
 #[ignore = "needs cc"]
-fn syncs_of_100_ms_elect() {
+fn elects_a_leader_with_syncs_of_100_ms() {
     another_leader_is_elected(100, 5);
 }
 
 #[test]
 #[ignore = "needs cc"]
-fn syncs_of_150_ms_elect() {
+fn elects_a_leader_with_syncs_of_150_ms() {
     another_leader_is_elected(150, 5);
 }
 
 #[test]
 #[ignore = "needs cc"]
-fn syncs_of_500_ms_elect() {
+fn elects_a_leader_with_syncs_of_500_ms() {
     another_leader_is_elected(500, 15);
 }
 
 #[test]
 #[ignore = "needs cc"]
-fn syncs_of_700_ms_elect() {
+fn elects_a_leader_with_syncs_of_700_ms() {
     another_leader_is_elected(700, 25);
 }
 

@@ -62,7 +62,7 @@ fn an_instance_that_lost_its_disk_is_refused_and_told_the_way_out() {
 }
 
 #[test]
-fn an_address_for_other_machines_needs_tls_or_the_operators_word() {
+fn a_non_loopback_raft_address_needs_tls_or_the_insecure_flag() {
     let dir = tempfile::TempDir::new().unwrap();
     let list = "1=192.0.2.1:7000,2=192.0.2.2:7000";
     let arguments = ["--raft-addr", "192.0.2.1:7000", "--initial-cluster", list];

@@ -58,7 +58,7 @@ fn two_of_three_do_not_found_a_cluster_and_name_the_third() {
 }
 
 #[test]
-fn lists_that_differ_are_told() {
+fn differing_initial_member_lists_are_reported() {
     let cluster = Cluster::new(&[]);
     let [one, two] = [1, 2].map(|id| cluster.raft(id));
     let start = |id: usize, list: &str| {
@@ -83,7 +83,7 @@ fn start_with(cluster: &Cluster, id: usize, list: &str) -> Service {
 
 /// A lost disk waits for the others; with a shorter list it is another cluster, not theirs again.
 #[test]
-fn a_lost_disk_that_founds_alone_does_not_keep_a_majority_from_starting() {
+fn a_wiped_instance_that_bootstraps_alone_does_not_block_the_old_majority() {
     let mut cluster = Cluster::start(&[]);
     let members = [0, 1, 2].map(Member);
     drop(chain_through(&members, || cluster.at(1)));
@@ -237,7 +237,7 @@ fn two_histories_under_one_cluster_id_do_not_mix() {
 /// An older copy of a data directory is put back, of a follower and of a leader.
 #[test]
 #[ignore = "long"]
-fn an_older_copy_of_a_data_directory_is_refused_by_those_that_remember_more() {
+fn a_rolled_back_data_directory_is_refused() {
     for leads in [false, true] {
         let mut cluster = Cluster::start(&[]);
         let leader = cluster.leader();
@@ -315,7 +315,7 @@ fn a_raft_log_of_another_instance_is_refused_and_checked() {
 
 /// One backup, restored three times, all started with one list.
 #[test]
-fn a_list_that_names_what_the_history_never_knew_is_refused() {
+fn a_restored_instance_refuses_a_list_with_unknown_members() {
     let dir = tempfile::TempDir::new().unwrap();
     let backup = dir.path().join("chain.backup");
     let run = |words: &[&str]| {

@@ -30,7 +30,7 @@ fn promote(by: &Service, id: u64) {
 }
 
 #[test]
-fn one_grows_to_three_and_five_and_loses_its_first_with_all_its_data() {
+fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
     let dir = TempDir::new().unwrap();
     let raft = free_address().to_string();
     let alone = Service::start(&dir.path().join("1"), &["--raft-addr", &raft]);
@@ -94,7 +94,7 @@ fn one_grows_to_three_and_five_and_loses_its_first_with_all_its_data() {
 }
 
 #[test]
-fn what_an_operator_cannot_mean_is_refused_with_the_way_out() {
+fn invalid_membership_changes_are_refused_with_a_remedy() {
     let dir = TempDir::new().unwrap();
     // No instance can come to one that does not listen for others.
     let unreached = Service::start(&dir.path().join("0"), &[]);

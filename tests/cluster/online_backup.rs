@@ -74,7 +74,7 @@ const KEPT: &str = "emnetchain_backup_timestamp_seconds";
 
 #[test]
 #[ignore = "slow"]
-fn a_backup_under_load_holds_what_was_told_before_it() {
+fn a_backup_under_load_contains_all_earlier_answers() {
     let cluster = Cluster::start(&UNHURRIED);
     let room = TempDir::new().unwrap();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
@@ -123,7 +123,7 @@ fn a_backup_under_load_holds_what_was_told_before_it() {
 }
 
 #[test]
-fn an_instance_that_was_behind_hands_out_what_others_answered() {
+fn a_backup_from_a_lagging_follower_is_up_to_date() {
     let cluster = Cluster::start(&UNHURRIED);
     let room = TempDir::new().unwrap();
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
@@ -204,7 +204,7 @@ fn names(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn what_does_not_arrive_whole_leaves_nothing() {
+fn a_truncated_or_corrupt_backup_download_leaves_no_file() {
     let room = TempDir::new().unwrap();
     let [data, files] = ["data", "files"].map(|name| room.path().join(name));
     fs::create_dir(&files).unwrap();
@@ -245,7 +245,7 @@ fn what_does_not_arrive_whole_leaves_nothing() {
 }
 
 #[test]
-fn what_cannot_be_had_is_said_with_the_way_out() {
+fn a_failed_backup_reports_its_cause_and_remedy() {
     let room = TempDir::new().unwrap();
     let path = |name: &str| room.path().join(name);
     let file = path("it.backup");
@@ -284,7 +284,7 @@ fn what_cannot_be_had_is_said_with_the_way_out() {
 
 #[test]
 #[ignore = "slow"]
-fn without_a_leader_it_is_unknown_what_was_answered() {
+fn an_online_backup_is_refused_without_a_leader() {
     let mut cluster = Cluster::start(&[]);
     let room = TempDir::new().unwrap();
     let tip = chain(cluster.at(1), &[Member(0), Member(1)]);

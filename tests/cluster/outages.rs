@@ -67,7 +67,7 @@ fn voters(status: &Value) -> Vec<(Value, Value)> {
 }
 
 #[test]
-fn one_of_three_says_that_it_is_not_ready_and_its_clients_wait() {
+fn an_instance_without_a_quorum_is_not_ready_and_its_clients_wait() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let leader = cluster.leader();
     let [down, left] = cluster.followers()[..] else { panic!("there are two followers") };
@@ -93,7 +93,7 @@ fn one_of_three_says_that_it_is_not_ready_and_its_clients_wait() {
 
 #[test]
 #[ignore = "long"]
-fn operators_are_told_that_no_majority_is_reached_and_no_leader_that_is_gone() {
+fn commands_report_a_lost_quorum_and_name_no_stale_leader() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let [down, left] = cluster.followers()[..] else { panic!("there are two followers") };

@@ -31,7 +31,7 @@ fn wait_until_it_says(service: &Service, words: &[&str]) {
 
 #[test]
 #[ignore = "long"]
-fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster_is_told() {
+fn a_moved_member_neither_leads_nor_serves_until_its_address_is_updated() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let [moved, left] = cluster.followers()[..] else { panic!("there are two followers") };
@@ -68,7 +68,7 @@ fn a_member_at_another_address_says_so_does_not_lead_and_serves_once_the_cluster
 
 /// The members call it, so an older list in its flags proves nothing: it votes and leads.
 #[test]
-fn all_that_moved_with_an_old_list_elect_a_leader() {
+fn moved_members_elect_a_leader_despite_an_outdated_initial_list() {
     let mut cluster = Cluster::start(&[]);
     let mut addresses = Vec::new();
     for id in cluster.ids() {

@@ -68,7 +68,7 @@ fn rows() -> Vec<(Vec<String>, String)> {
 }
 
 #[test]
-fn every_cause_is_on_the_page_with_what_to_do() {
+fn the_runbook_lists_every_cause_with_a_remedy() {
     let rows = rows();
     let said: Vec<&String> = rows.iter().flat_map(|(said, _)| said).collect();
     for source in WHOLE {
@@ -85,7 +85,7 @@ fn every_cause_is_on_the_page_with_what_to_do() {
 }
 
 #[test]
-fn every_sentence_of_the_page_is_one_of_the_program() {
+fn every_cause_that_the_runbook_quotes_is_in_the_source() {
     let texts: Vec<String> = SOURCES.into_iter().flat_map(texts).collect();
     for said in rows().into_iter().flat_map(|(said, _)| said) {
         let is_said = texts.iter().any(|text| is_in(&said, text));

@@ -93,7 +93,7 @@ fn an_instance_without_clients_that_never_served_stops_at_once() {
 }
 
 #[test]
-fn an_instance_that_was_drained_says_so_and_what_is_missing_besides() {
+fn a_drained_instance_reports_both_the_drain_and_a_lost_quorum() {
     let mut cluster = Cluster::start(&[]);
     let (leader, drained) = (cluster.leader(), cluster.followers()[0]);
     let said = done(cluster.at(drained), &["drain"]);

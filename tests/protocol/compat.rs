@@ -17,7 +17,7 @@ const SWAPPED_MAX: usize = 3;
 const ROUNDS: usize = 150;
 
 #[test]
-fn of_one_link_the_earlier_client_hears_first() {
+fn a_link_is_announced_to_the_earlier_client_first() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut swapped = 0;
@@ -37,7 +37,7 @@ fn of_one_link_the_earlier_client_hears_first() {
 }
 
 #[test]
-fn of_one_repair_the_second_caller_hears_first() {
+fn a_repair_is_announced_to_the_second_caller_first() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let ask = |id: usize, ip: &str| Client::say(service.repair(), reconnect(&id.to_string(), ip));

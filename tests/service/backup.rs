@@ -104,7 +104,7 @@ fn a_chain_moves_after_kill_9() {
 }
 
 #[test]
-fn what_cannot_be_done_is_refused() {
+fn invalid_backup_and_restore_commands_are_refused() {
     let room = TempDir::new().unwrap();
     let [old, new, file] = ["old", "new", "it.backup"].map(|name| room.path().join(name));
     let mut service = Service::start(&old, &[]);
@@ -200,7 +200,7 @@ fn an_interrupted_command_leaves_no_copy_behind() {
 /// A backup that the real version 0.2.0 made of three instances: five clients, a caller that waits
 /// for its repair id, one id that was answered, and an address that EMNet kept.
 #[test]
-fn what_version_0_2_0_answered_stays_answered() {
+fn a_backup_of_version_0_2_0_restores_its_links_and_repairs() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
     let room = TempDir::new().unwrap();
     let new = room.path().join("new");

@@ -124,7 +124,7 @@ fn an_instance_of_dev_exits_when_its_input_closes() {
 }
 
 #[test]
-fn the_figures_agree_with_what_happened() {
+fn metrics_and_status_match_the_client_activity() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);
     assert_eq!(service.get("/livez"), (200, "alive\n".to_owned()));

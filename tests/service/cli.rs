@@ -115,7 +115,7 @@ fn read_lines(stdout: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 }
 
 #[test]
-fn the_line_of_the_seed_starts_both_servers() {
+fn the_original_command_line_starts_both_servers() {
     let flags = ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "[::1]:0"];
     let serving = Serving::start(&flags, "", |_| {});
     for (server, host) in
@@ -162,7 +162,7 @@ fn without_arguments_the_two_addresses_are_asked_for() {
 }
 
 #[test]
-fn what_the_environment_says_is_not_asked_for() {
+fn an_address_from_the_environment_is_not_prompted_for() {
     let serving = Serving::start(&[], "127.0.0.1:0\n", |program| {
         program.env("EMNETCHAIN_DIS_ADDR", "127.0.0.1:0").env("EMNETCHAIN_HTTP_ADDR", "off");
     });
@@ -300,7 +300,7 @@ fn an_address_that_the_host_does_not_have_is_waited_for() {
 }
 
 #[test]
-fn a_port_that_is_given_up_in_time_is_taken() {
+fn startup_waits_for_a_busy_port_to_be_released() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let home = TempDir::new().unwrap();
@@ -406,7 +406,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 }
 
 #[test]
-fn what_config_print_writes_config_check_takes() {
+fn config_check_accepts_the_output_of_config_print() {
     let flags = ["-chain-addr", "[::]:8081", "-dis-addr=[::]:8080", "--data-dir", "a \"b\" \\c"];
     let printed = run(&[&["config", "print"], &flags[..]].concat());
     assert_eq!(printed.status.code(), Some(0), "{printed:?}");

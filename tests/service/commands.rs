@@ -32,7 +32,7 @@ const ADDRESSES: [&str; 4] = ["-chain-addr", "127.0.0.1:8081", "-dis-addr", "127
 
 /// Proves that an answer that cannot be written is no success: a full disk is noticed.
 #[test]
-fn output_that_fails_is_a_failure() {
+fn a_command_fails_if_stdout_cannot_be_written() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let http = service.address("HTTP").to_string();
@@ -81,7 +81,7 @@ fn output_that_fails_is_a_failure() {
 
 /// Proves that commands take a name, and the address that a configuration has for all interfaces.
 #[test]
-fn an_instance_is_asked_by_name() {
+fn commands_accept_a_host_name_or_a_wildcard_address() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let port = service.address("HTTP").port();
@@ -102,7 +102,7 @@ fn an_instance_is_asked_by_name() {
 
 /// Proves that scripts are not given what another program answers.
 #[test]
-fn an_answer_of_another_kind_is_a_failure_in_both_forms() {
+fn a_response_from_another_program_fails_in_text_and_json_mode() {
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = stranger.local_addr().unwrap().to_string();
     let asked: [&[&str]; 4] =
@@ -129,7 +129,7 @@ fn an_answer_of_another_kind_is_a_failure_in_both_forms() {
 
 /// Proves that what no instance can take is a slip, whether one runs or not.
 #[test]
-fn questions_that_mean_nothing_are_not_asked() {
+fn invalid_arguments_are_usage_errors_with_or_without_an_instance() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let http = service.address("HTTP").to_string();
@@ -176,7 +176,7 @@ fn a_backup_is_restored_into_a_fresh_file_system() {
 /// Proves that each command shows what it takes, and that one which is told where to ask is not
 /// kept from it by the service's file.
 #[test]
-fn each_command_shows_and_reads_what_it_takes() {
+fn commands_list_only_their_own_flags_and_read_the_config_only_if_needed() {
     for (words, takes) in [
         (&["backup"][..], &["--http-addr", "--admin-token-file", "--data-dir"][..]),
         (&["restore"], &["--data-dir", "--node-id"]),
@@ -206,7 +206,7 @@ fn each_command_shows_and_reads_what_it_takes() {
 
 /// Proves that a start which its certificates forbid leaves nothing behind.
 #[test]
-fn certificates_that_are_not_there_are_told_before_a_directory_is_made() {
+fn missing_certificates_are_reported_before_the_data_directory_is_created() {
     let dir = TempDir::new().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let mut start = command(&ADDRESSES);

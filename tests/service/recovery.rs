@@ -327,7 +327,7 @@ impl Drop for Enough<'_> {
 /// The service is killed again and again while clients arrive. No client is ever told two partners,
 /// and in the end they are one path.
 #[test]
-fn what_was_told_outlives_the_service() {
+fn announced_links_survive_repeated_kills_of_the_service() {
     const COUNT: u16 = 40;
     let dir = TempDir::new().unwrap();
     let mut service = Service::start(dir.path(), &[]);

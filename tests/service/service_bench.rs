@@ -48,7 +48,7 @@ fn a_server_that_drops_answers_is_found_wrong() {
 }
 
 #[test]
-fn a_link_message_is_read_to_the_byte() {
+fn a_link_message_must_match_byte_for_byte() {
     let head = r#"{"msg":"CONNECT","part":"head","ip":"10.1.2.3:2000"}"#;
     assert_eq!(read_link(head.as_bytes()), Some((Head, 0x01_02_03)));
     for wrong in [
@@ -65,13 +65,13 @@ fn a_link_message_is_read_to_the_byte() {
 }
 
 #[test]
-fn one_path_is_right() {
+fn the_ledger_accepts_links_that_form_one_path() {
     let path = [(0, Head, 1), (1, Tail, 0), (2, Tail, 1), (1, Head, 2)];
     assert_eq!(ledger_of(3, &path).judge(), Wrongs::default());
 }
 
 #[test]
-fn every_broken_promise_is_found() {
+fn the_ledger_detects_missing_and_inconsistent_links() {
     assert_found(Wrong::Untold, &[(0, Head, 1), (1, Tail, 0)]);
     assert_found(Wrong::Twice, &[(0, Head, 1), (0, Head, 2)]);
     assert_found(Wrong::Contradiction, &[(1, Tail, 0), (0, Head, 2)]);

@@ -48,7 +48,7 @@ fn assert_says(page: &str, sentences: &[&str]) {
 }
 
 #[test]
-fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
+fn every_instance_shows_a_gap_its_cause_and_its_repair() {
     let cluster = Cluster::start(&["--gather", "1h"]);
     let members: Vec<Member> = (0..5).map(Member).collect();
     let mut ids = cluster.ids().cycle();
@@ -127,7 +127,7 @@ fn a_gap_is_seen_from_any_instance_and_its_cause_and_its_end() {
 
 /// Two of protocol 2, of which one is away, and a legacy one behind them.
 #[test]
-fn clients_of_protocol_2_are_shown_with_what_they_say_and_know() {
+fn views_show_the_details_of_protocol_2_clients() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let members = [0, 1, 2].map(Member);
@@ -259,7 +259,7 @@ fn a_chain_can_require_encryption() {
 }
 
 #[test]
-fn a_wait_whose_instance_died_says_so() {
+fn explain_reports_that_the_instance_of_a_pending_request_died() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let [dying, asked] = cluster.followers()[..] else { panic!("two follow") };
     let alone = Member(0);

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_without_an_end_fills_no_memory() {
+    fn an_overlong_line_is_truncated_while_it_is_read() {
         let endless = io::repeat(b'x').take(20 << 20);
         let mut input = io::BufReader::new(endless.chain(&b"\nnext\n\nlast"[..]));
         assert_eq!(read_line(&mut input).unwrap().len(), RELIABLE_BYTES_MAX + 1);

@@ -87,7 +87,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_agrees_with_one_of_single_blocks(
+        fn a_block_set_behaves_like_a_btree_set(
             steps in prop::collection::vec((0..40_u64, 0..40_u64, 0..3), 0..40),
         ) {
             let (mut set, mut model) = (BlockSet::default(), BTreeSet::new());
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_set_takes_only_what_touches_it() {
+    fn a_full_block_set_accepts_only_adjacent_ranges() {
         let mut set = BlockSet::default();
         let added: u64 = (0..10_000).map(|it| set.insert(2 * it..2 * it + 1)).sum();
         assert_eq!(added, RANGES_MAX as u64);

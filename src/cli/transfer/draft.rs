@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_draft_has_one_user() {
+    fn an_open_draft_cannot_be_used_by_a_second_transfer() {
         let (dir, content) = (tempfile::tempdir().unwrap(), FileContent::of(b"x"));
         let store = DraftStore::open(dir.path()).unwrap();
         let first = store.create(&content).unwrap();

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_sender_chooses_is_bounded() {
+    fn a_file_list_beyond_the_limits_is_rejected() {
         let error = |it: &[ListEntry]| FileList::decode(&FileList::encode(it).unwrap()).err();
         let nested: Vec<_> = (0..=DEPTH_MAX + 1).map(|depth| entry(depth, "d", None)).collect();
         let many = vec![entry(0, "d", None); ENTRIES_MAX + 1];

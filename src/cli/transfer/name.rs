@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_special_on_any_system_do_not() {
+    fn names_that_are_special_on_any_system_are_rejected() {
         let long = "é".repeat(128);
         for (why, names) in [
             (UnsafeName::Length, &["", &long][..]),

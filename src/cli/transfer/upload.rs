@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_replaces_only_a_silent_one_with_its_folder() {
+    fn a_receiver_replaces_only_a_silent_receiver_with_the_same_folder() {
         let mut upload = Upload::new(1);
         let answered = [(1, 7), (2, 8), (3, 7), (1, 7), (3, 7)].map(|(id, place)| {
             let state = ReceiverState::Receiving { round: 0, blocks: 0, missing: Vec::new() };

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_tells_its_size_and_a_path_that_is_not_there_has_none() {
+    fn disk_size_is_reported_only_for_an_existing_path() {
         let dir = tempfile::tempdir().unwrap();
         let DiskSize { free, all } = size(dir.path()).unwrap();
         assert!(free <= all && all > 0, "{free} of {all}");

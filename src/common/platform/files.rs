@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_leads_to_the_file_that_has_its_name() {
+    fn leads_to_detects_a_moved_or_replaced_file() {
         let dir = tempfile::tempdir().unwrap();
         let (path, moved) = (dir.path().join("file"), dir.path().join("moved"));
         fs::write(&path, "x").unwrap();
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_name_takes_the_place_of_none() {
+    fn rename_new_never_overwrites_a_file() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::write(&from, "x").unwrap();
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_disk_is_told_from_a_missing_file() {
+    fn a_disk_failure_is_distinguished_from_a_missing_file() {
         for code in system::FAILURES {
             assert!(is_of_the_system(&io::Error::from_raw_os_error(code)), "{code}");
         }
@@ -380,7 +380,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn what_is_made_private_is_its_owners_only() {
+    fn private_files_and_directories_have_owner_only_permissions() {
         let dir = tempfile::tempdir().unwrap();
         let (inner, file) = (dir.path().join("a/b"), dir.path().join("file"));
         create_private_dir(&inner).unwrap();

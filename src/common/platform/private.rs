@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_file_is_its_owners() {
+    fn a_new_private_file_has_mode_600() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("private");
         let file = for_owner_only(OpenOptions::new().write(true).create_new(true)).open(&path);

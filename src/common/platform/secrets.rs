@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_what_a_header_can_carry() {
+    fn a_token_must_be_8_to_4096_printable_ascii_characters() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("token");
         let read = |text: &str| {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_owner_reads_and_a_group_only_what_is_roots() {
+    fn a_secret_may_be_group_readable_only_if_root_owns_it() {
         for (mode, owner, is_private) in [
             (0o600, 1000, true),
             (0o400, 1000, true),

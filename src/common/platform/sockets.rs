@@ -458,7 +458,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn counts_what_a_full_receiver_has_not_taken() {
+    fn counts_unacknowledged_bytes_when_the_receiver_is_full() {
         use std::{io::Write as _, net};
 
         use socket2::SockRef;
@@ -474,7 +474,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn refuses_what_is_no_socket() {
+    fn counting_unacknowledged_bytes_fails_for_a_non_socket() {
         use socket2::SockRef;
 
         let none = std::fs::File::open("/dev/null").unwrap();

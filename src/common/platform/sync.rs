@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_sync_is_replaced_and_a_failed_one_is_not() {
+    fn an_unsupported_sync_falls_back_but_an_io_error_does_not() {
         let file = tempfile::tempfile().unwrap();
         let after = |file, code| fall_back(file, io::Error::from_raw_os_error(code));
         for code in [libc::ENOTSUP, libc::EOPNOTSUPP, libc::ENOTTY, libc::EINVAL] {

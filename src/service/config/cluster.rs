@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_list_founds_the_same_cluster_and_one_alone_its_own() {
+    fn the_cluster_id_is_derived_from_the_initial_member_list_if_given() {
         let list = ("initial_cluster", "1=a:1,2=b:1,3=c:1");
         let raft = ("raft_addr", "127.0.0.1:3");
         let first = read(&[list, raft]).unwrap();

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_variable_is_not_given() {
+    fn an_empty_environment_variable_counts_as_unset() {
         let (mut sources, _file) = from_file(&format!("{ADDRS}node_id = 2\n"));
         sources.give_environment(|_| Some(OsString::new()));
         assert_eq!(sources.read().unwrap().node_id.0, 2);

@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_may_be_left_to_the_service() {
+    fn a_limit_is_auto_or_a_positive_number() {
         assert_eq!(Option::<usize>::parse("auto"), Ok(None));
         assert_eq!(Option::<usize>::parse("7"), Ok(Some(7)));
         for text in ["0", "", "-1", "many"] {
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn only_addresses_are_addresses() {
+    fn a_socket_address_needs_an_ip_and_a_port() {
         for text in ["127.0.0.1:0", "0.0.0.0:8081", "[::1]:65535", "[::]:1"] {
             assert!(SocketAddr::parse(text).is_ok(), "{text}");
         }
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn some_servers_have_a_list_of_addresses() {
+    fn udp_and_chain_listeners_accept_address_lists() {
         let of = |text| UdpAddrs::parse(text).map(|UdpAddrs(all)| all.len());
         for (text, count) in [
             ("off", 0),
@@ -446,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_says_its_ends() {
+    fn an_out_of_range_error_names_the_bounds() {
         let ValueError(message) = within(&seconds(0), &(seconds(1)..=hours(1))).unwrap_err();
         assert_eq!(message, "0 is out of range; write 1s to 1h");
         assert_eq!(within(&5, &(1..=5_u64)), Ok(()));

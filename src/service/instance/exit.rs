@@ -64,7 +64,7 @@ mod tests {
     struct Untold(#[source] std::io::Error);
 
     #[test]
-    fn each_cause_is_told_once() {
+    fn an_error_chain_prints_each_cause_once() {
         let cause = || std::io::Error::other("the disk is full");
         assert_eq!(error_chain(&Told(cause())), "the disk is full; so nothing goes on");
         assert_eq!(error_chain(&Untold(cause())), "nothing goes on: the disk is full");

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_the_largest_goes_and_of_equals_the_oldest() {
+    fn evicts_the_oldest_entry_of_the_largest_source_and_breaks_ties_by_age() {
         let [a, b, c] = ["203.0.113.1", "203.0.113.2", "203.0.113.3"];
         let mut all = queue(&[a, b, c, c, c, b]);
         assert_eq!(gone(&mut all, 9), [c, b, c, a, c, b]);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_site_is_one_however_many_sources_it_has() {
+    fn the_sources_of_an_ipv6_site_count_together_for_eviction() {
         let sites = ["2001:db8:7:1::1", "2001:db8:7:2::1", "2001:db8:7:3::1"];
         let mut all =
             queue(&[&["203.0.113.1", "203.0.113.1", "2001:db8:8::1"], &sites[..]].concat());
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn local_sources_have_places_that_others_do_not_get() {
+    fn local_sources_have_an_extra_allowance_before_eviction() {
         let (local, public) = (["127.0.0.1"; LOCAL_PLACES], ["203.0.113.1"; 2]);
         let mut all = queue(&[&local[..], &public].concat());
         assert_eq!(gone(&mut all, 3), [public[0], local[0], public[1]]);

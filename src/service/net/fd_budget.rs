@@ -66,7 +66,7 @@ mod tests {
 
     /// All listeners together, the raft port among them.
     #[test]
-    fn connections_leave_the_disk_its_descriptors() {
+    fn the_budget_reserves_descriptors_for_storage() {
         for descriptors in (56..5000).chain([100_000, usize::MAX]) {
             let FdBudget { clients, operators, members, strangers } = FdBudget::of(descriptors);
             let taken = clients + operators + members + strangers;
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shares_grow_with_what_there_is() {
+    fn the_shares_grow_with_the_descriptor_limit() {
         let of = |descriptors| {
             let FdBudget { clients, operators, members, strangers } = FdBudget::of(descriptors);
             (clients, operators, members, strangers)

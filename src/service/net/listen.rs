@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_sent_to_many_hosts_is_answered() {
+    async fn broadcast_and_multicast_requests_are_answered() {
         for asked in ["127.255.255.255", "224.0.0.1"] {
             let datagrams = Datagrams::bind(at("0.0.0.0:0")).unwrap();
             let client = Client::bind("127.0.0.1:0").unwrap();
@@ -381,7 +381,7 @@ mod tests {
 
     /// No datagram can be sent to port 0. A client of each address that was asked gets its answer.
     #[tokio::test]
-    async fn an_answer_that_cannot_leave_holds_up_no_other() {
+    async fn a_failed_send_does_not_block_the_rest_of_the_batch() {
         let datagrams = Datagrams::bind(at("0.0.0.0:0")).unwrap();
         let clients = ["127.0.0.2", "127.0.0.3"].map(|asked| {
             let client = Client::bind("127.0.0.1:0").unwrap();
@@ -450,7 +450,7 @@ mod tests {
 
     /// More than one batch, from two clients in turns, before it is asked for them.
     #[tokio::test]
-    async fn what_came_meanwhile_is_received_whole_and_in_order() {
+    async fn queued_datagrams_are_received_whole_and_in_order() {
         let datagrams = Datagrams::bind(at("127.0.0.1:0")).unwrap();
         let clients = [(); 2].map(|()| Client::bind("127.0.0.1:0").unwrap());
         let count = 3 * BATCH_SIZE + 1;
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_at_once_is_told_apart() {
+    fn coalesced_datagrams_are_split_by_stride() {
         let mut batch = Batch::new();
         batch.buffers[..5].copy_from_slice(b"aabbc");
         (batch.metas[0].len, batch.metas[0].stride, batch.filled) = (5, 2, 2);

@@ -271,7 +271,7 @@ mod tests {
 
     /// A service nearby that answers every datagram would keep us busy for ever otherwise.
     #[test]
-    fn a_local_source_has_a_rate_too_and_a_higher_one() {
+    fn a_local_source_has_a_higher_rate_limit() {
         for source in ["127.0.0.1", "10.0.0.1", "fd00::1"] {
             let (mut limit, now) = limit(20_000);
             assert_eq!(allowed(&mut limit, source, now, 1500), 1000);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn one_ipv6_site_is_answered_as_sixteen_sources_are() {
+    fn an_ipv6_site_gets_the_rate_of_sixteen_sources() {
         let (mut limit, now) = limit(20_000);
         let mut of_site = |now| {
             let one = |n| format!("2001:db8:7:{n:x}::1");
@@ -313,13 +313,13 @@ mod tests {
     }
 
     #[test]
-    fn no_source_waits_for_the_turns_of_others() {
+    fn exhausted_sources_do_not_delay_a_new_source() {
         let (mut clocks, mut waits) = used_up(100_000);
         assert!((100_000..101_000).all(|n| !waits(&mut clocks, n)));
     }
 
     #[test]
-    fn the_turns_of_thirty_thousand_sources_are_known() {
+    fn most_of_thirty_thousand_exhausted_sources_stay_limited() {
         let (mut clocks, mut waits) = used_up(30_000);
         let known = (0..30_000).filter(|n| waits(&mut clocks, *n)).count();
         assert!(known > 29_000, "{known}");
@@ -327,7 +327,7 @@ mod tests {
 
     /// A flood of sources with a turn or two each does not give a guesser its own turns back.
     #[test]
-    fn what_has_used_its_turns_up_is_not_forgotten_in_a_flood() {
+    fn an_exhausted_source_stays_limited_during_a_flood_of_new_sources() {
         let (mut clocks, now) = (Clocks::new(clock::now()), clock::now());
         let rate = Rate::every(Duration::from_secs(10), 5);
         let of = |n: u32| Source::of(IpAddr::from((0xcb00_0000 + n).to_be_bytes()));

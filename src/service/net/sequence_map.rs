@@ -67,7 +67,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_what_a_tree_holds_in_twice_as_many_places_at_most(
+        fn behaves_like_a_btree_map_with_at_most_two_slots_per_entry(
             steps in prop::collection::vec(prop::option::weighted(0.8, 0..40_u64), 0..300),
         ) {
             let (mut map, mut tree) = (SequenceMap::default(), BTreeMap::new());

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_goes_takes_its_label_along() {
+    fn the_series_of_a_removed_chain_are_dropped() {
         let metrics = Metrics::new();
         let named = |name: &str, clients| (ChainName(name.into()), chain(clients));
         let others = Some(chain(9));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_tells_of_the_others_and_a_former_leader_does_not() {
+    fn only_the_current_leader_exports_peer_metrics() {
         let metrics = Metrics::new();
         let member = |lag, silence: Option<u64>| ClusterMember {
             member: Member::default(),

@@ -214,12 +214,12 @@ fn assert_explained(histories: &BTreeMap<u64, Vec<Call>>) {
 
 #[test]
 #[ignore = "slow"]
-fn one_order_explains_all_answers_through_lag_and_kills() {
+fn operations_are_linearisable_through_lag_and_kills() {
     assert_linearisable(1);
 }
 
 #[test]
 #[ignore = "long"]
-fn one_order_explains_all_answers_through_a_hundred_faults() {
+fn operations_are_linearisable_through_a_hundred_faults() {
     assert_linearisable(10);
 }

@@ -22,7 +22,7 @@ use crate::{
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, the git history"]
-fn beside_the_last_release() {
+fn time_to_first_message_is_compared_with_the_last_release() {
     let ((released, site), _alone) = (build_release(), exclusive());
     let given = std::env::var("EMNETCHAIN_TEST_ROUND_TRIP_MS");
     let millis = given.map_or(40, |text| text.parse().unwrap());

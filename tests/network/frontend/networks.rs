@@ -38,7 +38,7 @@ fn a_first_visit_on_a_slow_line_joins_with_one_download() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_signal_outlasts_the_timeout_whose_error_names_a_private_address() {
+fn an_abort_signal_overrides_the_join_timeout_whose_error_mentions_local_network_access() {
     let (mut service, [_, url]) = start();
     service.instance = None;
     let browser = Browser::start(service.net.host(1));

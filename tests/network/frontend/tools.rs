@@ -22,7 +22,7 @@ fn check(project: &Project, server: Option<&str>, paths: &[&str]) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm and its registry, clang"]
-fn vite_7_builds_and_serves_it() {
+fn vite_7_builds_and_serves_the_package() {
     let project = Project::new("vite@7.3.8");
     project.write("index.html", "<script type=module src=src/index.js></script>");
     project.run("vite build --base /dist/");
@@ -31,7 +31,7 @@ fn vite_7_builds_and_serves_it() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm and its registry, clang"]
-fn webpack_builds_it() {
+fn webpack_builds_the_package() {
     let project = Project::new("webpack@5.114.4 webpack-cli@8.0.0");
     for mode in ["development", "production"] {
         project.run(&format!("webpack --mode {mode} --output-path {mode}"));

@@ -16,7 +16,7 @@ node.addEventListener("left", () => undefined, "once");"#;
 
 #[test]
 #[ignore = "needs npm and its registry, clang"]
-fn typescript_5_6_and_later_accept_them_with_and_without_the_dom() {
+fn typescript_5_6_and_later_accept_the_types_with_and_without_the_dom() {
     // Without a compiler of its own, a project uses the package's.
     for compiler in ["typescript@5.6.3", ""] {
         let project = Project::new(&format!("@types/node@22.20.8 {compiler}"));

@@ -68,7 +68,7 @@ fn measure(lab: &Lab, file: &Path, count: usize, victim: Option<usize>) -> Durat
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn eight_receivers_against_one() {
+fn transfer_time_is_compared_for_one_and_eight_receivers() {
     let (_exclusive, lab) = (exclusive(), Lab::new(RECEIVERS + 1));
     if !is_soak() {
         measure(&lab, &lab.random_file(2 * MB), RECEIVERS, None);

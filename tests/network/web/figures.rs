@@ -9,7 +9,7 @@ use crate::{is_soak, links::start_service, support::net::Access};
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn two_pages_beside_a_bare_data_channel() {
+fn latency_and_throughput_are_compared_with_a_bare_data_channel() {
     build_package();
     let mut hosted = start_service(&[]);
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));

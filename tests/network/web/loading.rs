@@ -12,7 +12,7 @@ const JOIN: &str = "join('ws://127.0.0.1:8081').then(() => 'joined', (it) => `${
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn it_loads_from_another_origin_and_from_one_script_of_esbuild() {
+fn the_package_loads_from_another_origin_and_from_an_esbuild_bundle() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     project.run("esbuild src/index.js --bundle --outfile=bundle.js");
     project.write("bundle.html", "<script src=bundle.js></script>");
@@ -28,7 +28,7 @@ fn it_loads_from_another_origin_and_from_one_script_of_esbuild() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn the_manuals_policy_suffices_and_an_error_names_what_another_lacks() {
+fn the_documented_csp_works_and_errors_name_a_missing_directive() {
     build_package();
     let [policy] = blocks(&page("proto-docs/clients/web/README.md"), "text");
     let policy = policy.trim().replace("wss://chain.test", "ws://127.0.0.1:8081");

@@ -47,7 +47,7 @@ fn a_bot_keeps_its_identity_in_a_file_and_ends_by_itself() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, npm, clang"]
-fn the_interface_is_that_of_a_page() {
+fn nodejs_passes_the_api_cases_of_a_web_page() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     run_cases_in_nodejs(&project, desk.net.host(1));
 }

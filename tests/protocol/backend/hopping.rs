@@ -151,7 +151,7 @@ fn running(cluster: &Cluster) -> Vec<&Service> {
 
 #[test]
 #[ignore = "long"]
-fn through_kills_restarts_a_snapshot_and_a_restore() {
+fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() {
     let dir = TempDir::new().unwrap();
     let flags = ["--access-keys-file", &keys_file(dir.path())];
     let mut cluster = Cluster::start(&flags);
@@ -220,7 +220,7 @@ fn through_kills_restarts_a_snapshot_and_a_restore() {
 
 #[test]
 #[ignore = "long"]
-fn the_command_moves_on_and_an_instance_without_a_leader_ends_its_streams() {
+fn chain_watch_fails_over_and_a_leaderless_instance_ends_its_streams() {
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::start(&["--access-keys-file", &keys_file(dir.path())]);
     let all = [1, 2, 3].map(|id| cluster.at(id).address("HTTP").to_string()).join(",");

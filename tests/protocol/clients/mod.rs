@@ -455,7 +455,7 @@ fn a_service_that_proves_nothing_is_told_with_the_way_out(language: Language) {
 }
 
 #[test]
-fn what_is_piped_in_is_heard_though_the_input_ends_at_once() {
+fn piped_lines_are_delivered_although_stdin_closes_at_once() {
     let dir = TempDir::new().unwrap();
     let [chain, dis] = [free_address(), free_address()].map(|address| address.to_string());
     let service = instance(dir.path(), [&chain, &dis]);
@@ -474,7 +474,7 @@ fn what_is_piped_in_is_heard_though_the_input_ends_at_once() {
 }
 
 #[test]
-fn a_token_goes_to_both_ends_and_comes_home() {
+fn a_passed_token_visits_both_ends_of_the_chain_and_returns() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let url = format!("{}?dis={}", service.chain(), service.repair());
@@ -490,7 +490,7 @@ fn a_token_goes_to_both_ends_and_comes_home() {
 }
 
 #[test]
-fn the_programs_of_the_page_are_whole() {
+fn the_guide_quotes_the_greet_examples_in_full() {
     let page = std::fs::read_to_string(format!("{PAGES}/../guide.md")).unwrap();
     for (language, program) in [("rust", "greet.rs"), ("python", "greet.py")] {
         let text = std::fs::read_to_string(format!("{PAGES}/examples/{program}")).unwrap();

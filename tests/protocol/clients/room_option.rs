@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use crate::support::{PATIENCE, Service};
 
 #[tokio::test]
-async fn it_is_checked_and_names_the_same_chain_as_a_url() {
+async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let url = service.chain().to_string();

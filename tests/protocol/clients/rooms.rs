@@ -128,7 +128,7 @@ async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
 }
 
 #[tokio::test]
-async fn only_those_that_ask_get_the_new_events_and_older_watchers_the_data_of_the_join() {
+async fn room_events_are_opt_in_and_older_watchers_get_the_initial_member_data() {
     let stage = Stage::new();
     let host = stage.join_with(|it| it.data("joined")).await;
     let mut plain = stage.join_with(|it| it.watch_members(true)).await;

@@ -55,7 +55,7 @@ impl Guarded {
 }
 
 #[tokio::test]
-async fn members_see_each_others_user_and_a_ban_holds_for_every_secret_of_one() {
+async fn members_see_user_names_and_a_ban_covers_every_node_of_a_user() {
     let guarded = Guarded::new(&["--log-level", "trace"]);
     let [ada, bob] = ["ada", "bob"].map(|user| guarded.token(&["default", user]));
     let (host, mut first, mut second) =

@@ -126,7 +126,7 @@ fn first_and_second(cluster: &Cluster) -> (Talker, Talker, u64) {
 }
 
 #[test]
-fn a_client_is_its_secret_at_every_instance() {
+fn every_instance_recognises_a_client_by_its_secret() {
     let cluster = Cluster::start(&[]);
     let [a, b, c, d] = [0, 1, 2, 3].map(Member);
     let (mut first, mut second, link) = first_and_second(&cluster);
@@ -170,7 +170,7 @@ fn a_client_is_its_secret_at_every_instance() {
 }
 
 #[test]
-fn an_instance_that_dies_takes_no_client_with_it() {
+fn a_client_resumes_elsewhere_after_its_instance_is_killed() {
     let mut cluster = Cluster::start(&["--resume-grace", "1s", "--gather", "1s"]);
     let [a, b, c] = [0, 1, 2].map(Member);
     let (mut first, mut second, link) = first_and_second(&cluster);
@@ -221,7 +221,7 @@ fn an_instance_that_stops_sends_its_clients_elsewhere() {
 
 /// Without a majority there is no place in a chain to give out, and the client can go elsewhere.
 #[test]
-fn a_client_is_told_that_no_leader_is_there() {
+fn a_client_gets_not_ready_without_a_quorum() {
     let mut cluster = Cluster::start(&[]);
     let last = cluster.leader();
     for other in cluster.followers() {

@@ -94,7 +94,7 @@ fn tell(line: &str) {
 
 /// A replay that finds no fault proves something only if there are faults that it finds.
 #[test]
-fn what_is_not_so_is_found_out() {
+fn a_replay_detects_each_mismatch_with_the_transcript() {
     const ASK: &str = "open a emnet\na > {}\na half-close\n";
     const ANSWER: &str = "a < {\"msg\":\"FAILED\"}";
     let wrong = [
@@ -121,7 +121,7 @@ fn what_is_not_so_is_found_out() {
 }
 
 #[test]
-fn what_is_no_transcript_is_refused() {
+fn a_malformed_transcript_is_rejected() {
     let wrong = [
         ("wait clients", "line 1: not understood"),
         ("open a chain\na > \\y", "line 2: \\y is no escape"),
@@ -156,7 +156,7 @@ fn a_program_is_started_for_each_transcript() {
 /// A copy of the Python client with one mistake in it is found out by the transcript that has it.
 #[test]
 #[ignore = "needs python3"]
-fn a_mistake_of_a_program_is_found_out() {
+fn transcripts_detect_planted_bugs_in_the_python_client() {
     require(&["python3"]);
     let mistakes = [
         (

@@ -63,7 +63,7 @@ fn counted(service: &Service, reason: &str) -> f64 {
 /// counter, that the connection may go on to make an allowed request, and that no client is told
 /// one.
 #[test]
-fn what_no_client_may_announce_is_met_with_silence_and_counted() {
+fn forbidden_addresses_get_no_response_and_are_counted() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut chain = Client::connect(service.chain());
@@ -99,7 +99,7 @@ fn what_no_client_may_announce_is_met_with_silence_and_counted() {
 /// Proves that a client on loopback may announce any host's socket, and that it is passed on as it
 /// was spelled.
 #[test]
-fn what_a_client_on_loopback_announces_is_told_as_it_was_spelled() {
+fn addresses_from_a_loopback_client_are_passed_on_verbatim() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for (number, socket) in ALLOWED.iter().enumerate() {

@@ -26,7 +26,7 @@ const GROWTH_KIB_MAX: u64 = 24 * 1024;
 /// neither descriptors nor memory nor records behind, and hold up no other.
 #[test]
 #[ignore = "long"]
-fn ten_thousand_comings_and_goings_leave_nothing_behind() {
+fn churn_of_ten_thousand_clients_leaks_no_resources() {
     let _turn = crowd_turn();
     let seed = 0x5eed_0001;
     println!("seed {seed:#x}");

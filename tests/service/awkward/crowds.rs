@@ -91,7 +91,7 @@ fn a_client_without_a_request_by_the_deadline_is_closed() {
 /// Proves that a crowd which sends a byte now and then is ended by the deadline, and that a client
 /// no quicker than they, which finishes in time, is linked.
 #[test]
-fn a_client_that_drips_has_until_the_deadline() {
+fn a_slow_request_must_be_complete_by_the_deadline() {
     const DEADLINE: Duration = Duration::from_secs(5);
     const PACE: Duration = Duration::from_millis(50);
     let _turn = crowd_turn();

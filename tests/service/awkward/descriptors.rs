@@ -17,7 +17,7 @@ const FILES_MAX: usize = 64;
 /// that are connected are served and their links reach the disk, that the processor idles, and that
 /// newcomers are accepted again as soon as others go.
 #[test]
-fn without_descriptors_those_that_are_there_are_served() {
+fn connected_clients_are_served_when_descriptors_run_out() {
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
     let service =
@@ -147,7 +147,7 @@ fn back_up(service: &Service, file: &Path) {
 /// Proves that the cap on all connections gives the place of the oldest silent one to a newcomer,
 /// and that of a client with a request to a later request only: none is turned away.
 #[test]
-fn at_the_cap_silence_gives_way_and_then_the_oldest_request() {
+fn the_connection_limit_evicts_silent_connections_before_the_oldest_request() {
     let dir = TempDir::new().unwrap();
     let arguments = ["--connections-max", "8", "--connections-per-address-max", "1"];
     let service = Service::start(dir.path(), &arguments);

@@ -46,7 +46,7 @@ fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
 /// Proves that a legal half-close after the request, by either side of a link or of a repair or by
 /// both, costs no client an answer.
 #[test]
-fn a_half_closed_client_is_told_and_its_partner_too() {
+fn a_half_closed_client_and_its_partner_both_get_their_answers() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut members = (1..).map(Member);
@@ -82,7 +82,7 @@ fn a_half_closed_client_is_told_and_its_partner_too() {
 /// Proves that a client that resets while it waits is told to no other: its ask is withdrawn, the
 /// newcomer waits and is linked with the next one.
 #[test]
-fn a_client_that_resets_while_it_waits_is_told_to_no_other() {
+fn a_client_that_resets_while_waiting_is_not_announced_as_a_partner() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     waiting(&service, Member(1)).reset();
@@ -94,7 +94,7 @@ fn a_client_that_resets_while_it_waits_is_told_to_no_other() {
 /// Proves the same of the tip of a chain: the newcomer waits, hears nothing of the tip's partner,
 /// is linked with the next one, and with the tip should it come back.
 #[test]
-fn a_tip_that_resets_is_told_to_no_other_until_it_is_back() {
+fn a_tip_that_resets_is_not_announced_as_a_partner_until_it_returns() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut first = waiting(&service, Member(1));
@@ -116,7 +116,7 @@ fn a_tip_that_resets_is_told_to_no_other_until_it_is_back() {
 /// Proves the same of a client whose process ended, which closes with a FIN as a half-closed client
 /// does: it is answered first, its kernel answers with a reset, and so no other hears of it.
 #[test]
-fn a_client_that_exits_while_it_waits_is_told_to_no_other() {
+fn a_client_that_exits_while_waiting_is_not_announced_as_a_partner() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let exited = waiting(&service, Member(1));
@@ -127,7 +127,7 @@ fn a_client_that_exits_while_it_waits_is_told_to_no_other() {
 /// Proves the same of some that exited one after the other, each as the tip. Each might have read
 /// its answer, so it is waited for.
 #[test]
-fn any_number_of_exited_tips_is_told_to_no_other() {
+fn tips_that_exit_in_succession_are_not_announced_as_partners() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for number in 10..13 {
@@ -173,7 +173,7 @@ fn a_waiter_that_is_gone_poisons_no_repair_id() {
 /// Proves that what a client sends behind its request, at once or while it waits, destroys no
 /// answer: it reads them all, and then a clean end.
 #[test]
-fn bytes_behind_the_request_destroy_no_answer() {
+fn a_client_gets_its_answers_despite_bytes_after_its_request() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut tip = (Member(0), waiting(&service, Member(0)));
@@ -197,7 +197,7 @@ fn bytes_behind_the_request_destroy_no_answer() {
 /// Proves that a client which is told and does not close is let go all the same, and that one which
 /// resets instead of reading harms only itself.
 #[test]
-fn a_told_client_may_end_as_it_likes() {
+fn an_answered_client_that_resets_or_never_closes_harms_no_other_client() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let first = waiting(&service, Member(1));

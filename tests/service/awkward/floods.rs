@@ -91,7 +91,7 @@ fn endless_junk_is_cut_off() {
 /// Proves that a waiting client which sends without end is no longer read at some point, so that it
 /// costs nothing more; that it is linked all the same; and that its reset is still noticed.
 #[test]
-fn an_endless_stream_behind_a_request_is_left_to_the_client() {
+fn the_service_stops_reading_an_endless_stream_after_a_request() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut honest = Honest::pairs(&service);
@@ -170,7 +170,7 @@ fn connect_narrow(address: SocketAddr) -> TcpStream {
 
 /// Proves that a client which asks very much, and reads, is answered to the last request.
 #[test]
-fn a_client_that_asks_much_and_reads_is_answered_to_the_last() {
+fn all_pipelined_requests_are_answered_if_the_client_reads() {
     const REQUESTS: usize = 20_000;
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);

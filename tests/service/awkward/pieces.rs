@@ -183,7 +183,7 @@ fn a_request_is_read_behind_foreign_bytes() {
 /// Proves that no client is heard whose first bytes are an HTTP request: a browser can be made to
 /// send one by any page. A GET is refused, unless it opens a WebSocket (`protocol_2::websocket`).
 #[test]
-fn a_browser_is_not_heard() {
+fn a_connect_inside_an_http_request_is_ignored() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut tip = waiting(&service, Member(0));

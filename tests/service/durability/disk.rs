@@ -34,7 +34,7 @@ const SHORT_FILES: &str = r#"trap "" XFSZ; ulimit -f "$0"; exec "$@""#;
 
 #[test]
 #[ignore = "slow"]
-fn a_disk_that_fills_up_ends_the_service_and_takes_nothing_back() {
+fn a_full_disk_stops_the_service_and_loses_no_acknowledged_data() {
     let mut chance = TestRng::new();
     for kib in [32, 100, 250] {
         let dir = TempDir::new().unwrap();
@@ -144,7 +144,7 @@ fn another_nodes_directory_is_refused() {
 }
 
 #[test]
-fn what_is_no_directory_or_cannot_be_made_is_told() {
+fn a_data_directory_that_cannot_be_created_is_reported() {
     let temp = TempDir::new().unwrap();
     let file = temp.path().join("file");
     fs::write(&file, "a person's letters").unwrap();
@@ -157,7 +157,7 @@ fn what_is_no_directory_or_cannot_be_made_is_told() {
 }
 
 #[test]
-fn a_check_of_what_is_no_data_directory_says_so_and_makes_nothing() {
+fn check_reports_a_missing_data_directory_and_creates_nothing() {
     let temp = TempDir::new().unwrap();
     for path in [temp.path(), &temp.path().join("nothing")] {
         let (code, said) = check(path);

@@ -21,7 +21,7 @@ const ASKED_AGAIN: usize = 40;
 
 #[test]
 #[ignore = "long"]
-fn fifty_kills_under_load_take_nothing_back() {
+fn fifty_kills_under_load_lose_no_acknowledged_data() {
     let mut chance = TestRng::new();
     let dir = TempDir::new().unwrap();
     let mut service = Service::start(dir.path(), &UNHURRIED);

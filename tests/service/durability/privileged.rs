@@ -29,7 +29,7 @@ int sync_file_range(int fd, long from, long count, unsigned flags) { return 0; }
 
 #[test]
 #[ignore = "needs root"]
-fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
+fn a_full_file_system_stops_the_service_and_loses_no_acknowledged_data() {
     require(&["unshare", "nsenter", "mount"]);
     let mut chance = TestRng::new();
     for size in ["1m", "2m"] {
@@ -45,7 +45,7 @@ fn a_full_file_system_ends_the_service_and_takes_nothing_back() {
 
 #[test]
 #[ignore = "needs root, strace"]
-fn a_failing_call_ends_the_service_and_takes_nothing_back() {
+fn a_failed_write_or_sync_stops_the_service_and_loses_no_acknowledged_data() {
     require(&["strace"]);
     let mut chance = TestRng::new();
     // Not among them is sync_file_range: sled alone makes that call, on threads of its own, and may
@@ -73,7 +73,7 @@ fn a_failing_call_ends_the_service_and_takes_nothing_back() {
 
 #[test]
 #[ignore = "needs root, mkfs.ext4, python3"]
-fn power_cuts_under_load_take_nothing_back() {
+fn power_cuts_under_load_lose_no_acknowledged_data() {
     require(&["unshare", "nsenter", "mkfs.ext4", "python3"]);
     let mut chance = TestRng::new();
     let image = TempDir::new().unwrap();
@@ -113,7 +113,7 @@ fn power_cuts_under_load_take_nothing_back() {
 /// The test above would be worth nothing if a service that does not sync passed it.
 #[test]
 #[ignore = "needs root, mkfs.ext4, python3, cc"]
-fn a_service_that_does_not_sync_is_found_out() {
+fn the_power_cut_test_detects_a_service_that_does_not_sync() {
     require(&["unshare", "nsenter", "mkfs.ext4", "python3", "cc"]);
     let dir = TempDir::new().unwrap();
     let (source, stub) = (dir.path().join("stub.c"), dir.path().join("stub.so"));

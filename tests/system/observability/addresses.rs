@@ -51,7 +51,7 @@ fn privileged_an_address_that_comes_late_is_waited_for() {
 /// `[::]` takes IPv4 as well, whatever the system's setting says.
 #[test]
 #[ignore = "needs root, ip, unshare, nsenter, bash"]
-fn privileged_ipv4_clients_are_taken_where_ipv6_is_kept_apart() {
+fn privileged_the_ipv6_wildcard_accepts_ipv4_despite_bindv6only() {
     require(&["ip", "unshare", "nsenter", "bash"]);
     let dir = TempDir::new().unwrap();
     let network = network("echo 1 >/proc/sys/net/ipv6/bindv6only;");

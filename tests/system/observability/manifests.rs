@@ -31,7 +31,7 @@ fn pages() -> Vec<(String, String)> {
 }
 
 #[test]
-fn every_variable_is_one_of_the_configuration() {
+fn every_variable_in_the_deploy_files_is_a_config_key() {
     let mut count = 0;
     for (name, text) in pages() {
         for word in words(&text, "EMNETCHAIN_") {
@@ -45,7 +45,7 @@ fn every_variable_is_one_of_the_configuration() {
 }
 
 #[test]
-fn every_flag_is_one_of_the_program() {
+fn every_flag_in_the_deploy_files_exists() {
     let mut count = 0;
     for (name, text) in pages() {
         let mut is_command = false;
@@ -69,7 +69,7 @@ fn every_flag_is_one_of_the_program() {
 }
 
 #[test]
-fn members_are_the_three_that_run() {
+fn the_initial_cluster_of_each_manifest_lists_its_three_instances() {
     for (page, template) in [
         ("docker/compose.yml", "emnetchain-{}:7000"),
         ("kubernetes/statefulset.yaml", "emnetchain-{}.emnetchain-raft:7000"),

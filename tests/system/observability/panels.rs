@@ -53,7 +53,7 @@ fn every_metric_is_on_a_dashboard_or_in_an_alert() {
 }
 
 #[test]
-fn panels_have_a_place_of_their_own_and_say_what_they_show() {
+fn panels_do_not_overlap_and_have_descriptions() {
     for name in DASHBOARDS {
         let mut taken = BTreeSet::new();
         for panel in dashboard(name)["panels"].as_array().unwrap() {

@@ -68,7 +68,7 @@ fn privileged_names_of_strangers_stay_text() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_each_state_of_a_gap_has_its_words() {
+fn privileged_each_state_of_a_gap_is_described() {
     require_browser();
     let (_dir, _service, stage) = begin();
     stage.play("api/v1/chains", 200, chains(&[""], 1));
@@ -171,7 +171,7 @@ fn privileged_a_web_page_has_its_member_id_and_shows_no_fault() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_each_state_of_a_cluster_has_its_words() {
+fn privileged_each_state_of_a_cluster_is_described() {
     require_browser();
     let (_dir, _service, stage) = begin();
     let members = [

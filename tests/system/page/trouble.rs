@@ -15,7 +15,7 @@ use crate::support::{Member, Service, free_address};
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_a_cluster_without_a_leader_is_told() {
+fn privileged_the_page_shows_that_the_cluster_has_no_leader() {
     require_browser();
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
@@ -66,7 +66,7 @@ fn privileged_a_cluster_without_a_leader_is_told() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_an_instance_that_does_not_answer_is_told() {
+fn privileged_the_page_is_marked_stale_while_its_instance_does_not_respond() {
     require_browser();
     let dir = TempDir::new().unwrap();
     let http = free_address();

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_date_says_so() {
+    fn certificate_dates_determine_the_fault_and_the_expiry_stage() {
         let dates = Dates { from: 1_000_000, until: 2_000_000 };
         assert_eq!(dates.fault(1_000_000), None);
         assert_eq!(dates.fault(2_000_000), None);

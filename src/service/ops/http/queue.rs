@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn places_leave_connections_free_and_stay_within_the_descriptors() {
+    fn queue_slots_leave_reserved_connections_within_the_descriptor_budget() {
         for (connections_max, spare, places, reserved) in
             [(128, 0, 120, 8), (128, 556, 676, 8), (8, 0, 7, 1), (1, 0, 1, 1)]
         {

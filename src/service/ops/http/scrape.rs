@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_reader_that_hangs_up_leaves_no_second_page_beside_its_own() {
+    async fn a_cancelled_scrape_does_not_allow_a_concurrent_render() {
         let (last, (begun, is_begun)) = (ScrapeCache::default(), std::sync::mpsc::channel());
         let (go_on, is_released) = std::sync::mpsc::channel();
         let render = move || {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn readers_that_hang_up_in_turn_hold_up_no_other() {
+    async fn cancelled_scrapes_do_not_delay_a_waiting_scrape() {
         let last = ScrapeCache::default();
         last.next(|| "first".to_owned()).await.unwrap();
         let since = clock::now();

@@ -197,7 +197,7 @@ fn a_back_ends_ban_is_refused_if_it_does_not_fit_and_is_never_pushed_out() {
 }
 
 #[test]
-fn one_user_leaves_few_replaced_nodes_and_no_removal() {
+fn repeated_sign_ins_of_a_user_keep_bounded_replacement_records_and_no_bans() {
     let mut script = Script::new(Rules::V8);
     for number in 0..100 {
         let Command::SignIn(request) = numbered_sign_in(number) else { unreachable!("it is") };

@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_parts_are_understood() {
+    fn log_levels_and_module_filters_are_parsed() {
         for text in LogLevel::NAMES {
             assert!(LogLevel::parse(text).is_some(), "{text}");
         }
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn one_word_is_the_level_of_the_service_and_not_of_its_libraries() {
+    fn a_bare_log_level_does_not_make_libraries_verbose() {
         assert_eq!(
             LogLevel::parse("debug").unwrap().directives,
             "warn,openraft=error,emnetchain=debug"

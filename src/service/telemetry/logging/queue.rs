@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_stalls_costs_lines_and_no_time() {
+    fn a_stalled_reader_causes_dropped_lines_instead_of_blocking() {
         static DROPPED: AtomicU64 = AtomicU64::new(0);
         let pipe = Pipe::default();
         let queue = LineQueue::start(pipe.clone(), &DROPPED, |_| {}).unwrap();

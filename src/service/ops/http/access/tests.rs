@@ -23,7 +23,7 @@ fn facts(headers: &[(&str, &str)]) -> RequestFacts {
 
 /// Every combination, and what must come of it; written down as rules that do not follow the code.
 #[test]
-fn the_table() {
+fn every_combination_of_request_facts_gets_the_expected_access() {
     let kinds = [AccessClass::Open, AccessClass::View, AccessClass::SignIn, AccessClass::Change];
     let tokens =
         [TokenStatus::Missing, TokenStatus::Wrong, TokenStatus::InCookie, TokenStatus::InHeader];
@@ -80,7 +80,7 @@ fn the_table() {
 }
 
 #[test]
-fn each_route_has_its_kind() {
+fn each_route_has_the_expected_access_class() {
     let kind = |method: Method, route| AccessClass::of(&method, route, Open::default());
     for route in ["/livez", "/readyz", "/metrics", "/page/style.css"] {
         assert_eq!(kind(Method::GET, route), AccessClass::Open, "{route}");
@@ -101,7 +101,7 @@ fn each_route_has_its_kind() {
 }
 
 #[test]
-fn what_is_open_is_a_setting() {
+fn the_open_setting_changes_the_access_class_of_routes() {
     let kind = |open: &str, route| AccessClass::of(&Method::GET, route, Open::parse(open).unwrap());
     assert_eq!(Open::parse("livez, readyz,metrics"), Ok(Open::default()));
     assert_eq!(kind("none", "/livez"), AccessClass::View);
@@ -153,7 +153,7 @@ fn this_machine_has_loopback_names_only() {
 }
 
 #[test]
-fn what_came_through_a_proxy_says_so() {
+fn forwarded_and_local_requests_are_recognised() {
     let general = ["Forwarded", "Via", "X-Forwarded", "X-Forwarded-For", "X-Forwarded-Anything"];
     let of_products = ["X-Real-IP", "X-Client-IP", "True-Client-IP", "CF-Connecting-IP"];
     for name in general.into_iter().chain(of_products) {
@@ -169,7 +169,7 @@ fn what_came_through_a_proxy_says_so() {
 
 /// The last proxy is the operators' own: what it appends is true, and what came before is not.
 #[test]
-fn a_proxy_says_for_which_address_it_asks() {
+fn the_client_address_is_the_last_entry_of_a_forwarding_header() {
     let address = |headers: &[(&str, &str)]| forwarded_for(asked("127.0.0.1", headers).headers());
     let one: Vec<IpAddr> = vec!["192.0.2.7".parse().unwrap()];
     for headers in [
@@ -194,7 +194,7 @@ fn a_proxy_says_for_which_address_it_asks() {
 }
 
 #[test]
-fn browsers_say_for_which_page_they_ask() {
+fn cross_site_requests_are_recognised_by_browser_headers() {
     let host = ("host", "ops.example:8443");
     for (other, is_cross_site) in [
         (("origin", "http://evil.example"), true),

@@ -169,7 +169,7 @@ mod tests {
     /// Which of several headers the proxy set cannot be told: a stranger that adds one has its own
     /// rate all the same, and takes none of an operator's.
     #[test]
-    fn a_forged_header_makes_no_guesser_faster_and_locks_out_no_operator() {
+    fn a_forged_header_neither_evades_the_throttle_nor_locks_out_an_operator() {
         let proxy = IpAddr::from([127, 0, 0, 1]);
         let [stranger, operator] = [[203, 0, 113, 66], [198, 51, 100, 1]].map(IpAddr::from);
         for is_last in [false, true] {
@@ -193,7 +193,7 @@ mod tests {
 
     /// A stranger that reaches us says what it likes, and is one source all the same.
     #[test]
-    fn a_public_caller_is_no_proxy_of_ours() {
+    fn forwarding_headers_from_a_public_address_are_ignored() {
         let throttle = TokenThrottle::new(Metrics::new());
         let guess = |n: u8| {
             let client = [IpAddr::from([192, 0, 2, n])];
@@ -204,7 +204,7 @@ mod tests {
 
     /// One customer has a /48, and so 65,536 sources.
     #[test]
-    fn one_ipv6_site_guesses_as_sixteen_sources_do() {
+    fn an_ipv6_site_gets_the_token_guesses_of_sixteen_sources() {
         let throttle = TokenThrottle::new(Metrics::new());
         let of = |address: &str| throttle.of(address.parse().unwrap(), false, &[]);
         let shown = |address: &str, token| of(address).check(token);

@@ -36,7 +36,7 @@ fn code(answer: &str) -> &str {
 
 /// Proves that no request becomes the host's own by way of a proxy.
 #[tokio::test]
-async fn a_proxy_lends_its_address_to_no_change() {
+async fn a_change_through_a_proxy_needs_the_admin_token() {
     let bench = Bench::start(HttpOptions::default());
     let (refused, says) = drain(&bench, "").await;
     assert!(refused == "403" && says.contains("--admin-token-file"), "{says}");
@@ -57,7 +57,7 @@ async fn a_proxy_lends_its_address_to_no_change() {
 
 /// Proves that a name that leads here by a trick of a name server changes and reads nothing.
 #[tokio::test]
-async fn another_host_is_not_this_machine() {
+async fn a_request_with_a_foreign_host_header_is_not_trusted_as_local() {
     let bench = Bench::start(HttpOptions::default());
     bench.secret.send_replace(AdminToken(None));
     for host in ["203.0.113.9", "evil.example", "[2001:db8::1]:9180"] {
@@ -75,7 +75,7 @@ async fn another_host_is_not_this_machine() {
 
 /// Proves that no page of another site has a visitor's browser start a backup, or anything else.
 #[tokio::test]
-async fn other_sites_start_nothing() {
+async fn cross_site_requests_are_refused() {
     let bench = Bench::start(HttpOptions::default());
     for has_token in [true, false] {
         if !has_token {
@@ -217,7 +217,7 @@ async fn guesses_in_the_form_have_the_same_rate() {
 
 /// Proves that the supervisor's question is answered though readers of the page take all places.
 #[tokio::test]
-async fn a_probe_gets_through_while_readers_take_all_places() {
+async fn a_probe_is_answered_at_the_connection_limit() {
     let options = HttpOptions { connections_max: 8, ..HttpOptions::default() };
     let bench = Bench::start(options);
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -244,7 +244,7 @@ async fn a_probe_gets_through_while_readers_take_all_places() {
 
 /// Proves that a reader that is slow to ask is answered while one site floods the listener.
 #[tokio::test]
-async fn one_ipv6_site_takes_no_place_of_another_reader() {
+async fn a_flood_from_one_ipv6_site_evicts_no_other_client() {
     let options = HttpOptions { connections_max: 8, ..HttpOptions::default() };
     let metrics = Metrics::new();
     let mut connections = Connections::new(options, 0, metrics.clone());
@@ -264,7 +264,7 @@ async fn one_ipv6_site_takes_no_place_of_another_reader() {
 
 /// Proves that what is open to all readers is as the setting says.
 #[tokio::test]
-async fn what_is_open_can_be_chosen() {
+async fn only_routes_configured_as_open_need_no_token() {
     let by_proxy = BY_A_PROXY[0];
     let paths = ["/livez", "/readyz", "/metrics", "/status", "/api/v1/chains"];
     for (open, codes) in [

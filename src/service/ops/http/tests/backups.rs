@@ -55,7 +55,7 @@ async fn take(stream: &mut TcpStream, pause: Duration) -> u64 {
 }
 
 #[tokio::test]
-async fn a_backup_is_handed_out_whole_and_told_when_it_is_kept() {
+async fn a_backup_is_served_whole_and_recorded_only_when_confirmed() {
     let bench = Bench::start(HttpOptions::default());
     let kept = &bench.metrics.backup_timestamp;
     let post = async |headers: &str| {

@@ -98,7 +98,7 @@ async fn metrics_are_prometheus_text() {
 }
 
 #[tokio::test]
-async fn readiness_follows_the_instance_and_life_does_not() {
+async fn readyz_follows_readiness_while_livez_stays_ok() {
     let bench = Bench::start(HttpOptions::default());
     let answer = bench.ask("GET /readyz").await;
     assert!(answer.starts_with("HTTP/1.1 503 "), "{answer}");
@@ -164,7 +164,7 @@ async fn changes_are_made_by_post_with_json() {
 }
 
 #[tokio::test]
-async fn only_reading_is_allowed_and_other_paths_are_told_the_right_ones() {
+async fn a_wrong_method_or_path_gets_an_error_with_the_valid_choices() {
     let bench = Bench::start(HttpOptions::default());
     bench.secret.send_replace(AdminToken(None));
     for path in ["/", "/livez", "/metrics", "/readyz", "/status"] {
@@ -310,7 +310,7 @@ async fn the_oldest_connection_gives_way() {
 }
 
 #[tokio::test]
-async fn long_heads_and_bodies_are_not_taken_in() {
+async fn oversized_headers_and_bodies_are_not_read() {
     let bench = Bench::start(HttpOptions::default());
     let mut stream = bench.connect().await;
     let head = format!("GET /livez HTTP/1.1\r\nx: {}\r\n\r\n", "y".repeat(HEAD_BYTES_MAX));
@@ -325,7 +325,7 @@ async fn long_heads_and_bodies_are_not_taken_in() {
 }
 
 #[tokio::test]
-async fn the_default_address_may_be_taken() {
+async fn only_the_default_address_falls_back_when_its_port_is_in_use() {
     let free = HttpAddr::Auto;
     let first = HttpServer::bind(free, HttpOptions::default()).unwrap().unwrap();
     let second = HttpServer::bind(free, HttpOptions::default()).unwrap().unwrap();

@@ -162,7 +162,7 @@ async fn a_window_is_moved_over_a_chain() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_shown_is_told() {
+async fn an_invalid_view_query_gets_an_error_with_the_cause() {
     let bench = Bench::start(HttpOptions::default());
     for (path, status, words) in [
         ("chain?name=green", "404", "there is no chain \"green\""),
