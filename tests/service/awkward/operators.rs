@@ -86,7 +86,7 @@ fn health_checks_are_answered_beside_600_changes_which_all_succeed() {
     service.expect_metric("emnetchain_rooms", 600.0);
 }
 
-/// `src/service/ops/http/tests/load.rs` has the exact limits, which here depend on the machine's speed.
+/// `src/service/ops/http/tests/load.rs` has the exact limits, which here depend on the machine.
 #[test]
 fn without_spare_descriptors_a_change_beside_64_watches_succeeds_or_has_no_effect() {
     let _turn = crowd_turn();

@@ -19,7 +19,7 @@ use crate::wire::link::{HelloBody, Tag};
 
 #[test]
 fn every_script_holds() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../testscripts");
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testscripts");
     let mut all: Vec<_> =
         std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     all.sort();
