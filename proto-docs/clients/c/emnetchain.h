@@ -57,7 +57,8 @@ enum emnet_result
     // The timeout has passed without an event, an answer or space in the send buffer. The function
     // has had no effect, so try again later. This is never the outcome of a finished call.
     EMNET_AGAIN = 1,
-    // An argument is wrong: NULL, text that is not UTF-8, a bad URL or an unknown option.
+    // An argument is wrong: NULL, text that is not UTF-8, a bad URL, an unknown option, or a node
+    // or a call that this process has inherited by fork().
     EMNET_INVALID = 2,
     // A message or a value is over its limit.
     EMNET_TOO_LARGE = 3,
@@ -457,7 +458,8 @@ emnet_result emnet_detach(const struct emnet_node *node, struct emnet_call **cal
 //
 // Once leaving has finished, it does not wait for the network. A node that is still running drops
 // its undelivered messages and leaves, or detaches if it has a secret file. That usually takes a
-// round trip and 0.1 seconds, and at most about 2 seconds.
+// round trip and 0.1 seconds, and at most about 2 seconds. In a child of fork(), freeing an
+// inherited node returns at once, and does not affect the parent.
 //
 // Ownership: takes the node; its events and calls stay valid until you free them. Threads: no
 // other thread may be using the node.

@@ -2,6 +2,7 @@
 
 use std::{mem::MaybeUninit, sync::Arc};
 
+use emnetchain_guest::ProcessLocal;
 use tokio::sync::{SetOnce, oneshot};
 
 use crate::{
@@ -15,7 +16,10 @@ use crate::{
 /// A request that is under way, or has finished. It proceeds whether or not you poll it. A node may
 /// have 256 unfinished calls; starting another fails with EMNET_BUSY.
 #[derive(Debug)]
-pub struct emnet_call {
+pub struct emnet_call(ProcessLocal<OutcomeReader>);
+
+#[derive(Debug)]
+struct OutcomeReader {
     outcome: Arc<SetOnce<CallOutcome>>,
     /// Dropping it tells the node's thread that the handle was freed.
     _held: oneshot::Sender<()>,
@@ -63,7 +67,10 @@ impl emnet_call {
                 result = work => writer.finish(result.map_or_else(CallOutcome::failed, T::into)),
             }
         };
-        (Box::new(Self { outcome, _held: held }), Box::pin(future))
+        (
+            Box::new(Self(ProcessLocal::new(OutcomeReader { outcome, _held: held }))),
+            Box::pin(future),
+        )
     }
 }
 
@@ -80,7 +87,8 @@ pub extern "C" fn emnet_call_wait(
 ) -> emnet_result {
     guard(|| {
         let answer = cleared(answer);
-        let outcome = wait(timeout_ms, required("call", call)?.outcome.wait());
+        let reader = required("call", call)?.0.get_or(Failure::invalid)?;
+        let outcome = wait(timeout_ms, reader.outcome.wait());
         let outcome = outcome.ok_or(Failure::again("the call has not finished yet"))?;
         if let Some(answer) = answer {
             *answer = &raw const outcome.answer;

@@ -7,7 +7,7 @@ use std::{
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
-    thread::{self, JoinHandle},
+    thread::JoinHandle,
     time::Duration,
 };
 
@@ -24,10 +24,6 @@ const LINGER: Duration = Duration::from_secs(15);
 
 /// How long a freed node may take to tell the service and its neighbours.
 const FREE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long a freed node waits for the threads of its name lookups. Idle threads end at once, but a
-/// lookup in progress cannot be interrupted, and is left to finish by itself.
-const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A call of the program, which stores its own answer.
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -168,15 +164,13 @@ impl NodeThread {
         let life = Arc::<NodeLife>::default();
         let (calls, incoming) = mpsc::unbounded_channel();
         let shared = Arc::clone(&life);
-        let thread = thread::Builder::new().name("emnetchain-node".into());
-        let thread = with_signals_blocked(|| {
-            thread.spawn(move || {
-                match catch_unwind(AssertUnwindSafe(|| run_thread(&shared, builder, incoming))) {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => shared.finish(Ending::failed(error)),
-                    Err(_) => shared.finish(Ending::failed(Failure::crashed())),
-                }
-            })
+        let thread = emnetchain_guest::spawn(move || {
+            let run = || emnetchain_guest::block_on(shared.run(builder, incoming));
+            match catch_unwind(AssertUnwindSafe(run)) {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => shared.finish(Ending::failed(error)),
+                Err(_) => shared.finish(Ending::failed(Failure::crashed())),
+            }
         })?;
         Ok(Self { life, calls, default_mode, thread: Some(thread) })
     }
@@ -191,39 +185,4 @@ impl Drop for NodeThread {
             let _ = thread.join();
         }
     }
-}
-
-fn run_thread(
-    life: &NodeLife,
-    builder: ChainBuilder,
-    calls: mpsc::UnboundedReceiver<CallFuture>,
-) -> io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(life.run(builder, calls));
-    runtime.shutdown_timeout(LOOKUP_TIMEOUT);
-    Ok(())
-}
-
-/// A thread that `spawn` starts inherits the blocked signals, so the program's handlers never run
-/// on it. Nor can its write to a closed connection end the process with SIGPIPE, which a Rust
-/// program ignores and a C program does not. Faults stay unblocked, for crash reporters.
-#[cfg(unix)]
-fn with_signals_blocked<T>(spawn: impl FnOnce() -> T) -> T {
-    // SAFETY: a signal set is plain data, and the calls get pointers to these two local sets.
-    unsafe {
-        let [mut blocked, mut previous]: [libc::sigset_t; 2] = std::mem::zeroed();
-        libc::sigfillset(&raw mut blocked);
-        for fault in [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGSYS] {
-            libc::sigdelset(&raw mut blocked, fault);
-        }
-        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const blocked, &raw mut previous);
-        let spawned = spawn();
-        libc::pthread_sigmask(libc::SIG_SETMASK, &raw const previous, std::ptr::null_mut());
-        spawned
-    }
-}
-
-#[cfg(not(unix))]
-fn with_signals_blocked<T>(spawn: impl FnOnce() -> T) -> T {
-    spawn()
 }

@@ -22,7 +22,8 @@ pub enum emnet_result {
     /// The timeout has passed without an event, an answer or space in the send buffer. The function
     /// has had no effect, so try again later. This is never the outcome of a finished call.
     EMNET_AGAIN = 1,
-    /// An argument is wrong: NULL, text that is not UTF-8, a bad URL or an unknown option.
+    /// An argument is wrong: NULL, text that is not UTF-8, a bad URL, an unknown option, or a node
+    /// or a call that this process has inherited by fork().
     EMNET_INVALID = 2,
     /// A message or a value is over its limit.
     EMNET_TOO_LARGE = 3,
@@ -94,7 +95,7 @@ impl Failure {
     }
 
     pub(crate) fn crashed() -> Self {
-        Self::new(EMNET_INTERNAL, "the node has crashed; standard error has the cause")
+        Self::new(EMNET_INTERNAL, emnetchain_guest::with_last_panic("the node has crashed"))
     }
 }
 
@@ -223,6 +224,12 @@ mod tests {
     fn a_panic_becomes_a_code_and_a_message() {
         assert_eq!(guard(|| panic!("planted")), EMNET_INTERNAL);
         assert_eq!(last_error(), "a bug in the library: planted");
+
+        emnetchain_guest::spawn(|| panic!("in a node")).unwrap().join().unwrap_err();
+        // The test harness needs the default hook to report failures.
+        drop(std::panic::take_hook());
+        let text = Failure::crashed().text;
+        assert!(text.contains("error.rs") && text.ends_with("in a node"), "{text}");
     }
 
     #[test]

@@ -214,7 +214,7 @@ pub extern "C" fn emnet_next_event(
 ) -> emnet_result {
     guard(|| {
         let event = required("event", cleared(event))?;
-        let found = wait(timeout_ms, next(required("node", node)?.life()));
+        let found = wait(timeout_ms, next(required("node", node)?.life()?));
         *event = Some(found.ok_or(Failure::again("there is no event yet"))??);
         Ok(())
     })

@@ -3,6 +3,7 @@
 use std::{ffi::c_char, mem::MaybeUninit, sync::Arc};
 
 use emnetchain::client::{CloseMode, NodeSender};
+use emnetchain_guest::ProcessLocal;
 use tokio::{runtime::Handle, sync::Semaphore};
 
 use crate::{
@@ -24,13 +25,17 @@ const CALLS_MAX: usize = 256;
 /// A member of one room, with its own thread and sockets. A process may have several nodes.
 #[derive(Debug)]
 pub struct emnet_node {
-    thread: NodeThread,
+    thread: ProcessLocal<NodeThread>,
     call_permits: Arc<Semaphore>,
 }
 
 impl emnet_node {
-    pub(crate) fn life(&self) -> &NodeLife {
-        &self.thread.life
+    pub(crate) fn life(&self) -> Result<&NodeLife, Failure> {
+        Ok(&self.thread()?.life)
+    }
+
+    fn thread(&self) -> Result<&NodeThread, Failure> {
+        self.thread.get_or(Failure::invalid)
     }
 }
 
@@ -55,11 +60,12 @@ where
             required("call", output.as_ref())?;
         }
         let arguments = check()?;
-        node.life().check_running()?;
+        let thread = node.thread()?;
+        thread.life.check_running()?;
         let permit = Arc::clone(&node.call_permits).try_acquire_owned().map_err(|_| {
             Failure::new(emnet_result::EMNET_BUSY, format!("{CALLS_MAX} calls are unfinished"))
         })?;
-        let life = Arc::clone(&node.thread.life);
+        let life = Arc::clone(&thread.life);
         let (call, mut future) = emnet_call::new(kind, async move {
             let _permit = permit;
             let sender = life.sender().await?.clone();
@@ -69,7 +75,7 @@ where
         let is_finished =
             kind == CallKind::Query && !is_thread_ending() && wait(0, &mut future).is_some();
         if !is_finished {
-            node.thread.calls.send(future).map_err(|_| Failure::ended())?;
+            thread.calls.send(future).map_err(|_| Failure::ended())?;
         }
         if let Some(output) = output {
             *output = Some(call);
@@ -120,7 +126,7 @@ pub unsafe extern "C" fn emnet_join(
         let options = options.unwrap_or(&defaults);
         let thread = NodeThread::start(options.builder(&url)?, options.default_close_mode())?;
         let call_permits = Arc::new(Semaphore::new(CALLS_MAX));
-        *node = Some(Box::new(emnet_node { thread, call_permits }));
+        *node = Some(Box::new(emnet_node { thread: ProcessLocal::new(thread), call_permits }));
         Ok(())
     })
 }
@@ -187,7 +193,7 @@ fn close(
     mode: CloseMode,
     output: Option<&mut Option<Box<emnet_call>>>,
 ) -> Result<(), Failure> {
-    let thread = &required("node", node)?.thread;
+    let thread = required("node", node)?.thread()?;
     thread.life.close(mode);
     if let Some(output) = output {
         let life = Arc::clone(&thread.life);
@@ -202,7 +208,8 @@ fn close(
 ///
 /// Once leaving has finished, it does not wait for the network. A node that is still running drops
 /// its undelivered messages and leaves, or detaches if it has a secret file. That usually takes a
-/// round trip and 0.1 seconds, and at most about 2 seconds.
+/// round trip and 0.1 seconds, and at most about 2 seconds. In a child of fork(), freeing an
+/// inherited node returns at once, and does not affect the parent.
 ///
 /// Ownership: takes the node; its events and calls stay valid until you free them. Threads: no
 /// other thread may be using the node.

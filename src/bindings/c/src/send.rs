@@ -168,7 +168,7 @@ fn send(
     timeout_ms: i32,
     submit: impl AsyncFnOnce(&NodeSender) -> Result<(), SendError>,
 ) -> Result<(), Failure> {
-    let life = required("node", node)?.life();
+    let life = required("node", node)?.life()?;
     life.check_running()?;
     let sent = wait(timeout_ms, async { Ok(submit(life.sender().await?).await?) });
     sent.unwrap_or_else(|| match life.sender_now() {

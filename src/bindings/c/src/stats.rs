@@ -44,7 +44,7 @@ pub unsafe extern "C" fn emnet_get_link_stats(
     size: usize,
 ) -> emnet_result {
     guard(|| {
-        let sender = required("node", node)?.life().sender_now();
+        let sender = required("node", node)?.life()?.sender_now();
         let output = required("stats", ptr::NonNull::new(stats))?.cast::<u8>();
         if size < FIRST_STATS_BYTES {
             return Err(Failure::invalid(format!("`size` must be `sizeof *stats`, not {size}")));
@@ -77,7 +77,7 @@ pub extern "C" fn emnet_get_rejected(
     count: Option<&mut MaybeUninit<u64>>,
 ) -> emnet_result {
     guard(|| {
-        let sender = required("node", node)?.life().sender_now();
+        let sender = required("node", node)?.life()?.sender_now();
         required("count", count)?.write(sender.map_or(0, NodeSender::rejected));
         Ok(())
     })

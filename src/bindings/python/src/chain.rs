@@ -7,6 +7,7 @@ use emnetchain::{
     clock,
     limits::LINK_MESSAGE_BYTES_MAX,
 };
+use emnetchain_guest::ProcessLocal;
 use pyo3::prelude::*;
 use tokio::{
     sync::{
@@ -26,7 +27,7 @@ use crate::{
     engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
     events::{self, Converted},
-    fork::ProcessLocal,
+    fork::RaiseInChild as _,
     operation::Operation,
     stall::Awaited,
 };
@@ -215,7 +216,7 @@ impl ChainChannels {
 }
 
 impl ChainOwner {
-    async fn run(mut self) {
+    async fn run(mut self) -> watch::Sender<Status> {
         let (mut behind_since, mut is_closing) = (None, false);
         loop {
             let is_behind = self.events.len() >= EVENTS_HIGH;
@@ -249,6 +250,7 @@ impl ChainOwner {
         }
         let Status { id, trouble, .. } = self.chain.status();
         self.status.send_replace(Status { id, trouble, ..Status::default() });
+        self.status
     }
 
     /// Drops the message if the node has no room for it even after it has had a turn.

@@ -31,29 +31,30 @@ impl CloseRequest {
 
 /// Runs `join` on a new thread. It yields the handle for Python, which the operation returns, and a
 /// future that lasts as long as the node. If the operation is cancelled, the handle is dropped.
+///
+/// The future returns the channel whose closing tells Python that the node has ended. That channel
+/// is dropped after the runtime, because the program may then reuse the numbers of our descriptors.
 pub(crate) fn start<Handle, Life>(
     join: impl Future<Output = Result<(Handle, Life), JoinFailed>> + Send + 'static,
 ) -> io::Result<Operation>
 where
     Handle: for<'py> IntoPyObject<'py> + Send + 'static,
-    Life: Future<Output = ()>,
+    Life: Future,
 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (reply, joined) = oneshot::channel();
-    std::thread::Builder::new().name("emnetchain-node".into()).spawn(move || {
-        runtime.block_on(async {
-            match join.await {
-                Ok((handle, life)) => {
-                    drop(reply.send(Ok(handle)));
-                    life.await;
-                }
-                Err(error) => drop(reply.send(Err(error))),
-            }
+    emnetchain_guest::spawn(move || {
+        let mut reply = Some(reply);
+        let mut answer = |result| drop(reply.take().map(|reply| reply.send(result)));
+        let ended = emnetchain_guest::block_on(async {
+            let (handle, life) = join.await?;
+            answer(Ok(handle));
+            Ok(life.await)
         });
-        // A name lookup may still be blocked.
-        runtime.shutdown_background();
+        if let Err(error) = ended.map_err(JoinFailed::System).flatten() {
+            answer(Err(error));
+        }
     })?;
     Ok(Operation::new(async {
-        joined.await.map_err(|_| errors::ended(None))?.map_err(errors::join_failed)
+        joined.await.map_err(|_| errors::crashed())?.map_err(errors::join_failed)
     }))
 }

@@ -5,6 +5,7 @@ use std::error::Error as _;
 use emnetchain::client::{
     DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble,
 };
+use emnetchain_guest::with_last_panic;
 use pyo3::{
     exceptions::{PyConnectionError, PyOSError, PyValueError},
     import_exception,
@@ -32,6 +33,10 @@ pub(crate) fn ended(refusal: Option<&Trouble>) -> PyErr {
         || "this node has left its chain".to_owned(),
         |refusal| format!("the service has refused this node: {refusal}"),
     ))
+}
+
+pub(crate) fn crashed() -> PyErr {
+    PyConnectionError::new_err(with_last_panic("the node has crashed"))
 }
 
 pub(crate) fn no_neighbour(part: Part) -> PyErr {
@@ -79,7 +84,7 @@ pub(crate) fn members_reason(error: MembersError) -> &'static str {
 
 pub(crate) fn undelivered(error: FlushError, trouble: Option<&Trouble>) -> PyErr {
     let FlushError::Undelivered { tail, head, .. } = error else {
-        return class::Undelivered::new_err((error.to_string(),));
+        return class::Undelivered::new_err((with_last_panic(&error.to_string()),));
     };
     // A broadcast counts on both sides.
     let count = tail.max(head);
@@ -99,5 +104,6 @@ pub(crate) fn delivery(error: DeliveryError, trouble: Option<&Trouble>) -> PyErr
         DeliveryError::Aborted | _ => ("aborted", 0),
     };
     let text = explain(&error.to_string(), trouble);
+    let text = if error == DeliveryError::Aborted { with_last_panic(&text) } else { text };
     class::DeliveryError::new_err((text, count, reason, error.is_expected()))
 }

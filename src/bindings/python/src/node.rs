@@ -14,6 +14,7 @@ use emnetchain::client::{
     NodeSender, Part, PeerInfo, RoomError, SendError, Status, Trouble,
 };
 use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
+use emnetchain_guest::ProcessLocal;
 use pyo3::{exceptions::PyValueError, prelude::*};
 use tokio::sync::watch;
 
@@ -22,7 +23,7 @@ use crate::{
     engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
     events::{self, Converted, ExplainedEvent},
-    fork::ProcessLocal,
+    fork::RaiseInChild as _,
     lock::lock,
     operation::Operation,
     stall::Awaited,
@@ -110,7 +111,7 @@ impl NodeHandle {
             let channels = NodeChannels { shared: Arc::clone(&shared), close, ended };
             Ok((Self(ProcessLocal::new(channels)), async move {
                 shared.close_on_request(requests).await;
-                drop(alive);
+                alive
             }))
         })?)
     }

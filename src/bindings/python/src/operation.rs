@@ -11,9 +11,10 @@ use std::{
     time::Duration,
 };
 
+use emnetchain_guest::ProcessLocal;
 use pyo3::{IntoPyObjectExt as _, exceptions::PyRuntimeError, prelude::*};
 
-use crate::{fork::ProcessLocal, lock::lock, wakeup::Wakeup};
+use crate::{fork::RaiseInChild as _, lock::lock, wakeup::Wakeup};
 
 type BoxedFuture = Pin<Box<dyn Future<Output = PyResult<Py<PyAny>>> + Send>>;
 
