@@ -172,7 +172,7 @@ pub enum JoinFailed {
         source: std::io::Error,
     },
     /// The operating system failed to provide UDP sockets or random numbers.
-    #[error("cannot open UDP sockets or obtain random numbers")]
+    #[error("cannot open UDP sockets, start a thread or obtain random numbers")]
     System(#[from] std::io::Error),
     /// The strings in [`NodeOptions`] do not fit into the first message to the service. The value
     /// is their encoded size: most punctuation is escaped, and takes six bytes per character.

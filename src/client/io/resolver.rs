@@ -4,12 +4,13 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::SocketAddr,
+    net::{SocketAddr, ToSocketAddrs as _},
+    panic::catch_unwind,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use tokio::{net::lookup_host, sync::watch, task::JoinSet, time::timeout};
+use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 use crate::{base::mutex, client::url::HostPort};
 
@@ -21,6 +22,9 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Cached names. The service chooses most of them, so they need a bound.
 const NAMES_MAX: usize = 128;
+
+/// The kind of error of a lookup for which the system has denied a thread.
+pub(super) const NO_THREAD: io::ErrorKind = io::ErrorKind::QuotaExceeded;
 
 /// A cache in front of the system's resolver. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -41,8 +45,7 @@ impl Resolver {
         if let Ok(ip) = at.host.parse() {
             return Ok(vec![SocketAddr::new(ip, at.port)]);
         }
-        let host = at.host.clone();
-        self.resolve_by(at, async move { Ok(lookup_host((host, 0)).await?.collect()) }).await
+        self.resolve_by(at, look_up(at.host.clone())).await
     }
 
     /// Returns the addresses of several hosts, each with its host's index. Fails if there are none.
@@ -103,6 +106,14 @@ impl Resolver {
         }
         names.entry(host.to_owned()).or_default().clone()
     }
+}
+
+/// Asks the system's resolver, on another thread.
+async fn look_up(host: String) -> io::Result<Vec<SocketAddr>> {
+    // tokio reports a thread that it cannot start only by a panic.
+    let lookup = catch_unwind(|| tokio::task::spawn_blocking(|| (host, 0).to_socket_addrs()));
+    let text = "cannot start a thread for the name lookup";
+    Ok(lookup.map_err(|_| io::Error::new(NO_THREAD, text))?.await??.collect())
 }
 
 fn no_address() -> io::Error {

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::{
     handshakes::SlowHandshakes,
     proxy::HttpProxy,
-    resolver::{Resolver, is_unknown_name},
+    resolver::{NO_THREAD, Resolver, is_unknown_name},
     task::NodeTask,
     tls::TlsClient,
     udp::LinkSocket,
@@ -143,6 +143,7 @@ async fn check_name(resolver: &Resolver, service: &ServiceUrl) -> Result<(), Joi
         Ok(Err(source)) if is_unknown_name(&source) => {
             Err(JoinFailed::Name { host: service.chain.host.clone(), source })
         }
+        Ok(Err(source)) if source.kind() == NO_THREAD => Err(JoinFailed::System(source)),
         Ok(_) | Err(_) => Ok(()),
     }
 }
