@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl SendError {
-    pub(super) fn check_size(bytes: Vec<u8>, limit: usize) -> Result<Vec<u8>, Self> {
-        let size = bytes.len();
+    pub(super) fn check_size<T: AsRef<[u8]>>(bytes: T, limit: usize) -> Result<T, Self> {
+        let size = bytes.as_ref().len();
         if size > limit { Err(Self::TooLarge { size, limit }) } else { Ok(bytes) }
     }
 

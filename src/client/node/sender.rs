@@ -123,6 +123,13 @@ impl NodeSender {
         Ok(())
     }
 
+    /// Like [`Self::send_to`], or with `None` like [`Self::broadcast`], but copies the message only
+    /// once there is room for it. This is for C, where a program retries a send in every frame.
+    #[doc(hidden)]
+    pub async fn send_copy(&self, to: Option<MemberId>, message: &[u8]) -> Result<(), SendError> {
+        self.submit(to, message, false).await
+    }
+
     /// Like [`Self::broadcast`], but fails instead of waiting.
     ///
     /// # Errors
@@ -476,14 +483,15 @@ impl NodeSender {
     async fn submit(
         &self,
         to: Option<MemberId>,
-        bytes: Vec<u8>,
+        bytes: impl AsRef<[u8]> + Into<Vec<u8>>,
         may_overdraw: bool,
     ) -> Result<(), SendError> {
         let called_at = clock::now();
         let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
-        let claim = BudgetClaim { lane: BudgetLane::Send(to), payload: bytes.len(), may_overdraw };
+        let payload = bytes.as_ref().len();
+        let claim = BudgetClaim { lane: BudgetLane::Send(to), payload, may_overdraw };
         let permit = Box::new(self.shared().send_budget.acquire(claim).await?);
-        self.enqueue(SubmittedMessage { to, bytes, called_at, permit })
+        self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at, permit })
     }
 
     fn try_submit(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
