@@ -489,7 +489,7 @@ void emnet_event_free(struct emnet_event *event);
 //
 // EMNET_OK means that the message is queued. EMNET_AGAIN means that nothing was sent, because the
 // send buffer stayed full for the whole timeout, or the node was still starting. It has started by
-// the time of its first event.
+// the time of its first event. After EMNET_AGAIN, `data` has not been read, so a retry is cheap.
 //
 // Ownership: copies `data`. Threads: any.
 emnet_result emnet_broadcast(const struct emnet_node *node,

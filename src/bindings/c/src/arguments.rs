@@ -28,23 +28,23 @@ pub(crate) unsafe fn text(name: &str, pointer: *const c_char) -> Result<String, 
     text.map(str::to_owned).map_err(|why| Failure::invalid(format!("`{name}` is not UTF-8: {why}")))
 }
 
-/// Copies a payload. It checks the size first, so a negative length that C has converted to
+/// Borrows a payload. It checks the size first, so a negative length that C has converted to
 /// `size_t` reads no memory.
 ///
 /// # Safety
-/// `data` is null, or points to `size` bytes, or `size` is over the limit.
-pub(crate) unsafe fn bytes(
+/// `data` is null, or points to `size` bytes that last for `'a`, or `size` is over the limit.
+pub(crate) unsafe fn bytes<'a>(
     data: *const c_void,
     size: usize,
     limit: usize,
-) -> Result<Vec<u8>, Failure> {
+) -> Result<&'a [u8], Failure> {
     check_size("`data`", size, limit)?;
     if size == 0 {
-        return Ok(Vec::new());
+        return Ok(&[]);
     }
     let data = required("data", Some(data).filter(|it| !it.is_null()))?;
     // SAFETY: the caller guarantees the size.
-    Ok(unsafe { slice::from_raw_parts(data.cast(), size) }.to_vec())
+    Ok(unsafe { slice::from_raw_parts(data.cast(), size) })
 }
 
 pub(crate) fn check_size(subject: &str, size: usize, limit: usize) -> Result<(), Failure> {

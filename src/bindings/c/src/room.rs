@@ -85,7 +85,7 @@ pub unsafe extern "C" fn emnet_set_state(
     call: Option<&mut MaybeUninit<Option<Box<emnet_call>>>>,
 ) -> emnet_result {
     // SAFETY: the header demands `size` readable bytes.
-    let check = || unsafe { arguments::bytes(data, size, EMNET_STATE_BYTES_MAX) };
+    let check = || unsafe { arguments::bytes(data, size, EMNET_STATE_BYTES_MAX) }.map(Vec::from);
     start_call(Change, node, call, check, move |sender, bytes| async move {
         let version = sender.set_state(epoch, version, bytes).await?;
         Ok(emnet_answer { version, ..Default::default() })

@@ -39,7 +39,7 @@ const _: () = {
 ///
 /// EMNET_OK means that the message is queued. EMNET_AGAIN means that nothing was sent, because the
 /// send buffer stayed full for the whole timeout, or the node was still starting. It has started by
-/// the time of its first event.
+/// the time of its first event. After EMNET_AGAIN, `data` has not been read, so a retry is cheap.
 ///
 /// Ownership: copies `data`. Threads: any.
 #[unsafe(no_mangle)]
@@ -52,7 +52,7 @@ pub unsafe extern "C" fn emnet_broadcast(
     guard(|| {
         // SAFETY: the header demands `size` readable bytes.
         let bytes = unsafe { arguments::bytes(data, size, EMNET_RELIABLE_BYTES_MAX) }?;
-        send(node, timeout_ms, async |sender| sender.broadcast(bytes).await)
+        send(node, timeout_ms, async |sender| sender.send_copy(None, bytes).await)
     })
 }
 
@@ -72,7 +72,7 @@ pub unsafe extern "C" fn emnet_send_to(
         let to = to.member()?;
         // SAFETY: the header demands `size` readable bytes.
         let bytes = unsafe { arguments::bytes(data, size, EMNET_RELIABLE_BYTES_MAX) }?;
-        send(node, timeout_ms, async |sender| sender.send_to(to, bytes).await)
+        send(node, timeout_ms, async |sender| sender.send_copy(Some(to), bytes).await)
     })
 }
 
