@@ -185,7 +185,8 @@ typedef int32_t emnet_side;
 #endif // __cplusplus
 
 // The options of emnet_join(). Each takes either text or a number; a flag is the number 0 or 1.
-// The default is empty or 0 unless stated.
+// The default is empty or 0 unless stated. emnet_join() resolves a relative path before it
+// returns, so a later chdir() does not affect the node.
 enum emnet_option
 #if defined(__cplusplus) || __STDC_VERSION__ >= 202311L
   : int32_t

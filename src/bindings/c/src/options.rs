@@ -1,6 +1,6 @@
 //! The options of a join. They are set by number, so that a later option needs no new function.
 
-use std::{collections::BTreeMap, ffi::c_char, mem::MaybeUninit, time::Duration};
+use std::{collections::BTreeMap, ffi::c_char, mem::MaybeUninit, path::PathBuf, time::Duration};
 
 use emnetchain::{
     client::{ChainBuilder, CloseMode, GRACE_MAX, IpNetwork, Node, ServiceUrl},
@@ -14,7 +14,8 @@ use crate::{
 };
 
 /// The options of emnet_join(). Each takes either text or a number; a flag is the number 0 or 1.
-/// The default is empty or 0 unless stated.
+/// The default is empty or 0 unless stated. emnet_join() resolves a relative path before it
+/// returns, so a later chdir() does not affect the node.
 #[derive(Clone, Copy, Debug)]
 #[repr(i32)]
 pub enum emnet_option {
@@ -79,10 +80,10 @@ const TEXTS: [(emnet_option, SetText); 8] = [
     (EMNET_OPTION_TOKEN, |builder, token| Ok(builder.token(token))),
     (EMNET_OPTION_ACCESS_TOKEN, |builder, token| Ok(builder.access_token(token))),
     (EMNET_OPTION_CA_FILE, |builder, path| {
-        Ok(if path.is_empty() { builder } else { builder.ca(path) })
+        Ok(if path.is_empty() { builder } else { builder.ca(absolute(path)?) })
     }),
     (EMNET_OPTION_SECRET_FILE, |builder, path| {
-        Ok(if path.is_empty() { builder } else { builder.secret_file(path) })
+        Ok(if path.is_empty() { builder } else { builder.secret_file(absolute(path)?) })
     }),
     (EMNET_OPTION_EXCLUDE_NETWORKS, |builder, list| {
         list.split_terminator(',').try_fold(builder, |builder, network| {
@@ -139,6 +140,13 @@ impl emnet_options {
     fn text(&self, option: emnet_option) -> Option<&str> {
         self.texts.get(&(option as i32)).map(|(_, text)| text.as_str())
     }
+}
+
+/// The node's thread opens its files after emnet_join() has returned.
+fn absolute(path: &str) -> Result<PathBuf, Failure> {
+    std::path::absolute(path).map_err(|error| {
+        Failure::new(emnet_result::EMNET_SYSTEM, format!("cannot resolve the path {path}: {error}"))
+    })
 }
 
 fn unknown(option: i32, kind: &str) -> Failure {
