@@ -125,10 +125,33 @@ enum emnet_event_kind
     // Some `messages` of this node have not reached the recipient `id`: see `is_final`.
     EMNET_EVENT_UNREACHED = 3,
     // The service has accepted this node as `id`, or a temporary problem has begun or ended.
-    // `text` describes the problem, and is empty if there is none; `code` may name it.
+    // `code` and `text` are empty if there is no problem. The node keeps trying, so leave if the
+    // player should not wait. The codes are:
+    //
+    // - "NO_SERVICE": the service cannot be reached, because of DNS, the network or a certificate.
+    // - "NOT_READY", "TOO_MANY": the service is starting, overloaded or full.
+    // - "CHAIN_FULL": the room is full. The node joins as soon as there is a place.
+    // - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": a returning node needs emnet_set_access_token().
+    // - "BAD_ADDRESS": the service refuses this node's address, usually because UDP is blocked.
+    // - "UNREACHABLE": a neighbour cannot be reached.
+    // - "UNDELIVERED": reliable messages to a neighbour were dropped.
+    // - "ADDRESS_TAKEN", "TAKEN_OVER": a conflict that the node resolves by itself.
     EMNET_EVENT_STATUS = 4,
-    // The last event. `result` is EMNET_OK after an orderly leave, and otherwise `text` explains
-    // it. With EMNET_REFUSED, `code` is the service's reason, such as "BAD_TOKEN" or "REMOVED".
+    // The last event. `result` is EMNET_OK after an orderly leave. A failure also has `text`, and
+    // its `code` is the result's name without the prefix, such as "UNKNOWN_HOST". EMNET_REFUSED
+    // has one of these codes instead:
+    //
+    // - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
+    // - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
+    // - "ROOM_CLOSED": the room admits no newcomers.
+    // - "REMOVED": the player was removed or is banned. `text` has the reason.
+    // - "REPLACED", "TAKEN_OVER": a newer node has joined as the same user, or with the same
+    //   secret file.
+    // - "CHAIN_DROPPED": the service's operator has emptied the room.
+    // - "BAD_ADDRESS": the service refuses this node's address.
+    // - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
+    // - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
+    // - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
     EMNET_EVENT_ENDED = 5,
     // A new member: `id`, `member`. Existing members come first, in order and with this node.
     EMNET_EVENT_JOINED = 6,
@@ -145,14 +168,16 @@ enum emnet_event_kind
     EMNET_EVENT_AWAY = 11,
     // The member `id` has returned within its grace.
     EMNET_EVENT_BACK = 12,
-    // The service does not list members: `result`, `text`. The node keeps trying.
+    // The service does not list members: `result`, `text`, and the `code` "DISABLED" or
+    // "UNSUPPORTED". The node keeps trying.
     EMNET_EVENT_WATCH_FAILED = 13,
     // The link to a neighbour is up: `side`, `id`.
     EMNET_EVENT_UP = 14,
     // How the link to a neighbour runs: `side`, `is_relayed`, `is_encrypted`. It follows each UP,
     // and each change of path.
     EMNET_EVENT_LINK = 15,
-    // The link to a neighbour has ended, and is being repaired: `side`, `text`.
+    // The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
+    // "silent", "restarted", "replaced", or "moved" if this node's own address has changed.
     EMNET_EVENT_DOWN = 16,
 };
 #ifndef __cplusplus
@@ -300,9 +325,10 @@ typedef struct emnet_event {
     emnet_id id;
     // A message, or the room's state.
     struct emnet_bytes bytes;
-    // A description for people.
+    // An English description for developers and logs. Its wording may change.
     emnet_text text;
-    // A reason for programs.
+    // A reason for programs to compare and translate. Every event with a `text` has one, and
+    // emnet_event_kind lists them. A later service or library may add codes.
     emnet_text code;
     // The sender's key, if the message is verified. If it is empty, a node that has forwarded the
     // message may have forged it; EMNET_OPTION_STRICT refuses such messages.
@@ -381,7 +407,7 @@ extern "C" {
 const char *emnet_version(void);
 
 // Returns the message for the calling thread's latest result other than EMNET_OK. It is meant for
-// people, and its wording may change.
+// developers and logs, and its wording may change. For players, translate the result.
 //
 // Ownership: the text is valid until this thread next uses the library. Threads: any; each thread
 // has its own message.

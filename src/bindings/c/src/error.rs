@@ -69,6 +69,13 @@ pub enum emnet_result {
     EMNET_UNAVAILABLE = 48,
 }
 
+impl emnet_result {
+    /// Returns the name without its prefix, which is the `code` of an event with this result.
+    pub(crate) fn name(self) -> String {
+        format!("{self:?}").split_off("EMNET_".len())
+    }
+}
+
 /// A result other than `EMNET_OK`, with its message.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
@@ -176,7 +183,7 @@ thread_local! {
 }
 
 /// Returns the message for the calling thread's latest result other than EMNET_OK. It is meant for
-/// people, and its wording may change.
+/// developers and logs, and its wording may change. For players, translate the result.
 ///
 /// Ownership: the text is valid until this thread next uses the library. Threads: any; each thread
 /// has its own message.

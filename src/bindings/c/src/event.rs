@@ -2,7 +2,9 @@
 
 use std::mem::MaybeUninit;
 
-use emnetchain::client::{DepartureReason, LinkPath, Member, MemberId, NodeEvent, Part, Status};
+use emnetchain::client::{
+    DepartureReason, LinkPath, Loss, Member, MemberId, NodeEvent, Part, Status, Trouble,
+};
 
 use self::emnet_event_kind::*;
 use crate::{
@@ -31,10 +33,33 @@ pub enum emnet_event_kind {
     /// Some `messages` of this node have not reached the recipient `id`: see `is_final`.
     EMNET_EVENT_UNREACHED = 3,
     /// The service has accepted this node as `id`, or a temporary problem has begun or ended.
-    /// `text` describes the problem, and is empty if there is none; `code` may name it.
+    /// `code` and `text` are empty if there is no problem. The node keeps trying, so leave if the
+    /// player should not wait. The codes are:
+    ///
+    /// - "NO_SERVICE": the service cannot be reached, because of DNS, the network or a certificate.
+    /// - "NOT_READY", "TOO_MANY": the service is starting, overloaded or full.
+    /// - "CHAIN_FULL": the room is full. The node joins as soon as there is a place.
+    /// - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": a returning node needs emnet_set_access_token().
+    /// - "BAD_ADDRESS": the service refuses this node's address, usually because UDP is blocked.
+    /// - "UNREACHABLE": a neighbour cannot be reached.
+    /// - "UNDELIVERED": reliable messages to a neighbour were dropped.
+    /// - "ADDRESS_TAKEN", "TAKEN_OVER": a conflict that the node resolves by itself.
     EMNET_EVENT_STATUS = 4,
-    /// The last event. `result` is EMNET_OK after an orderly leave, and otherwise `text` explains
-    /// it. With EMNET_REFUSED, `code` is the service's reason, such as "BAD_TOKEN" or "REMOVED".
+    /// The last event. `result` is EMNET_OK after an orderly leave. A failure also has `text`, and
+    /// its `code` is the result's name without the prefix, such as "UNKNOWN_HOST". EMNET_REFUSED
+    /// has one of these codes instead:
+    ///
+    /// - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
+    /// - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
+    /// - "ROOM_CLOSED": the room admits no newcomers.
+    /// - "REMOVED": the player was removed or is banned. `text` has the reason.
+    /// - "REPLACED", "TAKEN_OVER": a newer node has joined as the same user, or with the same
+    ///   secret file.
+    /// - "CHAIN_DROPPED": the service's operator has emptied the room.
+    /// - "BAD_ADDRESS": the service refuses this node's address.
+    /// - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
+    /// - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
+    /// - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
     EMNET_EVENT_ENDED = 5,
     /// A new member: `id`, `member`. Existing members come first, in order and with this node.
     EMNET_EVENT_JOINED = 6,
@@ -51,14 +76,16 @@ pub enum emnet_event_kind {
     EMNET_EVENT_AWAY = 11,
     /// The member `id` has returned within its grace.
     EMNET_EVENT_BACK = 12,
-    /// The service does not list members: `result`, `text`. The node keeps trying.
+    /// The service does not list members: `result`, `text`, and the `code` "DISABLED" or
+    /// "UNSUPPORTED". The node keeps trying.
     EMNET_EVENT_WATCH_FAILED = 13,
     /// The link to a neighbour is up: `side`, `id`.
     EMNET_EVENT_UP = 14,
     /// How the link to a neighbour runs: `side`, `is_relayed`, `is_encrypted`. It follows each UP,
     /// and each change of path.
     EMNET_EVENT_LINK = 15,
-    /// The link to a neighbour has ended, and is being repaired: `side`, `text`.
+    /// The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
+    /// "silent", "restarted", "replaced", or "moved" if this node's own address has changed.
     EMNET_EVENT_DOWN = 16,
 }
 
@@ -75,9 +102,10 @@ pub struct emnet_event {
     id: emnet_id,
     /// A message, or the room's state.
     bytes: emnet_bytes,
-    /// A description for people.
+    /// An English description for developers and logs. Its wording may change.
     text: emnet_text,
-    /// A reason for programs.
+    /// A reason for programs to compare and translate. Every event with a `text` has one, and
+    /// emnet_event_kind lists them. A later service or library may add codes.
     code: emnet_text,
     /// The sender's key, if the message is verified. If it is empty, a node that has forwarded the
     /// message may have forged it; EMNET_OPTION_STRICT refuses such messages.
@@ -122,7 +150,7 @@ impl emnet_event {
             }
             NodeEvent::Status(Status { id, trouble, .. }) => Self {
                 text: emnet_text::or_empty(trouble.as_ref().map(|trouble| &trouble.text)),
-                code: emnet_text::or_empty(trouble.as_ref().map(|trouble| &trouble.code)),
+                code: emnet_text::or_empty(trouble.as_deref().map(trouble_code)),
                 ..Self::about(EMNET_EVENT_STATUS, id.and_then(|id| id.parse().ok()))
             },
             NodeEvent::Joined(member) => Self::of_member(EMNET_EVENT_JOINED, member),
@@ -154,9 +182,11 @@ impl emnet_event {
                 is_encrypted: info.is_encrypted,
                 ..Self::of_side(EMNET_EVENT_LINK, part)
             },
-            NodeEvent::Down { part, why } => {
-                Self { text: emnet_text::new(why), ..Self::of_side(EMNET_EVENT_DOWN, part) }
-            }
+            NodeEvent::Down { part, why } => Self {
+                text: emnet_text::new(why),
+                code: emnet_text::new(loss_code(why)),
+                ..Self::of_side(EMNET_EVENT_DOWN, part)
+            },
             // The inbox turns a refusal into the last event.
             NodeEvent::Refused(_) => return None,
             // Clippy fails here when the client gains an event.
@@ -179,7 +209,28 @@ impl emnet_event {
 
     fn of_failure(kind: emnet_event_kind, failure: Option<Failure>) -> Self {
         let Some(Failure { code, text }) = failure else { return Self::about(kind, None) };
-        Self { kind, result: code, text: emnet_text::new(text), ..Self::default() }
+        Self {
+            kind,
+            result: code,
+            code: emnet_text::new(code.name()),
+            text: emnet_text::new(text),
+            ..Self::default()
+        }
+    }
+}
+
+/// The client has no code for a service that it has not reached.
+fn trouble_code(trouble: &Trouble) -> &str {
+    if trouble.code.is_empty() { "NO_SERVICE" } else { &trouble.code }
+}
+
+fn loss_code(loss: Loss) -> &'static str {
+    match loss {
+        Loss::Left => "left",
+        Loss::Moved => "moved",
+        Loss::Replaced => "replaced",
+        Loss::Restarted => "restarted",
+        Loss::Silent => "silent",
     }
 }
 

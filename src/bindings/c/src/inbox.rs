@@ -11,7 +11,10 @@ use std::{
 use emnetchain::client::{Node, NodeEvent, Trouble};
 
 use crate::{
-    error::{Failure, emnet_result::EMNET_REFUSED},
+    error::{
+        Failure,
+        emnet_result::{EMNET_REFUSED, EMNET_UNSUPPORTED},
+    },
     wait::lock,
 };
 
@@ -20,18 +23,22 @@ use crate::{
 pub(crate) struct Ending {
     /// `None` if it has left, and no member has missed a message.
     pub(crate) failure: Option<Failure>,
-    /// The service's code for a refusal.
+    /// The failure's entry in the header's list of codes.
     pub(crate) code: String,
 }
 
 impl Ending {
     pub(crate) fn failed(failure: impl Into<Failure>) -> Self {
-        Self { failure: Some(failure.into()), code: String::new() }
+        let failure = failure.into();
+        Self { code: failure.code.name(), failure: Some(failure) }
     }
 
     pub(crate) fn refused(trouble: &Trouble) -> Self {
         let failure = Failure::new(EMNET_REFUSED, trouble.text.clone());
-        Self { failure: Some(failure), code: trouble.code.clone() }
+        // The client itself gives up only on a service that lacks a feature, and then has no code.
+        let code =
+            if trouble.code.is_empty() { EMNET_UNSUPPORTED.name() } else { trouble.code.clone() };
+        Self { failure: Some(failure), code }
     }
 }
 
