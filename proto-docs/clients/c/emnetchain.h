@@ -663,6 +663,26 @@ emnet_result emnet_set_access_token(const struct emnet_node *node,
                                     const char *token,
                                     struct emnet_call **call);
 
+// Sets `*id` to this node's id. Until the service has accepted the node, it sets EMNET_NOBODY and
+// returns EMNET_AGAIN.
+//
+// Ownership: `*id` is yours. Threads: any.
+emnet_result emnet_get_id(const struct emnet_node *node, emnet_id *id);
+
+// Sets `*id` and `*epoch` from the latest EMNET_EVENT_HOST that you have taken, so they never run
+// ahead of your events. Before the first, it sets EMNET_NOBODY and 0, and returns EMNET_AGAIN. It
+// returns EMNET_INVALID if the node does not watch the members. `epoch` may be NULL.
+//
+// Ownership: `*id` and `*epoch` are yours. Threads: any.
+emnet_result emnet_get_host(const struct emnet_node *node, emnet_id *id, uint64_t *epoch);
+
+// Sets `*version` from the latest EMNET_EVENT_STATE that you have taken, so emnet_set_state() with
+// that version never replaces a state that you have not seen. Before the first, it sets 0 and
+// returns EMNET_AGAIN. It returns EMNET_INVALID without EMNET_OPTION_WATCH_ROOM.
+//
+// Ownership: `*version` is yours. Threads: any.
+emnet_result emnet_get_state_version(const struct emnet_node *node, uint64_t *version);
+
 // Fills `*stats` for the link to a member. Pass `sizeof *stats` as `size`: a later library then
 // writes only the fields that your program knows, and an earlier library zeroes the rest.
 //

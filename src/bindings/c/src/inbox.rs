@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use emnetchain::client::{Node, NodeEvent, Trouble};
+use emnetchain::client::{Host, Node, NodeEvent, Trouble};
 
 use crate::{
     error::{
@@ -47,6 +47,23 @@ pub(crate) enum InboxItem {
     Last(Ending),
 }
 
+/// The room according to the events that the program has taken.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SeenRoom {
+    pub(crate) host: Option<Host>,
+    pub(crate) state_version: Option<u64>,
+}
+
+impl SeenRoom {
+    fn note(&mut self, event: &NodeEvent) {
+        if let NodeEvent::Host(host) = event {
+            self.host = Some(*host);
+        } else if let NodeEvent::State(state) = event {
+            self.state_version = Some(state.version);
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
@@ -63,6 +80,7 @@ struct InboxState {
     /// Whether the program has ordered the node to end. Its thread may not have taken it back yet.
     is_closing: bool,
     reader: Option<Waker>,
+    seen: SeenRoom,
 }
 
 impl Inbox {
@@ -77,6 +95,10 @@ impl Inbox {
 
     pub(crate) fn take_node(&self) -> Option<Node> {
         self.change(|state| state.node.take())
+    }
+
+    pub(crate) fn seen(&self) -> SeenRoom {
+        lock(&self.state).seen
     }
 
     /// Records the end, unless an earlier cause is known. Returns the cause that counts.
@@ -112,7 +134,10 @@ impl InboxState {
             // This future has no state: the waker stays with the node.
             self.ending = Some(match ready!(pin!(node.next()).poll(context)) {
                 Some(NodeEvent::Refused(trouble)) => Ending::refused(&trouble),
-                Some(event) => return Poll::Ready(Some(InboxItem::Event(event))),
+                Some(event) => {
+                    self.seen.note(&event);
+                    return Poll::Ready(Some(InboxItem::Event(event)));
+                }
                 // Without a refusal or an order to leave, only a panic ends the node's task.
                 None => Ending::failed(Failure::crashed()),
             });

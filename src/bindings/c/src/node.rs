@@ -27,6 +27,8 @@ const CALLS_MAX: usize = 256;
 pub struct emnet_node {
     thread: ProcessLocal<NodeThread>,
     call_permits: Arc<Semaphore>,
+    pub(crate) watches_host: bool,
+    pub(crate) watches_state: bool,
 }
 
 impl emnet_node {
@@ -126,7 +128,12 @@ pub unsafe extern "C" fn emnet_join(
         let options = options.unwrap_or(&defaults);
         let thread = NodeThread::start(options.builder(&url)?, options.default_close_mode())?;
         let call_permits = Arc::new(Semaphore::new(CALLS_MAX));
-        *node = Some(Box::new(emnet_node { thread: ProcessLocal::new(thread), call_permits }));
+        *node = Some(Box::new(emnet_node {
+            thread: ProcessLocal::new(thread),
+            call_permits,
+            watches_host: options.watches_host(),
+            watches_state: options.watches_state(),
+        }));
         Ok(())
     })
 }

@@ -137,6 +137,20 @@ impl emnet_options {
         }
     }
 
+    pub(crate) fn watches_state(&self) -> bool {
+        self.is_set(EMNET_OPTION_WATCH_ROOM)
+    }
+
+    pub(crate) fn watches_host(&self) -> bool {
+        self.watches_state()
+            || self.is_set(EMNET_OPTION_WATCH_MEMBERS)
+            || self.is_set(EMNET_OPTION_WATCH_AWAY)
+    }
+
+    fn is_set(&self, flag: emnet_option) -> bool {
+        matches!(self.numbers.get(&(flag as i32)), Some((_, 1)))
+    }
+
     fn text(&self, option: emnet_option) -> Option<&str> {
         self.texts.get(&(option as i32)).map(|(_, text)| text.as_str())
     }

@@ -1,15 +1,81 @@
-//! What a node knows about its links without asking the network.
+//! What a node knows about itself, its room and its links without asking the network.
 
 use std::{mem::MaybeUninit, ptr};
 
 use emnetchain::client::{MemberPath, NodeSender};
 
 use crate::{
-    arguments::required,
+    arguments::{cleared, required},
     error::{Failure, emnet_result, guard},
     member::emnet_id,
     node::emnet_node,
 };
+
+/// Sets `*id` to this node's id. Until the service has accepted the node, it sets EMNET_NOBODY and
+/// returns EMNET_AGAIN.
+///
+/// Ownership: `*id` is yours. Threads: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn emnet_get_id(
+    node: Option<&emnet_node>,
+    id: Option<&mut MaybeUninit<emnet_id>>,
+) -> emnet_result {
+    guard(|| {
+        let id = required("id", cleared(id))?;
+        let own = required("node", node)?.life()?.sender_now().and_then(NodeSender::id);
+        *id = emnet_id::new(own.ok_or(Failure::again("the service has not accepted the node"))?);
+        Ok(())
+    })
+}
+
+/// Sets `*id` and `*epoch` from the latest EMNET_EVENT_HOST that you have taken, so they never run
+/// ahead of your events. Before the first, it sets EMNET_NOBODY and 0, and returns EMNET_AGAIN. It
+/// returns EMNET_INVALID if the node does not watch the members. `epoch` may be NULL.
+///
+/// Ownership: `*id` and `*epoch` are yours. Threads: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn emnet_get_host(
+    node: Option<&emnet_node>,
+    id: Option<&mut MaybeUninit<emnet_id>>,
+    epoch: Option<&mut MaybeUninit<u64>>,
+) -> emnet_result {
+    guard(|| {
+        let (epoch, id) = (cleared(epoch), required("id", cleared(id))?);
+        let node = required("node", node)?;
+        if !node.watches_host {
+            return Err(Failure::invalid("the node has joined without EMNET_OPTION_WATCH_MEMBERS"));
+        }
+        let host = node.life()?.inbox.seen().host;
+        let host = host.ok_or(Failure::again("no EMNET_EVENT_HOST has been taken yet"))?;
+        *id = emnet_id::new(host.id);
+        if let Some(epoch) = epoch {
+            *epoch = host.epoch;
+        }
+        Ok(())
+    })
+}
+
+/// Sets `*version` from the latest EMNET_EVENT_STATE that you have taken, so emnet_set_state() with
+/// that version never replaces a state that you have not seen. Before the first, it sets 0 and
+/// returns EMNET_AGAIN. It returns EMNET_INVALID without EMNET_OPTION_WATCH_ROOM.
+///
+/// Ownership: `*version` is yours. Threads: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn emnet_get_state_version(
+    node: Option<&emnet_node>,
+    version: Option<&mut MaybeUninit<u64>>,
+) -> emnet_result {
+    guard(|| {
+        let version = required("version", cleared(version))?;
+        let node = required("node", node)?;
+        if !node.watches_state {
+            return Err(Failure::invalid("the node has joined without EMNET_OPTION_WATCH_ROOM"));
+        }
+        let seen = node.life()?.inbox.seen().state_version;
+        *version = seen.ok_or(Failure::again("no EMNET_EVENT_STATE has been taken yet"))?;
+        Ok(())
+    })
+}
 
 /// The state of the link to one member, which is sampled up to four times a second.
 #[derive(Debug)]
