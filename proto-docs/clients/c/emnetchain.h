@@ -467,6 +467,10 @@ emnet_result emnet_linked(const struct emnet_node *node, struct emnet_call **cal
 // discarded, and further sends and calls fail with EMNET_ENDED. It does not wait for unfinished
 // changes of the room.
 //
+// Leaving usually takes a few round trips. With undelivered messages, it waits 2 seconds in an
+// empty room, 15 seconds for a service or a neighbour that is out of reach, and for as long as a
+// slow recipient makes progress. To quit sooner, call emnet_node_free() at any time.
+//
 // The call and EMNET_EVENT_ENDED report the same outcome, so `call` may be NULL. That is the
 // failure of the flush, unless it was expected (see emnet_answer), or the cause of an earlier end.
 // The node has ended in any case.

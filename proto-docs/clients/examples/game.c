@@ -9,6 +9,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #ifdef _WIN32
 #include <windows.h>
 #else
@@ -16,7 +17,7 @@
 #define Sleep(milliseconds) poll(NULL, 0, milliseconds)
 #endif
 
-enum { FRAME_MS = 33, LAP_FRAMES = 30 };
+enum { FRAME_MS = 33, LAP_FRAMES = 30, LEAVE_FRAMES = 15 };
 /* A message is its kind and one byte. */
 enum { POSITION = 'P', LAP = 'L' };
 
@@ -28,6 +29,13 @@ static bool check(emnet_result result) {
     if (result == EMNET_OK || result == EMNET_AGAIN || result == EMNET_ENDED) return result == EMNET_OK;
     fprintf(stderr, "%s\n", emnet_last_error());
     exit(1);
+}
+
+/* Players get a translation of an event's code. Its text is for the log. */
+static const char *translate(const char *code) {
+    if (strcmp(code, "NO_SERVICE") == 0) return "Connecting...";
+    if (strcmp(code, "CHAIN_FULL") == 0) return "The room is full. Waiting for a place...";
+    return "Network error.";
 }
 
 static void show(emnet_node *node, const emnet_event *event) {
@@ -46,7 +54,10 @@ static void show(emnet_node *node, const emnet_event *event) {
     if (event->kind == EMNET_EVENT_LEFT) printf("n%" PRIu64 " has left (%s)\n", event->id, event->code);
     if (event->kind == EMNET_EVENT_HOST) printf("the host is n%" PRIu64 "\n", event->id);
     if (event->kind == EMNET_EVENT_GAP) printf("missed laps of n%" PRIu64 "\n", event->id);
-    if (event->kind != EMNET_EVENT_DOWN && *event->text) fprintf(stderr, "%s\n", event->text);
+    if (event->kind != EMNET_EVENT_DOWN && *event->text) {
+        printf("%s\n", translate(event->code));
+        fprintf(stderr, "%s: %s\n", event->code, event->text);
+    }
     fflush(stdout);
 }
 
@@ -66,13 +77,15 @@ int main(int argc, char **argv) {
     emnet_options_free(options);
 
     int status = -1;
-    for (unsigned frame = 0, laps_sent = 0; status < 0; frame++) {
+    for (unsigned frame = 0, laps_sent = 0, frames_leaving = 0; status < 0; frame++) {
         const uint8_t position[] = {POSITION, (uint8_t)(frame % LAP_FRAMES)};
         const uint8_t lap[] = {LAP, (uint8_t)(laps_sent + 1)};
         check(emnet_broadcast_unreliable(node, position, sizeof position));
         if (laps_sent < frame / LAP_FRAMES && check(emnet_broadcast(node, lap, sizeof lap, 0))) laps_sent++;
-        /* The frames go on while the node delivers its last messages. */
+        /* The frames go on while the node delivers its last messages. Without a network that takes
+         * 15 seconds, so give up after half a second. */
         if (is_quitting) check(emnet_leave(node, NULL));
+        if (is_quitting && ++frames_leaving > LEAVE_FRAMES) status = 0;
 
         emnet_event *event;
         while (check(emnet_next_event(node, 0, &event))) {
