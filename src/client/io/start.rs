@@ -111,10 +111,10 @@ impl ChainBuilder {
         let resolver = Resolver::default();
         let proxy = HttpProxy::from_env(&service, &resolver);
         // A proxy may know a name that DNS does not.
-        if proxy.is_none() {
-            check_name(&resolver, &service).await?;
-        }
+        let name = if proxy.is_none() { check_name(&resolver, &service).await } else { Ok(()) };
+        // This error comes first, because without a free descriptor glibc calls every name unknown.
         let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
+        name?;
         let (ports, mut suspends) = ([tail.port(), head.port()], SuspendWatch::new());
         let suspends = Box::new(move || suspends.poll());
         let (driver, sender, close) =
