@@ -72,3 +72,9 @@ fn refusals_and_lasting_trouble_are_logged() {
 fn a_slow_member_delays_only_itself_and_a_grace_keeps_its_seat() {
     run("test_slow_members");
 }
+
+#[test]
+#[ignore = "needs python3, maturin, nm"]
+fn the_wheel_leaves_its_process_alone() {
+    run("test_guest");
+}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import signal
+import sys
 import threading
 import time
 import weakref
@@ -22,6 +24,22 @@ _CHECK_INTERVAL = 0.5
 _STOP_TIMEOUT = 1.0
 
 
+def _start_without_signals(thread: threading.Thread) -> None:
+    """Start a thread that takes none of the program's signals. It inherits this thread's mask."""
+    if sys.platform == "win32":
+        thread.start()
+        return
+    # These stay unblocked, for `faulthandler`.
+    faults = {signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGSYS}
+    # Read the mask separately, because the call that changes it may raise KeyboardInterrupt.
+    previous = signal.pthread_sigmask(signal.SIG_BLOCK, [])
+    try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - faults)
+        thread.start()
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, previous)
+
+
 class Monitor:
     """Watches one node, without keeping it alive.
 
@@ -36,7 +54,7 @@ class Monitor:
         self._thread = threading.Thread(target=self._run, name="emnetchain-monitor", daemon=True)
         # Python 3.12 starts no thread in an exit handler. A node still works there.
         with contextlib.suppress(RuntimeError):
-            self._thread.start()
+            _start_without_signals(self._thread)
 
     def stop(self) -> None:
         """End the thread, and log a refusal that it has not seen yet."""
