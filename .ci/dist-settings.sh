@@ -5,8 +5,26 @@
 # shellcheck disable=SC2034 # the scripts that source this file read it
 readonly GLIBC=2.17
 
-# Line tables would only enlarge the download. A panic still names its line, without the builder's directories.
-export CARGO_PROFILE_DIST_DEBUG=false
-export CARGO_ENCODED_RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src/=crates/"
+# Appends to the caller's flags. Cargo ignores RUSTFLAGS once the encoded variable is set.
+add_rust_flag() {
+    local flags
+    read -ra flags <<<"${RUSTFLAGS:-}"
+    local IFS=$'\x1f'
+    local earlier=${CARGO_ENCODED_RUSTFLAGS:-${flags[*]:-}}
+    export CARGO_ENCODED_RUSTFLAGS=${earlier:+$earlier$IFS}$1
+}
+
+# Replaces the caller's flags. Line tables would only enlarge the download. A panic still names its line,
+# without the builder's directories.
+use_dist_settings() {
+    export CARGO_PROFILE_DIST_DEBUG=false
+    export CARGO_ENCODED_RUSTFLAGS="--remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}/registry/src/=crates/"
+}
+
+# avoid_urandom TARGET: in a static program, or with glibc before 2.25, the crate getrandom would keep
+# /dev/urandom open for ever. A library must not, because its host may close and reuse that descriptor.
+avoid_urandom() {
+    [[ ! $1 =~ ^(x86_64|aarch64)-.*-linux-gnu$ ]] || add_rust_flag '--cfg=getrandom_backend="linux_raw"'
+}
 
 need() { command -v "$1" >/dev/null || { echo "$1 is needed: run .ci/install $2" >&2; exit 1; }; }
