@@ -70,9 +70,9 @@ static void every_send_arrives(void) {
     OK(emnet_send_to(ada, 999999, "lost", 4, 0));
     CHECK(FINISH(emnet_leave(ada, &call)) == EMNET_NOT_RECEIVED);
     CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "bye"));
-    CHECK(expect(bob, EMNET_EVENT_DOWN)->side == EMNET_TAIL && *event->text);
+    CHECK(expect(bob, EMNET_EVENT_DOWN)->side == EMNET_TAIL && *event->text && *event->code);
     FAILS(emnet_broadcast(ada, "late", 4, 0), EMNET_ENDED, "ended");
-    CHECK(expect(ada, EMNET_EVENT_ENDED)->result == EMNET_NOT_RECEIVED);
+    CHECK(expect(ada, EMNET_EVENT_ENDED)->result == EMNET_NOT_RECEIVED && strcmp(event->code, "NOT_RECEIVED") == 0);
     emnet_event_free(event);
     CHECK(emnet_next_event(ada, EMNET_FOREVER, &event) == EMNET_ENDED && !event);
 }
@@ -132,6 +132,25 @@ static void the_host_runs_its_room(void) {
     CHECK(strcmp(expect(cy, EMNET_EVENT_ENDED)->code, "ROOM_CLOSED") == 0);
 }
 
+static void getters_follow_the_events_that_were_taken(void) {
+    set(EMNET_OPTION_WATCH_ROOM, 1);
+    join_two();
+    emnet_id id;
+    uint64_t epoch = 7, version = 7;
+    CHECK(emnet_get_id(bob, &id) == EMNET_OK && id == bob_id);
+    CHECK(emnet_get_host(bob, &id, &epoch) == EMNET_AGAIN && id == EMNET_NOBODY && epoch == 0);
+    CHECK(emnet_get_state_version(bob, &version) == EMNET_AGAIN && version == 0);
+    expect(bob, EMNET_EVENT_HOST);
+    OK(FINISH(emnet_leave(ada, &call)));
+    CHECK(emnet_get_host(bob, &id, NULL) == EMNET_OK && id == ada_id);
+    expect(bob, EMNET_EVENT_HOST);
+    CHECK(emnet_get_host(bob, &id, &epoch) == EMNET_OK && id == bob_id && epoch == event->epoch);
+    OK(FINISH(emnet_set_state(bob, epoch, 0, "one", 3, &call)));
+    CHECK(emnet_get_state_version(bob, &version) == EMNET_OK && version == 0);
+    expect(bob, EMNET_EVENT_STATE);
+    CHECK(emnet_get_state_version(bob, &version) == EMNET_OK && version == answer->version);
+}
+
 static void tokens_admit(void) {
     set_text(EMNET_OPTION_ACCESS_TOKEN, "a.b.c");
     start(&ada, URL);
@@ -142,6 +161,11 @@ static void tokens_admit(void) {
     OK(FINISH(emnet_members(ada, &call)));
     const emnet_member *member = answer->members.items[0];
     CHECK(strcmp(member->user, "lovelace") == 0 && member->moderate == 1 && member->is_exclusive);
+
+    /* This token limits the room to one member. */
+    set_text(EMNET_OPTION_ACCESS_TOKEN, getenv("SOLO_TOKEN"));
+    start(&bob, URL);
+    while (strcmp(expect(bob, EMNET_EVENT_STATUS)->code, "CHAIN_FULL") != 0) {}
 }
 
 static void a_secret_file_keeps_the_id_until_the_node_leaves(void) {
@@ -193,6 +217,8 @@ static void nothing_waits_for_a_service_that_is_down(void) {
     start(&ada, "emnet://127.0.0.1:8099");
     OK(emnet_broadcast_unreliable(ada, "", 0));
     CHECK(strstr(expect(ada, EMNET_EVENT_STATUS)->text, "8099") && event->id == EMNET_NOBODY);
+    CHECK(strcmp(event->code, "NO_SERVICE") == 0);
+    CHECK(emnet_get_id(ada, &ada_id) == EMNET_AGAIN && ada_id == EMNET_NOBODY);
     emnet_call *calls[256];
     for (int i = 0; i < 256; i++) OK(emnet_joined(ada, &calls[i]));
     FAILS(emnet_joined(ada, &call), EMNET_BUSY, "256");
@@ -207,7 +233,7 @@ static void nothing_waits_for_a_service_that_is_down(void) {
     FAILS(FINISH(emnet_joined(ada, &call)), EMNET_SYSTEM, "missing/secret");
     CHECK(expect(ada, EMNET_EVENT_ENDED)->result == EMNET_SYSTEM);
     OK(emnet_join("emnet://missing.test", NULL, &bob));
-    CHECK(expect(bob, EMNET_EVENT_ENDED)->result == EMNET_UNKNOWN_HOST);
+    CHECK(expect(bob, EMNET_EVENT_ENDED)->result == EMNET_UNKNOWN_HOST && strcmp(event->code, "UNKNOWN_HOST") == 0);
 }
 
 #define NO_NULL(call) FAILS(call, EMNET_INVALID, "NULL")
@@ -247,6 +273,9 @@ static void bad_input_gets_a_code_and_a_message(void) {
         NO_NULL(emnet_next_event(node, 0, i ? NULL : &event));
         NO_NULL(emnet_get_link_stats(node, 1, i ? NULL : &link, sizeof link));
         NO_NULL(emnet_get_rejected(node, i ? NULL : &count));
+        NO_NULL(emnet_get_id(node, i ? NULL : &ada_id));
+        NO_NULL(emnet_get_host(node, i ? NULL : &ada_id, NULL));
+        NO_NULL(emnet_get_state_version(node, i ? NULL : &count));
     }
     NO_NULL(emnet_options_new(NULL));
     NO_NULL(emnet_options_set_number(NULL, EMNET_OPTION_STRICT, 1));
@@ -277,6 +306,8 @@ static void bad_input_gets_a_code_and_a_message(void) {
     FAILS(emnet_send_to(ada, EMNET_NOBODY, "x", 1, 0), EMNET_INVALID, "EMNET_NOBODY");
     FAILS(emnet_send_to_neighbour(ada, 7, "x", 1, 0), EMNET_INVALID, "EMNET_HEAD");
     FAILS(emnet_get_link_stats(ada, 1, &link, 8), EMNET_INVALID, "sizeof");
+    FAILS(emnet_get_host(ada, &ada_id, NULL), EMNET_INVALID, "EMNET_OPTION_WATCH_MEMBERS");
+    FAILS(emnet_get_state_version(ada, &count), EMNET_INVALID, "EMNET_OPTION_WATCH_ROOM");
     start(&bob, URL);
     set_text(EMNET_OPTION_ROOM, "a/b");
     FAILS(emnet_join(URL, options, &node), EMNET_INVALID, "a/b");
@@ -322,14 +353,13 @@ static void the_thread_of_a_node_takes_no_signal(void) {
     OK(FINISH(emnet_members(ada, &call)));
 }
 
-#define CASE(name) if (strcmp(argv[1], #name) == 0) run = name
-
 int main(int argc, char **argv) {
     CHECK(argc == 2);
     void (*run)(void) = NULL;
     CASE(every_send_arrives);
     CASE(a_slow_member_fills_only_its_own_buffer);
     CASE(the_host_runs_its_room);
+    CASE(getters_follow_the_events_that_were_taken);
     CASE(tokens_admit);
     CASE(a_secret_file_keeps_the_id_until_the_node_leaves);
     CASE(a_frozen_host_is_away_and_back);

@@ -1,17 +1,22 @@
 //! The C library, used by programs that are built outside the checkout with the manual's commands.
 //! These tests take a debug build; `dist::c_library` takes the released files.
 
+mod header;
+mod long;
+
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
     sync::LazyLock,
+    thread,
+    time::Duration,
 };
 
 use tempfile::TempDir;
 
 use crate::{
-    manual::{ROOT, blocks, page},
+    manual::{blocks, page},
     support::{
         net::Host,
         privileged::require,
@@ -23,6 +28,23 @@ use crate::{
 };
 
 const WARNINGS: &str = "-Wall -Wextra -Wpedantic -Werror";
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/c_library");
+const DOCS: &str = "emnetchain/share/doc/emnetchain";
+const MONO: &str = "env LANG=C.UTF-8 LD_LIBRARY_PATH=emnetchain/lib mono";
+
+/// It unwinds, which needs the symbols that two Rust libraries would both define.
+const OTHER_RUST_LIBRARY: &str = r#"#[no_mangle] pub extern "C" fn other() -> i32 {
+    std::panic::catch_unwind(|| std::panic::resume_unwind(Box::new(()))).unwrap_or(7)
+}"#;
+
+/// Returns the names of a C test's cases.
+fn cases(source: &str) -> Vec<&str> {
+    let lines = source.lines();
+    let cases =
+        Vec::from_iter(lines.filter_map(|it| it.strip_prefix("    CASE(")?.strip_suffix(");")));
+    assert!(!cases.is_empty());
+    cases
+}
 
 /// A user's directory, with the package in `emnetchain/`.
 pub(crate) struct CProject(TempDir);
@@ -44,7 +66,7 @@ impl CProject {
         project
     }
 
-    fn run(&self, script: &str) {
+    pub(crate) fn run(&self, script: &str) {
         let path = format!("{}/no-rust:/usr/bin:/bin", self.0.path().display());
         let mut shell = Command::new("sh");
         shell.env_clear().env("PATH", path).current_dir(&self.0);
@@ -54,17 +76,31 @@ impl CProject {
     /// Builds a C file of this directory.
     pub(crate) fn build_test(&self, name: &str, flags: &str) {
         self.run(&format!(
-            "cc -std=c99 -g -pthread {WARNINGS} {flags} '{ROOT}/tests/network/c_library/{name}.c' \
+            "cc -std=c99 -g -pthread {WARNINGS} {flags} '{TESTS}/{name}.c' \
              -Iemnetchain/include -Lemnetchain/lib -Wl,-rpath,$PWD/emnetchain/lib -lemnetchain \
              -o {name}"
         ));
+    }
+
+    /// Builds `guest` as a fully static program.
+    pub(crate) fn build_static_guest(&self) {
+        let flags = "pkg-config --static --cflags --libs emnetchain/lib/pkgconfig/emnetchain.pc";
+        self.run(&format!("cc -static '{TESTS}/guest.c' $({flags}) -o guest"));
+    }
+
+    /// Builds a C# program for Mono, and returns its command.
+    fn build_csharp(&self, directory: &str, name: &str) -> String {
+        require(&["mcs", "mono"]);
+        let sources = format!("'{directory}/{name}.cs' {DOCS}/EMNetChain.cs");
+        self.run(&format!("mcs -warnaserror -codepage:utf8 -out:{name}.exe {sources}"));
+        format!("{MONO} {name}.exe")
     }
 
     /// Builds the example as the manual says: `game` as C99 with pkg-config and the shared library,
     /// and `build/game` as C++17 with CMake and the static library.
     pub(crate) fn build_games(&self) {
         let manual = page("proto-docs/clients/c/README.md");
-        let [_, with_pkg_config, with_cmake] = blocks(&manual, "shell");
+        let [_, with_pkg_config, with_cmake, _] = blocks(&manual, "shell");
         let [mut lists] = blocks(&manual, "cmake");
         lists +=
             "add_executable(shared game.cpp)\ntarget_link_libraries(shared emnetchain::shared)";
@@ -105,14 +141,71 @@ impl CProject {
         let keys = format!("--access-keys-file {}", keys.display());
         let claims = "tokens_admit lovelace --moderate yes --exclusive";
         self.run(&format!("'{}' token {claims} {keys} >token", crate::program()));
+        self.run(&format!("'{}' token tokens_admit bob --size 1 {keys} >solo", crate::program()));
         let desk = Desk::new(&keys);
-        let lines = include_str!("interface.c").lines();
-        let cases = Vec::from_iter(lines.filter_map(|it| it.strip_prefix("    CASE(")));
-        assert!(!cases.is_empty());
-        for case in cases.iter().map(|case| case.trim_end_matches(");")) {
-            let command = format!("env ACCESS_TOKEN=$(cat token) ./interface {case}");
+        for case in cases(include_str!("interface.c")) {
+            let tokens = "ACCESS_TOKEN=$(cat token) SOLO_TOKEN=$(cat solo)";
+            let command = format!("env {tokens} ./interface {case}");
             assert_eq!(self.start(desk.net.host(1), &command).succeed().output(), "");
         }
+    }
+
+    /// Runs every case of `guest.c`, which the caller has built.
+    pub(crate) fn check_guest(&self) {
+        let desk = Desk::new("");
+        for case in cases(include_str!("guest.c")) {
+            let program = self.start(desk.net.host(1), &format!("./guest {case}"));
+            assert_eq!(program.succeed().output(), "", "{case}");
+        }
+    }
+
+    pub(crate) fn check_linking(&self) {
+        fs::write(self.0.path().join("other.rs"), OTHER_RUST_LIBRARY).unwrap();
+        // With LTO the library has its own copy of Rust's runtime, as from another compiler.
+        let arguments = ["--crate-type=staticlib", "-Clto", "other.rs"];
+        run_build_command(Command::new("rustc").args(arguments).current_dir(&self.0));
+        self.run(&format!("'{TESTS}/linking'"));
+        self.run(&format!("cc '{TESTS}/unloading.c' -Iemnetchain/include -ldl -o unloading"));
+        self.build_static_guest();
+        let desk = Desk::new("");
+        for command in [
+            "./unloading",
+            "./guest a_child_gets_errors_from_an_inherited_node",
+            "./guest a_lack_of_threads_is_a_system_error",
+        ] {
+            assert_eq!(self.start(desk.net.host(1), command).succeed().output(), "");
+        }
+    }
+
+    /// Has the games in C and C++ play with the C# game that this command starts.
+    fn check_games(&self, host: &Host, csharp: &str) {
+        self.build_games();
+        let players = [("./game", "ada"), ("build/game", "bob"), (csharp, "zoë")]
+            .map(|(game, name)| self.play(host, game, "emnet://127.0.0.1/arena", name));
+        for (player, own_id) in &players {
+            player.expect("zoë is n");
+            player.expect("is halfway, ping ");
+            for (_, id) in players.iter().filter(|(_, id)| id != own_id) {
+                player.expect(&format!("{id} has run lap"));
+            }
+        }
+        let [(ada, ada_id), (bob, bob_id), (zoe, zoe_id)] = players;
+        ada.signal("INT");
+        ada.succeed();
+        zoe.expect(&format!("{ada_id} has left (left)"));
+        zoe.expect(&format!("the host is {bob_id}"));
+        zoe.succeed();
+        bob.expect(&format!("{zoe_id} has left (left)"));
+
+        // A game that waited for its undelivered lap would exit with 1, after 15 seconds.
+        let offline = ["./game", csharp]
+            .map(|game| self.start(host, &format!("{game} emnet://127.0.0.1:8099 ada")));
+        offline.iter().for_each(|game| _ = game.expect("Connecting..."));
+        // A game prints nothing about its own laps, of which the first ends after a second.
+        thread::sleep(Duration::from_millis(1500));
+        // The C# game quits at the end of its input.
+        offline[0].signal("INT");
+        offline.into_iter().for_each(|game| _ = game.succeed());
     }
 
     pub(crate) fn check_empty_polls(&self) {
@@ -163,38 +256,47 @@ fn a_process_may_exit_while_nodes_run() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config, mono"]
-fn the_games_in_c_cpp_and_csharp_play_together() {
-    require(&["mcs", "mono"]);
+fn the_games_in_c_cpp_and_csharp_play_together_and_quit_without_a_service() {
     let project = CProject::with_debug_build();
-    project.build_games();
-    project.run("mcs -warnaserror -out:Game.exe emnetchain/share/doc/emnetchain/Game.cs");
-    let desk = Desk::new("");
-    let mono = "env LANG=C.UTF-8 LD_LIBRARY_PATH=emnetchain/lib mono Game.exe";
-    let players = [("./game", "ada"), ("build/game", "bob"), (mono, "zoë")]
-        .map(|(game, name)| project.play(desk.net.host(1), game, "emnet://127.0.0.1/arena", name));
-    for (player, own_id) in &players {
-        player.expect("zoë is n");
-        player.expect("is halfway, ping ");
-        for (_, id) in players.iter().filter(|(_, id)| id != own_id) {
-            player.expect(&format!("{id} has run lap"));
-        }
-    }
-    let [(ada, ada_id), (bob, bob_id), (zoe, zoe_id)] = players;
-    ada.signal("INT");
-    ada.succeed();
-    zoe.expect(&format!("{ada_id} has left (left)"));
-    zoe.expect(&format!("the host is {bob_id}"));
-    zoe.succeed();
-    bob.expect(&format!("{zoe_id} has left (left)"));
+    let game = project.build_csharp(DOCS, "Game");
+    project.check_games(Desk::new("").net.host(1), &game);
 }
 
 #[test]
-fn the_header_states_ownership_and_thread_safety_for_each_function() {
-    let header = page("proto-docs/clients/c/emnetchain.h");
-    let items = header.split("\n\n");
-    let functions = Vec::from_iter(items.filter(|item| item.ends_with(");")));
-    assert!(functions.len() > 30);
-    for function in functions {
-        assert!(function.contains("Ownership:") && function.contains("Threads:"), "{function}");
-    }
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config"]
+fn the_library_leaves_its_process_alone() {
+    let project = CProject::with_debug_build();
+    project.build_test("guest", "");
+    project.check_guest();
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config"]
+fn the_libraries_export_only_the_header_and_link_into_any_program() {
+    CProject::with_debug_build().check_linking();
+}
+
+#[test]
+#[ignore = "needs g++, cmake, pkg-config"]
+fn the_package_has_the_pages_that_its_manual_names() {
+    let pages = "guide.md rooms.md clients/README.md";
+    CProject::with_debug_build().run(&format!("cd {DOCS}/proto-docs; ls {pages}"));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config, mono"]
+fn the_csharp_file_does_what_the_manual_says() {
+    let project = CProject::with_debug_build();
+    let (command, desk) = (project.build_csharp(TESTS, "Interface"), Desk::new(""));
+    assert_eq!(project.start(desk.net.host(1), &command).succeed().output(), "");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config, mono"]
+fn ten_reloads_of_a_mono_domain_leave_no_member_thread_or_descriptor() {
+    let project = CProject::with_debug_build();
+    let (command, desk) = (project.build_csharp(TESTS, "Reloads"), Desk::new(""));
+    let program = project.start(desk.net.host(1), &command);
+    (1..=10).for_each(|count| _ = program.expect_times("reloaded", count));
+    program.succeed();
 }

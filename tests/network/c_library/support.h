@@ -19,6 +19,7 @@ enum { PATIENCE_MS = 30000 };
     } while (0)
 #define OK(call) CHECK((call) == EMNET_OK)
 #define FAILS(call, result, text) CHECK((call) == (result) && strstr(emnet_last_error(), text))
+#define CASE(name) if (strcmp(argv[1], #name) == 0) run = name
 
 /* The latest call and event. Each is freed when the next replaces it. */
 static emnet_call *call;

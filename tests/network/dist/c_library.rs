@@ -1,6 +1,8 @@
 //! The released C library. To build and test it alone:
 //! `EMNETCHAIN_TEST_DIST=c cargo test --test network dist::c_library -- --ignored`.
 
+use std::env::consts::ARCH;
+
 use serde_json::Value;
 
 use super::artifact;
@@ -40,9 +42,14 @@ node.addEventListener('message', ({ from, bytes }) => {
 });
 node.id";
 
-fn released_project() -> CProject {
-    let [unpack, _, _] = blocks(&page("proto-docs/clients/c/README.md"), "shell");
-    CProject::new(&format!("cp '{}' .\n{unpack}", artifact("libemnetchain-").display()))
+/// Returns the name of the archive for the C library "gnu" or "musl".
+pub(super) fn archive(libc: &str) -> String {
+    format!("libemnetchain-{}-{ARCH}-unknown-linux-{libc}", env!("CARGO_PKG_VERSION"))
+}
+
+fn released_project(libc: &str) -> CProject {
+    let [unpack, ..] = blocks::<4>(&page("proto-docs/clients/c/README.md"), "shell");
+    CProject::new(&format!("cp '{}' .\n{unpack}", artifact(&archive(libc)).display()))
 }
 
 /// Returns the last lap of a player that another has heard of, and checks that none is missing.
@@ -58,7 +65,7 @@ fn last_lap(output: &str, id: &str) -> Option<u8> {
 #[ignore = "needs root, nft, dnsmasq, chromium, g++, cmake, the tools of `make dist`"]
 fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader() {
     let _alone = exclusive();
-    let project = released_project();
+    let project = released_project("gnu");
     project.build_games();
     wheel_python();
     build_package();
@@ -123,7 +130,7 @@ fn two_hundred_joins_and_leaves_show_no_error_and_no_growth_under_the_sanitizer(
 fn check_cycles(flags: &str, wrapper: &str) {
     require(&["valgrind"]);
     let _alone = exclusive();
-    let project = released_project();
+    let project = released_project("gnu");
     project.build_test("cycles", flags);
     let desk = Desk::new("");
     let mut host = Node::start(desk.net.host(1), &["127.0.0.1"]);
@@ -140,8 +147,29 @@ fn check_cycles(flags: &str, wrapper: &str) {
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, strace, the tools of `make dist`"]
 fn the_released_library_passes_the_tests_of_the_debug_build() {
     let _alone = exclusive();
-    let project = released_project();
+    let project = released_project("gnu");
     project.check_interface();
     project.check_empty_polls();
     project.check_exits(3);
+    project.check_linking();
+    project.build_test("guest", "");
+    project.check_guest();
+    project.build_static_guest();
+    project.check_guest();
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, g++, cmake, musl-gcc, the tools of `make dist`"]
+fn the_library_for_musl_runs_in_a_dynamic_and_in_a_static_program() {
+    require(&["musl-gcc", "zig"]);
+    let _alone = exclusive();
+    let project = released_project("musl");
+    project.run("nm -gj --defined-only emnetchain/lib/*.a >names; ! grep -v ^emnet_ names");
+    let guest = format!("'{ROOT}/tests/network/c_library/guest.c' -Iemnetchain/include -o guest");
+    project.run(&format!("musl-gcc {guest} emnetchain/lib/*.so -Wl,-rpath,$PWD/emnetchain/lib"));
+    project.check_guest();
+    // Debian's musl-gcc has only an unwinder that was built for glibc.
+    let zig = format!("HOME=$PWD PATH='{}' zig", std::env::var("PATH").unwrap());
+    project.run(&format!("{zig} cc -target {ARCH}-linux-musl {guest} emnetchain/lib/*.a -lunwind"));
+    project.check_guest();
 }

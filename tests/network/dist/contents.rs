@@ -4,7 +4,7 @@ use std::{fs, path::Path, process::Command};
 
 use serde_json::Value;
 
-use super::{artifact, unpack};
+use super::{artifact, c_library::archive, unpack};
 use crate::{manual::ROOT, support::python::run_build_command};
 
 /// Returns the file of the wheel whose path has this ending.
@@ -26,10 +26,7 @@ fn read(directory: impl AsRef<Path>, file: &str) -> String {
 fn each_file_has_the_licence_notices_of_its_dependencies() {
     for (package, notices) in [
         ("EMNetChain", read(unpack("EMNetChain-"), "LICENSE-THIRD-PARTY")),
-        (
-            "emnetchain-c",
-            read(unpack("libemnetchain-"), "share/doc/emnetchain/LICENSE-THIRD-PARTY"),
-        ),
+        ("emnetchain-c", read(unpack(&archive("gnu")), "share/doc/emnetchain/LICENSE-THIRD-PARTY")),
         ("emnetchain-python", read_from_wheel(".dist-info/licenses/LICENSE-THIRD-PARTY")),
         ("emnetchain-web", read(unpack(".tgz"), "dist/LICENSE-THIRD-PARTY")),
     ] {
