@@ -6,6 +6,7 @@ pub struct TestRng(u64);
 
 impl TestRng {
     /// Uses the seed in `EMNETCHAIN_TEST_SEED`, or else a random seed, and prints it.
+    #[expect(clippy::new_without_default, reason = "it prints a seed")]
     pub fn new() -> Self {
         let seed = Self::given_seed().unwrap_or_else(Self::any_seed);
         eprintln!("EMNETCHAIN_TEST_SEED={seed}");
@@ -29,6 +30,7 @@ impl TestRng {
     }
 
     /// Returns the next 64 random bits.
+    #[expect(clippy::should_implement_trait, reason = "the sequence has no end")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut word = self.0;

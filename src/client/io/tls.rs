@@ -1,6 +1,8 @@
 //! TLS for `emnets://`: loads the trusted certificate authorities, performs the handshake, and adds
 //! hints to its errors.
 
+#![cfg_attr(not(feature = "tools"), expect(unreachable_pub, reason = "`tools` exports the client"))]
+
 use std::{fmt, io, path::Path, sync::Arc};
 
 use tokio::net::TcpStream;

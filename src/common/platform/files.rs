@@ -307,12 +307,14 @@ pub fn a_failure() -> io::Error {
 
 /// Returns the permission bits of a path, for tests.
 #[cfg(any(test, feature = "test-util"))]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 pub fn mode(path: &Path) -> u32 {
     mode_and_owner(&path.metadata().unwrap()).unwrap().0
 }
 
 /// Sets the permission bits of a path, for tests.
 #[cfg(any(test, feature = "test-util"))]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 pub fn set_mode(path: &Path, mode: u32) {
     system::set_mode(path, mode).unwrap();
 }

@@ -151,6 +151,7 @@ mod system {
 
 /// Figures of other processes, for tests; they are read from `/proc`, so only Linux has them.
 #[cfg(any(test, feature = "test-util"))]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 pub mod of {
     use std::fs;
 

@@ -12,6 +12,7 @@ pub struct SuspendWatch {
 }
 
 impl SuspendWatch {
+    #[expect(clippy::new_without_default, reason = "it reads the clocks")]
     pub fn new() -> Self {
         Self { reported: suspended() }
     }

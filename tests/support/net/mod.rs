@@ -89,6 +89,7 @@ pub struct Net {
 
 impl Net {
     /// Creates a network without sites, and moves this thread into its core.
+    #[expect(clippy::new_without_default, reason = "it creates network namespaces")]
     pub fn new() -> Self {
         require(&["ip", "nft", "dnsmasq", "unshare", "nsenter", "setpriv", "getent"]);
         let dir = TempDir::new().unwrap();
