@@ -21,7 +21,7 @@ pub mod instance;
 pub mod net;
 pub mod ops;
 pub mod registry;
-pub mod relay;
+mod relay;
 pub mod server;
 pub mod storage;
 pub mod telemetry;
@@ -29,6 +29,8 @@ pub mod telemetry;
 use emnetchain_common::{base, platform, wire};
 #[cfg(test)]
 use emnetchain_fuzz as fuzz;
+#[cfg(feature = "test-util")]
+pub use server::simulated::{RelayClient, SimulatedInstance};
 
 #[cfg(test)]
 #[global_allocator]

@@ -56,13 +56,12 @@ pub struct Account {
 /// The keys that a client has shown to be its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BoundKeys {
-    #[doc(hidden)] // for the other crates, not for users
-    pub keys: PublicKeys,
+    pub(crate) keys: PublicKeys,
     /// Whether it accepts links with members that are not its neighbours.
-    pub has_direct_links: bool,
+    pub(crate) has_direct_links: bool,
     /// How long the process with these keys may be away (rule 41); 0 if it has no grace.
     #[serde(with = "crate::base::codec::Since::<11>")]
-    pub grace_ms: u16,
+    pub(crate) grace_ms: u16,
 }
 
 impl BoundKeys {
@@ -464,8 +463,7 @@ impl Account {
         self.membership.is_some_and(|it| !it.is_away)
     }
 
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn is_away(&self) -> bool {
+    pub(crate) fn is_away(&self) -> bool {
         self.membership.is_some_and(|it| it.is_away)
     }
 

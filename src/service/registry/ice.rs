@@ -91,9 +91,9 @@ pub struct ApplyOutcome {
     pub order_results: Vec<(u64, Result<u64, RoomError>)>,
     /// The id of each [`super::ChainOperation`], and the verdict on it.
     pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,
-    pub room_changes: Vec<RoomChange>,
+    pub(crate) room_changes: Vec<RoomChange>,
     /// The contents of the certificate for each WELCOME of a client with keys, in order.
-    pub certifications: Vec<Certification>,
+    pub(crate) certifications: Vec<Certification>,
 }
 
 /// An effect on a session. These effects were added in rules version 4 or later, and despite the

@@ -47,9 +47,9 @@ impl IdentifiedSignIn {
 
 /// The data that an instance needs to sign a certificate and put it into a WELCOME.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Certification {
+pub(crate) struct Certification {
     /// The index of the WELCOME in [`super::Applied::effects`].
-    pub effect: usize,
+    pub(crate) effect: usize,
     pub(crate) issuer: IssuerSeed,
     pub(crate) keys: PublicKeys,
     pub(crate) at: Timestamp,
@@ -59,7 +59,7 @@ pub struct Certification {
 
 /// The result of looking up the keys of a client id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyBinding {
+pub(crate) enum KeyBinding {
     Bound(PublicKeys),
     Keyless,
     /// The client has left, or never belonged to the requester's chain.
@@ -70,13 +70,13 @@ pub enum KeyBinding {
 
 /// A SIGNAL between two members that need not be neighbours. `session` is the recipient's session.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AddressedSignal {
-    pub session: SessionId,
+pub(crate) struct AddressedSignal {
+    pub(crate) session: SessionId,
     pub(crate) to: Serial,
-    pub from: Serial,
+    pub(crate) from: Serial,
     /// The sender's head.
-    pub socket: Socket,
-    pub data: String,
+    pub(crate) socket: Socket,
+    pub(crate) data: String,
 }
 
 /// Omits the data, which holds ICE and relay credentials.

@@ -320,8 +320,8 @@ pub enum RoomNotice {
 
 /// Tells the watchers of a chain that a member or the room's state has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RoomChange {
+pub(crate) struct RoomChange {
     pub(crate) chain: ChainName,
     /// The rank of the member whose attributes have changed; `None` for the state.
-    pub rank: Option<Serial>,
+    pub(crate) rank: Option<Serial>,
 }

@@ -10,7 +10,7 @@ use crate::telemetry::metrics::{
 
 /// Why a packet was dropped, in the order of [`RELAY_DROP_REASONS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DropReason {
+pub(crate) enum DropReason {
     /// It is addressed to something other than the other end of the grant.
     ForbiddenPeer,
     InstanceQuota,
@@ -31,7 +31,7 @@ pub enum DropReason {
 
 /// Returns the number of allocations. It reads the gauges, so that other threads never wait for a
 /// batch of packets.
-pub fn allocation_count(metrics: &Metrics) -> usize {
+pub(crate) fn allocation_count(metrics: &Metrics) -> usize {
     let of = |transport| metrics.relay_allocations.with_label_values(&[transport]).get();
     usize::try_from(RELAY_TRANSPORTS.map(of).iter().sum::<i64>()).unwrap_or_default()
 }

@@ -40,7 +40,7 @@ const NONCE_BYTES: usize = 9;
 
 /// What a grant is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GrantKind {
+pub(crate) enum GrantKind {
     Neighbours,
     /// A link between any two members. The chain works without it, so it yields to the others.
     Members,
@@ -80,9 +80,9 @@ impl GrantEnd {
 
 /// A user name and its password, which is redacted in `Debug` output.
 #[derive(Clone)]
-pub struct TurnCredential {
-    pub user: String,
-    pub pass: String,
+pub(crate) struct TurnCredential {
+    pub(crate) user: String,
+    pub(crate) pass: String,
 }
 
 impl fmt::Debug for TurnCredential {
@@ -93,7 +93,7 @@ impl fmt::Debug for TurnCredential {
 
 /// Issues and verifies the credentials and nonces of one process.
 #[derive(Debug)]
-pub struct CredentialIssuer {
+pub(crate) struct CredentialIssuer {
     key: hmac::Key,
     /// Times count from here, so a change of the wall clock expires nothing.
     began: Instant,
@@ -102,23 +102,23 @@ pub struct CredentialIssuer {
 
 impl CredentialIssuer {
     /// Both `secret` and `first_grant` must be random.
-    pub fn new(secret: &[u8], first_grant: u64, now: Instant) -> Self {
+    pub(crate) fn new(secret: &[u8], first_grant: u64, now: Instant) -> Self {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         Self { key, began: now, next_grant: AtomicU64::new(first_grant) }
     }
 
     /// Returns the number of a new grant.
-    pub fn next_grant(&self) -> u64 {
+    pub(crate) fn next_grant(&self) -> u64 {
         self.next_grant.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Returns the number of a link's shared grant, which both ends get without a signal.
-    pub fn shared_grant(&self, link: impl fmt::Display) -> u64 {
+    pub(crate) fn shared_grant(&self, link: impl fmt::Display) -> u64 {
         number(&self.key, &format!("link {link}"))
     }
 
     /// Returns the credentials of both ends of a grant.
-    pub fn issue(
+    pub(crate) fn issue(
         &self,
         grant: u64,
         kind: GrantKind,
@@ -176,7 +176,7 @@ impl CredentialIssuer {
 
 /// Returns the credentials of a grant on an external server, in the TURN REST scheme that coturn
 /// calls `use-auth-secret`. `expiry` is a Unix time.
-pub fn rest_credentials(
+pub(crate) fn rest_credentials(
     secret: &SharedSecret,
     expiry: u64,
     grant: u64,
@@ -195,13 +195,13 @@ pub(super) fn holder_of(user: &str) -> Option<MemberId> {
 }
 
 /// Returns the relayed addresses of both ends of a grant.
-pub fn relayed_addresses(grant: u64) -> [SocketAddr; 2] {
+pub(crate) fn relayed_addresses(grant: u64) -> [SocketAddr; 2] {
     [false, true].map(|is_peer| GrantEnd { grant, kind: GrantKind::Neighbours, is_peer }.relayed())
 }
 
 /// Returns the number of a link's shared grant on an external server. It is the same at all
 /// instances that list the same addresses.
-pub fn external_shared_grant(link: &str, addresses: [&[SocketAddr]; 2]) -> u64 {
+pub(crate) fn external_shared_grant(link: &str, addresses: [&[SocketAddr]; 2]) -> u64 {
     number(&hmac::Key::new(hmac::HMAC_SHA256, &[]), &format!("link {link} {addresses:?}"))
 }
 

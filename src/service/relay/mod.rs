@@ -22,10 +22,10 @@ mod table;
 mod tests;
 mod turn;
 
-pub use counters::{DropReason, allocation_count};
-pub use credentials::{
+pub(crate) use counters::{DropReason, allocation_count};
+pub(crate) use credentials::{
     CredentialIssuer, GrantKind, external_shared_grant, relayed_addresses, rest_credentials,
 };
-pub use options::{PublicAddress, RelayMode, RelayOptions, SharedSecret};
-pub use table::{ClientTransport, FiveTuple};
-pub use turn::{TurnOutput, TurnServer};
+pub(crate) use options::{PublicAddress, RelayMode, RelayOptions, SharedSecret};
+pub(crate) use table::{ClientTransport, FiveTuple};
+pub(crate) use turn::{TurnOutput, TurnServer};

@@ -8,7 +8,7 @@ use std::{
 
 /// Which relay an instance offers to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RelayMode {
+pub(crate) enum RelayMode {
     BuiltIn,
     /// A TURN server that shares a secret with this instance, such as coturn.
     External,
@@ -17,7 +17,7 @@ pub enum RelayMode {
 
 /// An address at which clients reach the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PublicAddress {
+pub(crate) enum PublicAddress {
     /// UDP and TCP, at their usual ports.
     Host(IpAddr),
     Udp(SocketAddr),
@@ -26,7 +26,7 @@ pub enum PublicAddress {
 
 /// The secret of an external TURN server. It is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SharedSecret(pub(crate) String);
+pub(crate) struct SharedSecret(pub(crate) String);
 
 impl fmt::Debug for SharedSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -36,7 +36,7 @@ impl fmt::Debug for SharedSecret {
 
 /// The values of the `relay*` keys, which `config::relay` describes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RelayOptions {
+pub(crate) struct RelayOptions {
     pub(crate) mode: RelayMode,
     /// Empty for the instance's own addresses.
     pub(crate) addresses: Vec<PublicAddress>,

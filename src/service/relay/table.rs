@@ -25,7 +25,7 @@ const DEPARTURE_GRACE: Duration = Duration::from_secs(20);
 
 /// How a client reaches the relay, in the order of [`RELAY_TRANSPORTS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ClientTransport {
+pub(crate) enum ClientTransport {
     Udp,
     Tcp,
     Tls,
@@ -33,14 +33,14 @@ pub enum ClientTransport {
 
 /// Identifies an allocation, and tells the caller where to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FiveTuple {
+pub(crate) struct FiveTuple {
     /// The client's address as the socket reports it, which may be IPv4-mapped.
-    pub client: SocketAddr,
-    pub transport: ClientTransport,
+    pub(crate) client: SocketAddr,
+    pub(crate) transport: ClientTransport,
     /// The caller's number of the UDP socket or of the connection.
-    pub socket: u64,
+    pub(crate) socket: u64,
     /// The address that a datagram was sent to, if the system tells.
-    pub server: Option<IpAddr>,
+    pub(crate) server: Option<IpAddr>,
 }
 
 impl FiveTuple {

@@ -27,7 +27,7 @@ use crate::{base::ids::MemberId, net::ratelimit::Rate, telemetry::metrics::Metri
 const REQUEST_RATE: (u32, u32) = (10, 50);
 
 /// Where the relay's messages go.
-pub trait TurnOutput {
+pub(crate) trait TurnOutput {
     /// Returns whether a request that no allocation accounts for may be answered. Its source
     /// address may be forged.
     fn may_answer(&mut self, to: &FiveTuple) -> bool;
@@ -45,7 +45,7 @@ enum PeerAddressing {
 
 /// The state of the relay.
 #[derive(Debug)]
-pub struct TurnServer {
+pub(crate) struct TurnServer {
     issuer: Arc<CredentialIssuer>,
     options: RelayOptions,
     table: AllocationTable,
@@ -56,7 +56,7 @@ pub struct TurnServer {
 }
 
 impl TurnServer {
-    pub fn new(
+    pub(crate) fn new(
         issuer: Arc<CredentialIssuer>,
         options: RelayOptions,
         metrics: &Metrics,
@@ -89,7 +89,7 @@ impl TurnServer {
     }
 
     /// Frees the allocation of a connection that has closed.
-    pub fn close(&mut self, tuple: &FiveTuple) {
+    pub(crate) fn close(&mut self, tuple: &FiveTuple) {
         if let Some(end) = self.table.end_at(tuple) {
             self.table.remove(end);
         }
@@ -117,7 +117,7 @@ impl TurnServer {
     }
 
     /// Handles one datagram, or one message of a stream. Returns why it was dropped, if it was.
-    pub fn handle(
+    pub(crate) fn handle(
         &mut self,
         from: &FiveTuple,
         message: &[u8],

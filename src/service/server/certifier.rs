@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The signing state of one instance.
-pub struct Certifier {
+pub(super) struct Certifier {
     /// The cached key pair. Deriving it from the seed takes as long as a signature.
     pair: Mutex<Option<(IssuerSeed, Arc<Ed25519KeyPair>)>>,
     lookups: Mutex<TokenBucket>,
@@ -37,12 +37,12 @@ impl fmt::Debug for Certifier {
 }
 
 impl Certifier {
-    pub fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { pair: Mutex::default(), lookups: Mutex::new(TokenBucket::new(clock::now())) }
     }
 
     /// Encodes a WELCOME with its client's certificate; `None` for other notifications.
-    pub fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
+    pub(super) fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
         let Notification::Welcome { node, chain, is_resumed } = news else { return None };
         let Certification { issuer, keys, at, is_strict, has_grace, .. } = *it;
         let (pair, member) = (self.pair(issuer), MemberId(node.0));
@@ -62,7 +62,7 @@ impl Certifier {
     }
 
     /// Returns the answer to KEYS for one id, which was `found` at log time `at`.
-    pub fn answer(
+    pub(super) fn answer(
         &self,
         (issuer, chain, at): (IssuerSeed, &ChainName, Timestamp),
         member: MemberId,

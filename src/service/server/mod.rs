@@ -18,6 +18,7 @@
 //! - `certifier` signs the certificates of members. `access_token` verifies their tokens, by the
 //!   settings of `rooms`.
 //! - `counters` holds the session metrics.
+//! - `simulated` runs the sessions in virtual time, for the client's tests.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
 //! does, by log time), and forgets a client when its connection closes.
@@ -46,6 +47,8 @@ mod relay;
 mod requests;
 mod rooms;
 mod session;
+#[cfg(feature = "test-util")]
+pub(crate) mod simulated;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -76,12 +79,6 @@ pub(crate) use rooms::RoomOptions;
 pub use stream::ClientStream;
 pub use tls::ClientTls;
 pub(crate) use web::{WebOptions, WebOrigin};
-// For the client's simulators.
-pub use {
-    certifier::Certifier,
-    requests::sign_in,
-    v2::{presence_at, refused, released},
-};
 
 use listener::{Acceptor, reached};
 use reflector::{Reflector, SharedRateLimit};
@@ -395,7 +392,7 @@ impl Protocol {
 }
 
 /// Encodes a message for a client.
-pub fn encode(message: &Message) -> Vec<u8> {
+fn encode(message: &Message) -> Vec<u8> {
     match message {
         Message::Link { part, ip } => wire::chain::reply(*part, ip),
         Message::Repair { ip } => wire::repair::reply(ip),

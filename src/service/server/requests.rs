@@ -72,7 +72,7 @@ impl ClientRequest {
 
 /// Builds the request for a protocol 2 CONNECT that arrived at the port of chain `own`. If
 /// `are_listed`, any other named chain must have a join policy.
-pub fn sign_in(
+pub(crate) fn sign_in(
     connect: Connect,
     has_ice: bool,
     session: SessionId,

@@ -19,7 +19,7 @@ struct Traffic {
 
 impl Traffic {
     fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
-        let mut world = World::new(Box::new(Instance::newest()), seed, loss);
+        let mut world = World::new(Box::new(Instance::newest_on_loopback()), seed, loss);
         (world.legacy_node, world.deliveries) = (None, Some(Vec::new()));
         (0..nodes).for_each(|_| world.join());
         world.until("they are one chain", World::is_whole);

@@ -155,7 +155,9 @@ fn the_first_send_closes_the_chain_as_quickly_as_without_a_grace() {
 fn a_member_without_a_granted_grace_leaves_as_soon_as_ever() {
     for is_service_old in [false, true] {
         let mut area = testbed(true);
-        area.internet.service.ignores_grace = is_service_old;
+        if is_service_old {
+            area.internet.service = Instance::without_grace();
+        }
         let mut area = room(area, 3, |node, join| {
             if node != 1 || is_service_old {
                 join.grace = GRACE_MAX;

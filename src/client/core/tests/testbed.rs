@@ -4,7 +4,8 @@
 use std::net::IpAddr;
 
 use super::{
-    histories::internet::{Internet, SERVICE, public_address},
+    histories::internet::{Internet, public_address},
+    instance::SERVICE,
     *,
 };
 use crate::{base::network::IpNetwork, client::LinkPath};
@@ -107,7 +108,7 @@ impl Testbed {
 
     pub(super) fn new(has_direct_path: bool, url: &str) -> Self {
         let now = clock::now();
-        let mut internet = Internet::new(now, 0, Instance::newest());
+        let mut internet = Internet::new(0, Instance::newest());
         internet.paths.are_all_blocked = !has_direct_path;
         // With other instances to try, the timeouts are at their shortest.
         internet.alternatives = Alternatives::Untried;
@@ -207,7 +208,7 @@ impl Testbed {
     fn step(&mut self, end: Instant) {
         let timeout = self.timeouts.iter().copied().fold(end, Instant::min);
         let timeout = (timeout - self.origin).as_nanos().div_ceil(1_000_000) as u64;
-        self.internet.now = timeout.min(self.internet.due_at()).max(self.internet.now);
+        self.internet.now = self.internet.run_to_next_event(timeout).max(self.internet.now);
         self.now = self.origin + Duration::from_millis(self.internet.now);
         for node in 0..self.nodes.len() {
             if self.timeouts[node] <= self.now {

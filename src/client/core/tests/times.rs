@@ -41,7 +41,7 @@ impl World {
 
 /// Returns a chain, each of whose nodes was linked in time.
 fn chain(nodes: usize, seed: u64) -> World {
-    let mut world = World::new(Box::new(Instance::newest()), seed, 2);
+    let mut world = World::new(Box::new(Instance::newest_on_loopback()), seed, 2);
     world.legacy_node = None;
     for _ in 0..nodes {
         world.join();

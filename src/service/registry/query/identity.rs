@@ -17,14 +17,12 @@ impl Account {
 
 impl Registry {
     /// Returns the seed of the cluster's key for certificates, if it has been set.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn issuer(&self) -> Option<IssuerSeed> {
+    pub(crate) fn issuer(&self) -> Option<IssuerSeed> {
         self.image.meta.issuer
     }
 
     /// Returns the keys of a client of the asker's chain, present or absent.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn keys_of(&self, asker: &Account, node: Serial) -> KeyBinding {
+    pub(crate) fn keys_of(&self, asker: &Account, node: Serial) -> KeyBinding {
         match self.account_of(node).filter(|account| account.chain == asker.chain) {
             Some(Account { keys: Some(bound), .. }) => KeyBinding::Bound(bound.keys),
             Some(Account { keys: None, .. }) => KeyBinding::Keyless,
@@ -43,8 +41,7 @@ impl Registry {
 
     /// Addresses a session's signal to the member `to`. Returns `None` if the two may not open a
     /// direct link, or if the recipient has no session.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn route_member_signal(
+    pub(crate) fn route_member_signal(
         &self,
         session: SessionId,
         to: Serial,
@@ -64,8 +61,7 @@ impl Registry {
     /// Returns a uniform sample of the other connected members that accept direct links, and the
     /// total number of members. `draw` must return a random number below its argument. This visits
     /// a bounded number of members, each in O(log n).
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn sample_peers(
+    pub(crate) fn sample_peers(
         &self,
         asker: &Account,
         mut draw: impl FnMut(u64) -> u64,

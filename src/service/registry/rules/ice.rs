@@ -74,8 +74,7 @@ impl Registry {
 
     /// Readdresses a signal to the sender's partner. Returns `None` if the signal does not name the
     /// current encrypted link, or if the partner has no session.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
+    pub(crate) fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
         let LinkSignal { session, part, link, data } = signal;
         let [_, partner] = self.ice_link(session, part, link)?;
         Some(LinkSignal::new(self.session_of(partner)?, part.opposite(), link, data))

@@ -85,7 +85,7 @@ pub(in crate::server) struct RelayService {
 /// The state that the tasks on the relay's thread share.
 #[derive(Debug)]
 pub(in crate::server) struct RelayState {
-    pub(super) turn: TurnServer,
+    pub(in crate::server) turn: TurnServer,
     pub(super) ports: RelayPorts,
 }
 
@@ -94,6 +94,18 @@ pub(in crate::server) struct RelayState {
 struct RelayThread {
     handle: Handle,
     runtime: Option<Runtime>,
+}
+
+impl RelayThread {
+    fn start() -> io::Result<Self> {
+        // A simulation is repeatable only on a single thread.
+        if runtime::follows_seed() {
+            return Ok(Self { handle: Handle::current(), runtime: None });
+        }
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(1).thread_name("relay").enable_all().build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
 }
 
 impl Drop for RelayThread {
@@ -118,8 +130,6 @@ impl RelayService {
         let now = clock::now();
         let issuer = Arc::new(CredentialIssuer::new(&secret, runtime::random()? as u64, now));
         let turn = TurnServer::new(Arc::clone(&issuer), options.borrow().clone(), metrics, now);
-        let mut builder = Builder::new_multi_thread();
-        let runtime = builder.worker_threads(1).thread_name("relay").enable_all().build()?;
         Ok(Self {
             options,
             issuer,
@@ -127,7 +137,7 @@ impl RelayService {
             own,
             interfaces: watch::Sender::new(addresses::interfaces()),
             state: Mutex::new(RelayState { turn, ports: RelayPorts::default() }),
-            thread: RelayThread { handle: runtime.handle().clone(), runtime: Some(runtime) },
+            thread: RelayThread::start()?,
         })
     }
 

@@ -23,7 +23,7 @@ pub(super) fn not_ready() -> ErrorReply {
     error_reply(Code::NotReady, None, text)
 }
 
-pub fn refused(why: Refusal) -> ErrorReply {
+pub(super) fn refused(why: Refusal) -> ErrorReply {
     match why {
         Refusal::AddressTaken(part) => error_reply(
             Code::AddressTaken,
@@ -47,7 +47,7 @@ pub fn refused(why: Refusal) -> ErrorReply {
     }
 }
 
-pub fn released(why: CloseReason) -> ErrorReply {
+pub(super) fn released(why: CloseReason) -> ErrorReply {
     match why {
         CloseReason::Superseded => taken_over(),
         CloseReason::Answered

@@ -28,10 +28,8 @@ use tokio::{
 };
 
 pub(super) use messages::encode;
-pub use messages::{refused, released};
-pub use presence::presence_at;
 
-use messages::{displaced, error_reply, new_id, not_ready};
+use messages::{displaced, error_reply, new_id, not_ready, refused, released};
 use state::V2Session;
 
 use super::{

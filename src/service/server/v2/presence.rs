@@ -21,7 +21,7 @@ impl Session {
 }
 
 /// Returns the answer to a session's request at log time `now`.
-pub fn presence_at(
+fn presence_at(
     registry: &Registry,
     session: SessionId,
     request: PresenceRequest,

@@ -6,22 +6,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
 use super::{
     super::{
         Answer, Service as _,
-        instance::{Instance, SimulatedRelay},
-        received, socket,
+        instance::{Instance, SERVICE},
+        socket,
     },
     TestRng,
-    guarantees::{Millis, NEVER, SECOND},
+    guarantees::{Millis, SECOND},
 };
 use crate::{
     base::{
-        clock::Instant,
         ids::{Endpoint, Part},
         log,
     },
@@ -32,8 +31,6 @@ use crate::{
     },
     wire::reflector,
 };
-
-pub(crate) const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
 /// TCP's first retransmission timeout, which then doubles.
 const RETRANSMISSION: Millis = 250;
@@ -129,7 +126,6 @@ enum Transit {
 }
 
 pub(crate) struct Internet {
-    origin: Instant,
     seed: u64,
     pub(crate) now: Millis,
     lines: BTreeMap<char, Line>,
@@ -155,8 +151,9 @@ pub(crate) struct Internet {
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
     pub(crate) service: Instance,
-    relay: SimulatedRelay,
-    /// The time that the service has been told of. It lies ahead during an outage.
+    /// What the service has sent at `service_at`, before the network has reached that time.
+    unsent: Vec<Answer>,
+    /// The time up to which the service has run. It lies ahead during an outage.
     service_at: Millis,
 }
 
@@ -176,9 +173,8 @@ fn ended(stream: Stream, why: Option<&str>) -> Transit {
 
 /// The processes' side.
 impl Internet {
-    pub(crate) fn new(origin: Instant, seed: u64, service: Instance) -> Self {
+    pub(crate) fn new(seed: u64, service: Instance) -> Self {
         Self {
-            origin,
             seed,
             now: 0,
             lines: BTreeMap::new(),
@@ -195,7 +191,7 @@ impl Internet {
             dials: BTreeMap::new(),
             channels: BTreeMap::new(),
             service,
-            relay: SimulatedRelay::new(origin),
+            unsent: Vec::new(),
             service_at: 0,
         }
     }
@@ -322,9 +318,17 @@ impl Internet {
         }
     }
 
-    pub(crate) fn due_at(&self) -> Millis {
-        let tick = self.service.idle_millis().map_or(NEVER, |time| self.service_at + time);
-        self.transits.keys().next().map_or(tick, |(at, _)| tick.min(*at))
+    /// Runs the service up to the next event, or `limit` at most, and returns that time. The caller
+    /// must advance `now` at least as far. The service's timers show only by running it.
+    pub(crate) fn run_to_next_event(&mut self, limit: Millis) -> Millis {
+        let limit = self.transits.keys().next().map_or(limit, |(at, _)| limit.min(*at));
+        if self.service_at < limit {
+            let time = Duration::from_millis(limit - self.service_at);
+            let (passed, answers) = self.service.run_for(time);
+            self.service_at += passed.as_millis() as Millis;
+            self.unsent.extend(answers);
+        }
+        limit.min(self.service_at)
     }
 
     fn schedule(&mut self, at: Millis, life: usize, transit: Transit) {
@@ -475,8 +479,8 @@ impl Internet {
         for (life, stream) in std::mem::take(&mut self.streams) {
             self.write((life, stream, Way::Down), ended(stream, None), 0);
         }
-        self.service.restart();
-        self.relay.restart(self.origin + Duration::from_millis(until));
+        self.service.end();
+        self.unsent.clear();
         self.service_at = until;
     }
 
@@ -484,9 +488,10 @@ impl Internet {
     pub(crate) fn poll_arrival(&mut self) -> Option<(usize, Arrival)> {
         if self.service_at < self.now {
             let passed = self.now - std::mem::replace(&mut self.service_at, self.now);
-            let answers = self.service.pass(Duration::from_millis(passed));
-            self.answer(answers);
+            self.unsent.extend(self.service.pass(Duration::from_millis(passed)));
         }
+        let answers = std::mem::take(&mut self.unsent);
+        self.answer(answers);
         loop {
             let first = self.transits.first_entry().filter(|it| it.key().0 <= self.now)?;
             match first.remove() {
@@ -507,7 +512,7 @@ impl Internet {
                             let answers = self.service.handle_disconnect((life, connection));
                             self.answer(answers);
                         }
-                        (true, Stream::Relay(channel)) => self.relay.disconnect((life, channel)),
+                        (true, Stream::Relay(channel)) => self.service.close_relay((life, channel)),
                         (false, _) => {}
                     }
                 }
@@ -524,9 +529,8 @@ impl Internet {
             return self.schedule(until, life, Transit::Request(connection, request));
         }
         log::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
-        let (from, now) = ((life, connection), self.origin + Duration::from_millis(self.now));
-        let mut answers = self.service.handle_request(from, &request);
-        answers.extend(self.relay.grant(&request, now).map(|grant| received(from, &grant)));
+        let ip = self.address(life, Part::Tail).ip();
+        let answers = self.service.serve((life, connection), ip, &request);
         self.answer(answers);
     }
 
@@ -551,8 +555,9 @@ impl Internet {
         if !(is_open || transport == RelayTransport::Udp && self.is_up()) {
             return;
         }
-        let now = self.origin + Duration::from_millis(self.now);
-        for ((life, channel), bytes) in self.relay.handle(from, transport, bytes, now) {
+        for ((life, channel), bytes) in
+            self.service.relay(from, transport == RelayTransport::Udp, bytes)
+        {
             let transit = Transit::Arrival(Arrival::Relayed { channel, bytes });
             if self.streams.contains(&(life, Stream::Relay(channel))) {
                 self.write((life, Stream::Relay(channel), Way::Down), transit, 0);

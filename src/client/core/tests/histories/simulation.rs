@@ -64,7 +64,7 @@ pub(super) fn play(script: &Script, service: Instance) -> History {
         seed: script.seed,
         origin,
         record: Record { mode: script.mode, ..Record::default() },
-        internet: Internet::new(origin, script.seed, service),
+        internet: Internet::new(script.seed, service),
         processes: BTreeMap::new(),
         graces: BTreeMap::new(),
         hold_downs: Vec::new(),
@@ -199,7 +199,7 @@ impl Simulation {
             for life in 0..self.record.lives.len() {
                 next = next.min(self.take_turn(life));
             }
-            let next = next.min(self.internet.due_at()).max(now + 1).next_multiple_of(TICK);
+            let next = self.internet.run_to_next_event(next).max(now + 1).next_multiple_of(TICK);
             if self.internet.service.has_hold_down() {
                 let earlier = self.hold_downs.pop_if(|it| it.end == now);
                 self.hold_downs.push(earlier.map_or(now, |it| it.start)..next);
