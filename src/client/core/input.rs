@@ -26,9 +26,6 @@ pub(crate) enum Input<'a> {
     HopByHop(&'a [u8]),
     /// The application sends a message end to end, to one member or to all.
     Reliable(SubmittedMessage),
-    /// The same, from a test that has no handle and so no budget.
-    #[cfg(test)]
-    Multicast { to: Option<MemberId>, bytes: Vec<u8> },
     /// The application sends an unreliable message to one member or to all.
     Unreliable { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.

@@ -138,11 +138,6 @@ impl Core {
         match input {
             Input::HopByHop(bytes) => messaging.broadcast(bytes),
             Input::Reliable(message) => messaging.step(StepInput::Multicast(message), links),
-            #[cfg(test)]
-            Input::Multicast { to, bytes } => {
-                let message = messaging::SubmittedMessage::unbudgeted(to, bytes, now);
-                messaging.step(StepInput::Multicast(message), links)
-            }
             Input::Unreliable { to, bytes } => {
                 messaging.step(StepInput::Unreliable { to, bytes }, links)
             }
@@ -553,11 +548,6 @@ impl Core {
 
     pub(super) fn take_undelivered(&mut self) -> [u64; 2] {
         self.messaging.take_undelivered()
-    }
-
-    #[cfg(test)]
-    pub(super) fn has_multicast_capacity(&self) -> bool {
-        self.messaging.has_multicast_capacity()
     }
 
     pub(super) fn multicast_mark(&self) -> u64 {

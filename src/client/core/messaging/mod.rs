@@ -319,11 +319,6 @@ impl Messaging {
         }
     }
 
-    #[cfg(test)]
-    pub(super) fn has_multicast_capacity(&self) -> bool {
-        self.reliable.sending.has_capacity()
-    }
-
     /// Returns the number of end-to-end messages accepted so far. A flush passes this number to
     /// [`Self::try_flush_multicast`], so that it does not wait for later messages.
     pub(super) fn multicast_mark(&self) -> u64 {

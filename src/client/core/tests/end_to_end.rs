@@ -33,7 +33,7 @@ impl Traffic {
             let bytes = self.sent_at.len().to_be_bytes().to_vec();
             self.sent_at.push(self.world.now);
             for &node in &self.senders {
-                self.world.give(node, Input::Multicast { to: None, bytes: bytes.clone() });
+                self.world.give(node, reliable(None, bytes.clone(), self.world.now));
             }
             self.world.pass(SEND_INTERVAL);
             self.time_flushes();
@@ -161,7 +161,7 @@ fn a_flush_asks_at_once_about_an_absent_addressee() {
     let to = world.core(1).status().id.and_then(|id| id.parse().ok());
     world.kill(1);
     world.pass(Duration::from_secs(8));
-    world.give(0, Input::Multicast { to, bytes: Vec::new() });
+    world.give(0, reliable(to, Vec::new(), world.now));
     world.pass(Duration::from_millis(500));
     let now = world.now;
     assert!(!world.core(0).try_flush_multicast(1));

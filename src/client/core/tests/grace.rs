@@ -46,7 +46,7 @@ fn news(area: &Testbed, node: usize) -> Vec<NodeEvent> {
 /// Sends a message, and returns how long it takes to reach `reader`.
 fn latency(area: &mut Testbed, sender: usize, to: Option<MemberId>, reader: usize) -> Duration {
     let text = format!("{sender} at {}", area.internet.now).into_bytes();
-    area.give(sender, Input::Multicast { to, bytes: text.clone() });
+    area.give(sender, reliable(to, text.clone(), area.now));
     let is_it = |it: &NodeEvent| matches!(it, NodeEvent::Message { bytes, .. } if *bytes == text);
     area.until(|area| area.events.iter().any(|it| it.1 == reader && is_it(&it.2)))
 }
@@ -70,7 +70,7 @@ fn a_host_that_stalls_stays_the_host_even_with_a_new_address() {
             area.internet.line_of(0).offline_until = area.internet.now + seconds * 1000;
             for _ in 0..seconds {
                 if is_busy {
-                    area.give(2, Input::Multicast { to: None, bytes: vec![0; 100] });
+                    area.give(2, reliable(None, vec![0; 100], area.now));
                 }
                 area.pass(SECOND);
             }

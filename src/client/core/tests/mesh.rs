@@ -50,7 +50,7 @@ impl<'a> Workload<'a> {
             bytes.resize(PAYLOAD_BYTES, 0);
             log.push((sender, area.now));
             if self.is_reliable {
-                area.give(sender, Input::Multicast { to: None, bytes });
+                area.give(sender, reliable(None, bytes, area.now));
             } else {
                 area.give(sender, Input::Unreliable { to: None, bytes: &bytes });
             }
@@ -195,7 +195,7 @@ fn a_broadcast_that_has_reached_one_member_outlives_its_sender_and_that_member()
     let (mut area, _) = room(4);
     area.internet.paths.blocked.extend([[0, 1], [0, 2]]);
     area.events.clear();
-    area.give(0, Input::Multicast { to: None, bytes: b"last".to_vec() });
+    area.give(0, reliable(None, b"last".to_vec(), area.now));
     area.stopped.push(0);
     area.pass(Duration::from_millis(25));
     area.give(3, close(CloseMode::Leave));
@@ -211,7 +211,7 @@ fn a_large_broadcast_is_uploaded_once_and_keeps_its_place_among_small_broadcasts
     area.uploads.fill(0);
     let lengths = [10, 50_000, 11];
     for length in lengths {
-        area.give(0, Input::Multicast { to: None, bytes: vec![0; length] });
+        area.give(0, reliable(None, vec![0; length], area.now));
     }
     area.pass(SECOND);
     for node in 1..5 {

@@ -121,6 +121,11 @@ impl Core {
     }
 }
 
+/// Returns a reliable message, for a test that never fills a send queue.
+fn reliable(to: Option<MemberId>, bytes: Vec<u8>, now: Instant) -> Input<'static> {
+    Input::Reliable(messaging::SubmittedMessage::unbudgeted(to, bytes, now))
+}
+
 fn close(mode: CloseMode) -> Input<'static> {
     Input::Close { mode, linger: crate::base::limits::LINK_DELIVERY_TIMEOUT }
 }

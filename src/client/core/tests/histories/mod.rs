@@ -1,5 +1,5 @@
-//! The delivery simulator: whole nodes with QUIC, the real registry and the real relay play a
-//! script in virtual time, and an oracle judges what their programs have seen.
+//! The delivery simulator: whole nodes play a script in virtual time against the real sessions,
+//! registry and relay, and an oracle judges what their programs have seen.
 //!
 //! | variable | makes `random_histories` |
 //! |---|---|

@@ -22,8 +22,10 @@ use crate::{
     client::{
         Congestion, DeliveryError, NodeEvent,
         core::{
-            CloseMode, Core, Input, LossTally, NodeKey, ReaderSpace, action::Action, keys::NodeKeys,
+            CloseMode, Core, Input, LossTally, NodeKey, ReaderSpace, action::Action,
+            keys::NodeKeys, messaging::SubmittedMessage,
         },
+        driver::budget::{BudgetClaim, BudgetLane, SendBudget},
     },
 };
 
@@ -38,6 +40,13 @@ struct OpenCall {
     departed: BTreeSet<MemberId>,
 }
 
+/// A send that waits for room in its queue.
+struct PendingSend {
+    to: Option<MemberId>,
+    bytes: Vec<u8>,
+    called_at: Instant,
+}
+
 pub(super) struct Program {
     /// Its index in the record.
     life: usize,
@@ -47,6 +56,8 @@ pub(super) struct Program {
     /// What it is yet to do, in order.
     pub(super) agenda: VecDeque<Act>,
     call: Option<OpenCall>,
+    budget: SendBudget,
+    send: Option<PendingSend>,
     losses: LossTally,
     departed: BTreeSet<MemberId>,
     full_since: Option<Millis>,
@@ -81,6 +92,8 @@ impl Program {
             origin,
             agenda: VecDeque::new(),
             call: None,
+            budget: SendBudget::default(),
+            send: None,
             losses: LossTally::default(),
             departed: BTreeSet::new(),
             full_since: None,
@@ -123,7 +136,10 @@ impl Program {
             record.lives[self.life].seen.extend(seen.map(|seen| (now, seen)));
             false
         });
-        if self.advance_call(record) || self.may_act() && !self.agenda.is_empty() {
+        if self.advance_call(record)
+            || self.advance_send(now)
+            || self.may_act() && !self.agenda.is_empty()
+        {
             return (actions, now);
         }
         let timeout = (self.core.poll_timeout() - self.origin).as_nanos().div_ceil(1_000_000);
@@ -132,7 +148,22 @@ impl Program {
     }
 
     fn may_act(&self) -> bool {
-        self.call.is_none() && self.core.is_running() && self.core.has_multicast_capacity()
+        self.call.is_none() && self.core.is_running() && self.send.is_none()
+    }
+
+    /// Returns whether the node has accepted all that the program has to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.agenda.is_empty() && self.send.is_none()
+    }
+
+    /// Passes the pending message to the node if its queue has room, and returns whether it has.
+    fn advance_send(&mut self, now: Millis) -> bool {
+        let Some(send) = &self.send else { return false };
+        let claim = BudgetClaim::new(BudgetLane::Send(send.to), send.bytes.len());
+        let Ok(permit) = self.budget.try_acquire(claim).map(Box::new) else { return false };
+        let PendingSend { to, bytes, called_at } = self.send.take().unwrap();
+        self.handle(Input::Reliable(SubmittedMessage { to, bytes, called_at, permit }), now);
+        true
     }
 
     fn act(&mut self, act: Act, record: &mut Record) {
@@ -147,7 +178,10 @@ impl Program {
             let sent = &mut record.lives[self.life].sent;
             let payload = Record::payload((self.life, sent.len()), bytes);
             sent.push(Sent { at, to, bytes });
-            self.handle(Input::Multicast { to: to.map(MemberId), bytes: payload.into() }, at);
+            let called_at = self.origin + Duration::from_millis(at);
+            self.send =
+                Some(PendingSend { to: to.map(MemberId), bytes: payload.into(), called_at });
+            self.advance_send(at);
         }
     }
 

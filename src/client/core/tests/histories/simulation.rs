@@ -82,7 +82,7 @@ pub(super) fn play(script: &Script, service: Instance) -> History {
     simulation.settle();
     for (life, process) in &simulation.processes {
         let life = &simulation.record.lives[*life];
-        let is_blocked = !process.program.agenda.is_empty() && !life.is_calling();
+        let is_blocked = !process.program.is_idle() && !life.is_calling();
         assert!(!is_blocked, "{} cannot send any more", life.name);
     }
     History { record: simulation.record, hold_downs: simulation.hold_downs }
@@ -177,7 +177,7 @@ impl Simulation {
         let calm_from = ends.fold(self.record.now, Millis::max);
         for at in (calm_from + SECOND..calm_from + SETTLE_MAX).step_by(SECOND as usize) {
             self.run_until(at);
-            let is_idle = self.processes.values().all(|it| it.program.agenda.is_empty());
+            let is_idle = self.processes.values().all(|it| it.program.is_idle());
             if is_idle && Oracle::new(&self.record).is_settled() {
                 return;
             }
