@@ -105,7 +105,7 @@ pub(crate) trait SignalForwarder: std::fmt::Debug + Send + Sync {
     /// Forwards a client's signal, or drops it. Never waits.
     fn forward(&self, signal: LinkSignal);
 
-    /// Does the same with a session's signal to a member. Returns whether the two may link.
+    /// Forwards a signal to any member. Returns whether sender and recipient may link.
     fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool;
 }
 
@@ -127,7 +127,7 @@ pub enum Phase {
     Stopping,
 }
 
-/// A server failure. Each one stops the instance, which must not run with a server missing.
+/// A server failure. Every failure stops the instance, which must not run with a server missing.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// A listener cannot be bound.
@@ -226,7 +226,7 @@ impl Servers {
         })
     }
 
-    /// Adds a reflector that [`Self::addresses`] does not list, at a free port if this one is not
+    /// Adds a reflector that [`Self::addresses`] does not list, at a free port if `wanted` is not
     /// available. Returns where it is bound.
     pub(crate) fn bind_default_reflector(&mut self, wanted: SocketAddr) -> io::Result<SocketAddr> {
         let mut any_port = wanted;
@@ -256,12 +256,12 @@ impl Servers {
         self.members = Some(members);
     }
 
-    /// Follows these settings. Without this call, no access token is valid or needed.
+    /// Sets the room options. Without this call, no access token is valid or needed.
     pub(crate) fn configure_rooms(&mut self, options: watch::Receiver<RoomOptions>) {
         self.rooms = Arc::new(RoomService::new(options));
     }
 
-    /// Follows these settings. Without this call, only pages on loopback may connect.
+    /// Sets the web options. Without this call, only pages on loopback may connect.
     pub(crate) fn configure_web(&mut self, options: watch::Receiver<WebOptions>) {
         self.web = options;
     }
@@ -408,7 +408,7 @@ fn encode(message: &Message) -> Vec<u8> {
 enum Rejection {
     /// Evicted from its slot, by the limit of its source, its /48 or the instance.
     Displaced,
-    /// Too many bytes that are not a request, before or after one.
+    /// Too many bytes that are not a request, before or after the request.
     Flood,
     /// Turned away because the instance, or the quota of its source or /48, has no free slot.
     Full,
@@ -422,7 +422,7 @@ enum Rejection {
     Origin,
     /// No request within the deadline.
     Overdue,
-    /// A page behind a proxy that is not listed, or does not name it.
+    /// A page behind a proxy that is not listed, or that omits the page's address.
     Proxy,
     /// The registry refused the request.
     Refused(Refusal),

@@ -178,7 +178,7 @@ pub(super) enum Next {
 
 impl Session {
     /// Returns the future that drives the connection. Only the waiting state is stored inline and
-    /// the short-lived ones are boxed, to keep waiting sessions small.
+    /// the short-lived states are boxed, to keep waiting sessions small.
     #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the session twice")]
     pub(super) fn run(mut self, unpolled: UnpolledGuard) -> impl Future<Output = ()> {
         async move {
@@ -237,7 +237,7 @@ impl Session {
                 }
                 return SessionStage::V2(Box::new((first, reader)));
             }
-            // Only EMNet answers on the spot.
+            // Only EMNet answers without the registry.
             Some(ClientRequest::Answer(_)) | None => return SessionStage::Closed,
         };
         self.count_as(SessionProtocol::Legacy);
@@ -461,7 +461,7 @@ impl Session {
                     false => Next::Continue,
                 }
             }
-            // The client could delay a graceful close, and others need the descriptor.
+            // The client could delay a graceful close, and its file descriptor is needed.
             SessionCommand::Broken | SessionCommand::Evict => Next::Lost,
             // A client that was refused after its FIN cannot send another request.
             SessionCommand::Sent(AfterSend::Close)

@@ -1,5 +1,5 @@
 //! [`ClientStream`], the non-blocking byte stream that a session runs on, and its TCP
-//! implementation. The simulation provides its own.
+//! implementation. The simulation provides another implementation.
 
 use std::{
     fmt, io,
@@ -123,7 +123,7 @@ impl ClientStream for TcpStream {
         Self::try_write(self, bytes)
     }
 
-    /// The answer and the FIN share one packet, which spares both ends a second one.
+    /// The answer and the FIN share one packet, which saves CPU time at both ends.
     fn try_write_last(&self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.try_io(Interest::WRITABLE, || send_held(&SockRef::from(self), bytes))?;
         if taken == bytes.len() {

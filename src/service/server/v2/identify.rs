@@ -76,7 +76,7 @@ impl Session {
             rules >= Rules::V12 && token.is_none() && request.token.is_some();
         let command = match (self.check_access(&request, token, rules), keys) {
             (Err(why), _) => {
-                // It would wait for a new token, and never learn that it is out.
+                // Tell a dismissed client so. After a token error it would wait for a new token.
                 if let Some(notice) = self.read_replica(|it| it.dismissal_of(&request, keys))
                     && let Some((code, text)) = final_error_of(&notice)
                 {

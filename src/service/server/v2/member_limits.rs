@@ -14,14 +14,14 @@ use crate::{
     net::ratelimit::TokenBucket,
 };
 
-/// A session has them from its first such request on.
+/// Allocated at a session's first request about another member.
 pub(super) struct MemberLimits {
     pub(super) requests: TokenBucket,
     certificates: TokenBucket,
     reserved: TokenBucket,
     pub(super) peers: TokenBucket,
     pub(super) grants: TokenBucket,
-    /// Of the members that it has signalled lately.
+    /// A rate limit for each member that the session has recently signalled.
     signals: Vec<(MemberId, TokenBucket)>,
 }
 
@@ -32,7 +32,8 @@ impl MemberLimits {
         Self { requests, certificates, reserved, peers, grants, signals: Vec::new() }
     }
 
-    /// `instance` takes one of the instance's signatures, if there is one.
+    /// Returns whether the session may have another certificate. Beyond its reserved rate,
+    /// `instance` must take a token from the rate limit that all sessions share.
     pub(super) fn admit_certificate(
         &mut self,
         now: Instant,

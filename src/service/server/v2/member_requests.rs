@@ -1,5 +1,5 @@
 //! Answers a client's requests about other members from this instance's replica, without a log
-//! entry. All are unreliable: the client repeats one that gets no answer.
+//! entry. The client retries a request that gets no answer.
 
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
@@ -30,7 +30,8 @@ impl Session {
         let outcome = if is_admitted { "accepted" } else { "rate" };
         self.server.metrics.member_requests.with_label_values(&[outcome]).inc();
         if !is_admitted {
-            // So a flood is throttled, and a client within the limit delays none of its PINGs.
+            // Only excess requests count as ordinary messages. That throttles a flood, and never
+            // delays the PINGs of a client that keeps to the limit.
             state.charge_message();
             return Next::Continue;
         }
@@ -56,8 +57,8 @@ impl Session {
 
     async fn answer_keys(&self, members: &[MemberId], limits: &mut MemberLimits) -> Next {
         let count = |outcome| self.server.metrics.key_lookups.with_label_values(&[outcome]);
-        // The time of the last entry, not the replica's estimate of the present, which an election
-        // may take back: a certificate of old keys must not be newer than that of their successors.
+        // Certificates carry the time of the last entry, because an election can set the estimated
+        // current time back. Replaced keys could then have a newer certificate than current keys.
         let read = self.read_replica(|registry| {
             let asker = registry.account_at(self.session())?;
             let find = |id: &MemberId| (*id, registry.keys_of(asker, Serial(id.0)));

@@ -63,7 +63,7 @@ use crate::{
 /// How long to keep reading a lost connection, for messages that are still in flight.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// The first of these in a closing connection's remaining input decides whether its client left.
+/// The first CONNECT or LEAVE in a closing connection's unread input decides if its client left.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FinalMessage {
     /// A LEAVE after it belongs to another client.
@@ -351,8 +351,8 @@ impl Session {
         ) {
             state.charge_message();
         }
-        // No request can be answered here, and the client may not know that. Those about members
-        // are so many that each MOVE would postpone the last one's.
+        // Without a quorum no request can be answered, so redirect the client. Requests about
+        // members get no MOVE: they are frequent, and each MOVE would postpone the client's move.
         if state.is_known
             && self.registration.is_unavailable()
             && !matches!(request, Ok(V2Request::Member(_)))
@@ -497,7 +497,7 @@ impl Session {
         Some(Capabilities { ice, identity, receipts, ..announced })
     }
 
-    /// Looks at this instance's replica. Entries wait meanwhile.
+    /// Reads this instance's replica. Raft cannot apply entries meanwhile.
     fn read_replica<T>(&self, mut look: impl FnMut(&Registry) -> Option<T>) -> Option<T> {
         self.server.read_replica(|registry, _| look(registry))
     }
@@ -517,14 +517,15 @@ impl Session {
         self.send_message(&ServerMessage::Move { servers, within: within.as_secs() }).await
     }
 
-    /// Returns the chain servers and the STUN servers for this client; configured ones win.
+    /// Returns the chain servers and the STUN servers for this client.
+    /// Configured addresses take precedence over discovered addresses.
     fn advertised(&self) -> (Vec<String>, Vec<String>) {
         let route =
             Route { client: self.permit.from(), local: self.connection.stream().local_ip() };
         let (options, directory) = (self.server.options.borrow(), self.server.directory.borrow());
         let (stream, web) = (self.connection.web(), self.server.web.borrow());
         let servers = match options.client_servers.as_slice() {
-            // The other addresses would lead a page past its proxy.
+            // The instances' own addresses would make a page bypass its proxy.
             _ if stream.is_proxied() || (stream.is_websocket() && !web.urls.is_empty()) => {
                 web.urls.iter().map(ToString::to_string).collect()
             }
@@ -551,7 +552,7 @@ impl Session {
         self.send_message(&(&error).into()).await.and_close()
     }
 
-    /// Does the same with a code that [`Code`] lacks.
+    /// Like [`Self::send_error`], for an error code that [`Code`] lacks.
     async fn send_final_error(&self, code: &str, text: &str) -> Next {
         self.server.metrics.v2_errors.with_label_values(&[code]).inc();
         log::debug!(code, text, "sending an error");

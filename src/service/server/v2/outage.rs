@@ -1,6 +1,6 @@
-//! The end of a session says nothing about its client if the instance has sent that client away,
-//! for want of a quorum or a slot. The client is trying elsewhere, and may be backing off. The
-//! registry would take the disconnect for a crash, and end the membership after three seconds.
+//! Delays the report of a disconnect that this instance has caused, because it had no quorum or no
+//! slot. The client is trying another instance, and may be backing off. The registry would take an
+//! immediate report for a crash, and end the membership after three seconds.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use tokio::time::sleep;
 use crate::{base::runtime, registry::Command, server::session::Session};
 
 impl Session {
-    /// Reports the disconnect once the client has had the grace (rule 29) to resume, which makes it
-    /// void. A client that has died is reported by its neighbours meanwhile.
+    /// Reports the disconnect after the grace (rule 29). The report has no effect if the client has
+    /// resumed by then. A client that has died is reported by its neighbours meanwhile.
     pub(super) fn disconnect_after_outage(&self) {
         self.server.metrics.v2_disconnects_deferred.inc();
         let policy = self.read_replica(|registry| Some(*registry.policy())).unwrap_or_default();

@@ -45,8 +45,8 @@ impl Session {
         self.send_answer(part, link, grant).await
     }
 
-    /// Answers RELAY for a link with a member. Those have a rate of their own, so that they take no
-    /// grant from a neighbour.
+    /// Answers RELAY for a link with a member. These grants have a separate rate limit, so that
+    /// they cannot starve the links to neighbours.
     pub(super) async fn send_member_grant(
         &self,
         other: MemberId,

@@ -37,7 +37,8 @@ impl Session {
         let refusal = draft.as_ref().err().copied();
         intake.draft = has_more.then_some((id, draft));
         if !is_admitted {
-            // So a flood is throttled, and a client within the limit delays none of its PINGs.
+            // Only excess requests count as ordinary messages. That throttles a flood, and never
+            // delays the PINGs of a client that keeps to the limit.
             state.charge_message();
         }
         if has_more {

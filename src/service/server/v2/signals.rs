@@ -14,7 +14,8 @@ impl Session {
         if !is_admitted {
             return Next::Continue;
         }
-        // Older members know only the log. So far, only the log knows an unanswered CONNECT too.
+        // Use the Raft log if older instances cannot decode a forwarded signal, or if the signal
+        // must stay behind a CONNECT that the replica has not applied yet.
         let is_routable = self.registration.rules() >= Rules::V6 && state.connects.is_empty();
         if let Some(forwarder) = self.server.signals.as_ref().filter(|_| is_routable) {
             forwarder.forward(signal);

@@ -1,4 +1,4 @@
-//! Gets a session its slot at this instance, and asks it to move when another has more room.
+//! Gets a session its slot at this instance, and asks it to move when another instance has room.
 
 use std::time::Duration;
 

@@ -35,13 +35,14 @@ pub(super) struct V2Session {
     pub(super) grants: TokenBucket,
     /// Bytes received since the last complete message.
     pub(super) junk_bytes: usize,
-    /// The unanswered CONNECTs with their arrival times, oldest first. Dropping one cancels it.
+    /// The unanswered CONNECTs with their arrival times, oldest first. Dropping a claim cancels
+    /// its CONNECT.
     pub(super) connects: VecDeque<(Claim, Instant)>,
     /// Whether the client has sent CONNECT, so that the registry may know the session.
     pub(super) is_known: bool,
     /// Whether the registry has accepted a CONNECT.
     pub(super) is_welcomed: bool,
-    /// Whether the client has sent anything since, which one that waits for WELCOME does not.
+    /// Whether the client has sent anything since. It is silent while it waits for WELCOME.
     pub(super) has_read_welcome: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
@@ -61,7 +62,7 @@ pub(super) struct V2Session {
     pub(super) room: Option<Box<RoomIntake>>,
 }
 
-/// A session has it from its first request about its room on.
+/// The state of a session's room requests, allocated at the first such request.
 pub(super) struct RoomIntake {
     pub(super) messages: TokenBucket,
     /// The request whose last part has yet to come: its bytes so far, or why it is refused.
@@ -120,7 +121,7 @@ impl V2Session {
         }
     }
 
-    /// Keeps a CONNECT in place of any earlier one, whose deadline stays.
+    /// Holds a CONNECT back. If it replaces an earlier CONNECT, it inherits that deadline.
     pub(super) fn hold(
         &mut self,
         request: SignIn,
@@ -156,8 +157,8 @@ impl V2Session {
         self.member_limits.get_or_insert_with(|| Box::new(MemberLimits::new()))
     }
 
-    /// Returns whether a signal is within its own rate limit. One that is not counts as an ordinary
-    /// message, so that a flood of them is throttled too.
+    /// Returns whether a signal is within its own rate limit. An excess signal counts as an
+    /// ordinary message, so that a flood of signals is throttled too.
     pub(super) fn admit_signal(&mut self) -> bool {
         let (rate, now) = (Rate::every(SIGNAL_INTERVAL, SIGNAL_BURST), clock::now());
         let is_admitted = self.signals.wait(rate, now).is_zero();
