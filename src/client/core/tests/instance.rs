@@ -69,6 +69,10 @@ impl Instance {
         Self { false_reports: Some(BTreeMap::new()), ..Self::newest() }
     }
 
+    pub(super) fn hide_members(&self) {
+        self.server.hide_members();
+    }
+
     /// Returns the LOST that the planted bug puts in place of a SIGNAL.
     fn false_report(&mut self, from: Open, request: &str) -> Option<String> {
         let reports = self.false_reports.as_mut()?;

@@ -222,3 +222,17 @@ fn a_large_broadcast_is_uploaded_once_and_keeps_its_place_among_small_broadcasts
     }
     assert!(area.uploads.iter().all(|bytes| *bytes < 62_000), "{:?}", area.uploads);
 }
+
+#[test]
+fn a_sender_learns_only_its_neighbours_if_the_member_list_is_off() {
+    let mut area = network();
+    area.internet.service.hide_members();
+    area.grow(3);
+    let all = settle(&mut area);
+    Workload { hertz: 1, ..Workload::new(&[0], true) }.play(&mut area).assert_delivered(
+        &[0],
+        &all,
+        65,
+    );
+    assert_eq!(area.nodes[0].poll_link_stats().unwrap().len(), 1);
+}

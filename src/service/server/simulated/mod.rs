@@ -50,6 +50,7 @@ pub struct SimulatedInstance {
     incarnation: Incarnation,
     registry: Arc<Mutex<Registry>>,
     factory: SessionFactory,
+    is_listed: watch::Sender<bool>,
     inputs: BTreeMap<u64, Arc<Mutex<ClientInput>>>,
     output_sender: mpsc::UnboundedSender<SessionOutput>,
     output: mpsc::UnboundedReceiver<SessionOutput>,
@@ -98,8 +99,9 @@ impl SimulatedInstance {
         outbox.set_rules(mutex::lock(&registry).rules());
         outbox.begin(incarnation);
         let replica = InstantReplica::new(Arc::clone(&registry), Arc::clone(&outbox));
+        let (is_listed, listed) = watch::channel(true);
         let members =
-            Arc::new(MemberLists::new(Box::new(replica.clone()), fixed(true), metrics.clone()));
+            Arc::new(MemberLists::new(Box::new(replica.clone()), listed, metrics.clone()));
         let relay = has_relay.then(|| start_relay(address, &metrics));
 
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
@@ -125,6 +127,7 @@ impl SimulatedInstance {
             incarnation,
             registry,
             factory,
+            is_listed,
             inputs: BTreeMap::new(),
             output_sender,
             output,
@@ -132,6 +135,11 @@ impl SimulatedInstance {
             idle,
             runtime,
         }
+    }
+
+    /// Switches the member list off, until the next restart.
+    pub fn hide_members(&self) {
+        self.is_listed.send_replace(false);
     }
 
     pub fn read_registry<T>(&self, look: impl FnOnce(&Registry) -> T) -> T {

@@ -104,13 +104,15 @@ impl Session {
             let asker = registry.account_at(self.session())?;
             Some(registry.sample_peers(asker, |below| random.random_range(0..below)))
         });
-        let Some((mut peers, members)) = sample else {
+        let Some(sample) = sample else {
             count("unavailable");
             return Next::Continue;
         };
         let is_listed = self.server.members.as_ref().is_some_and(|lists| lists.is_enabled());
         count(if is_listed { "answered" } else { "off" });
-        peers.retain(|_| is_listed);
+        // Hide the count too. Nodes that know that their room is small form a mesh, in which they
+        // tell each other about all members.
+        let (peers, members) = if is_listed { sample } else { (Vec::new(), 0) };
         let peers: Vec<_> = peers.into_iter().map(|peer| MemberId(peer.0)).collect();
         self.send(&peers_line(&peers, members)).await
     }
