@@ -55,6 +55,9 @@ const USUAL_TRIP: Millis = 80;
 /// would excuse that stall.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
+/// The payload that is kept for an absent member: 8 MiB, less the overhead.
+const HISTORY_BYTES: usize = 8_100_000;
+
 /// The round trips that a new link takes.
 const LINK_TRIPS: u64 = 12;
 
@@ -419,6 +422,18 @@ impl<'a> Oracle<'a> {
         self.accepts(Excuse::OutOfReach) && self.is_out_of_reach(id, reader)
             || self.accepts(Excuse::UnreadQueue) && self.is_held_up(id, reader, &unread, UNREAD)
             || self.may_stay_unsent(id)
+            || self.accepts(Excuse::HistoryFull) && self.is_pushed_out(id, reader)
+    }
+
+    /// Returns whether later messages have filled all that is kept for an absent reader.
+    fn is_pushed_out(&self, id: MessageId, reader: usize) -> bool {
+        let at = self.sent(id).at;
+        let Some(missed_at) = self.gap_for(id, reader) else { return false };
+        let later = self.messages().filter(|it| {
+            (it.0 != id.0 || id.1 <= it.1) && (at..=missed_at).contains(&self.sent(*it).at)
+        });
+        let bytes: usize = later.map(|it| self.sent(it).bytes).sum();
+        bytes > HISTORY_BYTES && self.was_absent(reader, at..missed_at)
     }
 
     /// Returns whether a message's sender has lacked the service for too long: to join, or to get

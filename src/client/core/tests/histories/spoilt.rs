@@ -114,3 +114,18 @@ fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() 
     record.lives[1].start = 4100..4100;
     assert!(has_breach(&record, Breach::FalseGap));
 }
+
+#[test]
+fn only_an_absent_member_may_miss_a_message_and_only_if_its_backlog_overflows() {
+    let script = "0 a start; 0 b start; 2 b cut 3; 3 a send b 20; 3 a send b 20";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    let gap = Seen::Gap(record.lives[0].id);
+    let mut seen = record.lives[1].seen.iter_mut();
+    seen.find(|it| matches!(it.1, Seen::Message { .. })).unwrap().1 = gap;
+    for (bytes, is_dropped) in [(8_000_000, true), (8 << 20, false)] {
+        record.lives[0].sent[1].bytes = bytes;
+        assert_eq!(has_breach(&record, Breach::Dropped), is_dropped);
+    }
+    record.faults.clear();
+    assert!(has_breach(&record, Breach::Dropped));
+}
