@@ -163,6 +163,17 @@ impl IncomingMessages {
         if let Some((_, start)) = start.filter(|(rest, _)| *rest == count) {
             bytes.splice(..0, start);
         }
+        // The sender has dropped its messages up to a number. Its later messages may still come, so
+        // the barriers that name them must keep waiting.
+        if is_owed
+            && is_fresh
+            && is_withdrawal(&bytes)
+            && let Some(number) = transport.logs.id().and_then(|id| number_in_barrier(&bytes, id))
+        {
+            self.sender_order(transport, log).member = it.from;
+            self.withdraw(log, number);
+            return transport.logs.report_lost(log, count);
+        }
         let opened =
             transport.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
         let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
@@ -259,8 +270,7 @@ impl IncomingMessages {
         let message = message.filter(|_| is_receiving && !state.has_passed(order));
         let is_delivered = message.is_some();
         if let Some(message) = message {
-            state.next = order.number.next();
-            self.emit(log, ReaderEvent::Message(message));
+            self.emit_addressed(log, order, message);
         } else {
             log::debug!(?from, ?order, "an addressed message is late, or is not taken");
             state.lose_until(order.number.next());

@@ -10,6 +10,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    mem::take,
     ops::Range,
     sync::Arc,
 };
@@ -94,8 +95,11 @@ pub(super) struct SenderOrder {
     /// a number of messages. An addressed message from before it is too late to be delivered.
     broadcast_at: LogLength,
     /// Where in the sender's log the latest gap ends that the application has been given, as a
-    /// number of messages. An addressed message from before that gap is too late to be delivered.
+    /// number of messages.
     gap_at: LogLength,
+    /// The size of a gap that was reported ahead of the last addressed message, although its
+    /// messages were sent later. It is reported again where it belongs.
+    early_gap: u64,
     /// The number of missed messages that are reported only before the sender's next message.
     deferred: u64,
     /// The first part of an envelope that was split over two log messages, with the log length at
@@ -141,11 +145,34 @@ impl IncomingMessages {
         self.emit(log, arrival);
     }
 
+    /// Releases an addressed message to the application.
+    ///
+    /// If a hole has hidden the message's barrier, the hole's gap has overtaken the message.
+    /// Dropping the message for that would let one missed broadcast destroy a whole backlog.
+    pub(super) fn emit_addressed(
+        &mut self,
+        log: MessageLogId,
+        order: MessageOrder,
+        message: ArrivedMessage,
+    ) {
+        let sender = self.senders.entry(log).or_default();
+        // No message can be missing between consecutive numbers.
+        if sender.next == order.number {
+            sender.early_gap = 0;
+        }
+        sender.next = order.number.next();
+        let early_gap = sender.gap_at.0.saturating_sub(order.precedes.0);
+        self.emit(log, ReaderEvent::Message(message));
+        self.senders.entry(log).or_default().early_gap = early_gap;
+    }
+
     /// Queues an event for the application, after any gap that is pending for the same sender.
-    pub(super) fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
-        if let Some(sender) = self.senders.get_mut(&log).filter(|it| it.deferred > 0) {
+    fn emit(&mut self, log: MessageLogId, arrival: ReaderEvent) {
+        if let Some(sender) = self.senders.get_mut(&log)
+            && let messages @ 1.. =
+                take(&mut sender.deferred).saturating_add(take(&mut sender.early_gap))
+        {
             let from = sender.member;
-            let messages = std::mem::take(&mut sender.deferred);
             self.add_gap(log, from, messages);
         }
         if let Some((from, messages)) = self.gaps.remove(&log) {
@@ -164,7 +191,7 @@ impl IncomingMessages {
         if let Some((sender, (_, messages))) =
             self.senders.get_mut(&log).zip(self.gaps.remove(&log))
         {
-            sender.deferred += messages;
+            sender.deferred = sender.deferred.saturating_add(messages);
         }
     }
 
@@ -183,7 +210,8 @@ impl IncomingMessages {
         }
     }
 
-    /// Gives up an addressed message that its sender has dropped, and the barriers that await it.
+    /// Gives up the addressed messages up to a number, which their sender has dropped, and the
+    /// barriers that await no later message.
     pub(super) fn withdraw(&mut self, log: MessageLogId, withdrawn: MessageNumber) {
         let Some(sender) = self.senders.get(&log) else { return };
         let last = sender.parked.iter().rfind(
@@ -191,9 +219,10 @@ impl IncomingMessages {
         );
         self.release(log, last.map_or(LogLength::ZERO, |(count, _)| *count));
         if let Some(sender) = self.senders.get_mut(&log).filter(|it| it.next <= withdrawn) {
+            let messages = sender.unsettled_up_to(withdrawn);
             sender.lose_until(withdrawn.next());
             let from = sender.member;
-            self.add_gap(log, from, 1);
+            self.add_gap(log, from, messages);
         }
     }
 
@@ -217,6 +246,7 @@ impl IncomingMessages {
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
                 Parked::Barrier { number, signer, .. } if next <= number => {
+                    let messages = sender.unsettled_up_to(number);
                     // Only a signed barrier marks message numbers as lost. Otherwise a forged
                     // barrier with a high number would make this node drop the sender's future
                     // messages.
@@ -224,7 +254,7 @@ impl IncomingMessages {
                         sender.lose_until(number.next());
                     }
                     let from = sender.member;
-                    self.add_gap(log, from, 1);
+                    self.add_gap(log, from, messages);
                 }
                 Parked::Barrier { .. } => {}
             }
@@ -242,16 +272,22 @@ impl IncomingMessages {
 
 impl SenderOrder {
     /// Returns whether an addressed message is too late to be delivered in order, because the
-    /// application has had a later broadcast or gap from the log. That happens when this node never
-    /// saw the barrier for the message.
+    /// application has had a later broadcast from the log. That happens when this node never saw
+    /// the barrier for the message.
     pub(super) fn has_passed(&self, order: MessageOrder) -> bool {
-        self.broadcast_at > order.follows || self.gap_at > order.precedes
+        self.broadcast_at > order.follows
     }
 
     /// Returns whether a message is too late although no gap can have hidden its barrier. The
     /// barrier must then predate this process, so the message is not owed and causes no gap.
     pub(super) fn has_skipped(&self, order: MessageOrder) -> bool {
         self.has_passed(order) && self.gap_at <= order.follows
+    }
+
+    /// Returns an upper bound on the unsettled messages up to and including a number. The sender's
+    /// broadcasts and its messages to other members have numbers too.
+    fn unsettled_up_to(&self, number: MessageNumber) -> u64 {
+        number.next().0 - self.next.0
     }
 
     /// Marks all unsettled addressed messages with numbers below `next` as lost.

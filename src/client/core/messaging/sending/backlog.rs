@@ -10,13 +10,13 @@
 //! # Invariants
 //!
 //! No message is dropped silently. The sender counts it as failed, and the last of each dropped run
-//! leaves an empty envelope in the log, which is a gap for any process that is owed it.
+//! leaves a withdrawal in the log, which is a gap for any process that is owed it.
 
 use std::time::Duration;
 
 use super::{
     super::{
-        logs::WaitingMessage,
+        logs::{ENTRY_OVERHEAD_BYTES, WaitingMessage},
         timing::{HISTORY_TIME, TRANSIT_TIME},
         transport::{Keying, MessageTransport},
         trust::SealPurpose,
@@ -26,11 +26,34 @@ use super::{
     recipient::{AddressedMessage, RecipientQueue},
 };
 use crate::{
-    base::ids::MemberId, client::core::channel::FrameLinks, wire::direct::encode_withdrawal,
+    base::ids::MemberId,
+    client::core::channel::FrameLinks,
+    wire::{
+        direct::{ENVELOPE_BYTES, encode_withdrawal},
+        multicast::CHUNK_BYTES,
+    },
 };
 
 /// How far an envelope is backdated so that a restarted recipient certainly skips it.
 const BACKDATING: Duration = Duration::from_secs(24 * 3600);
+
+/// An upload behind a barrier leaves this part of the history (128 KiB of 8 MiB) to other traffic.
+const HEADROOM_DIVISOR: usize = 64;
+
+/// Estimates how much history an upload needs: `count` messages of `bytes` in all, after which
+/// `overtaking` bytes of broadcasts were sent.
+///
+/// Those broadcasts and their barriers entered the log first, and would be evicted first. A
+/// recipient that misses a barrier can lose the whole upload, so the estimate then errs upwards.
+fn upload_cost(count: usize, bytes: usize, overtaking: u64, history: usize) -> usize {
+    if overtaking == 0 {
+        return bytes;
+    }
+    let bytes = bytes + overtaking.min(history as u64) as usize + count * ENVELOPE_BYTES;
+    let further_chunks = bytes / CHUNK_BYTES;
+    let digests = (count + further_chunks) * blake3::OUT_LEN;
+    bytes + further_chunks * ENTRY_OVERHEAD_BYTES + digests + history / HEADROOM_DIVISOR
+}
 
 /// Why messages of a backlog are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +81,7 @@ impl RecipientQueue {
     }
 
     /// Counts the oldest messages that a full queue drops. They are an eighth of its bytes, so that
-    /// a stream of small messages does not log an empty envelope for each message.
+    /// a stream of small messages does not log a withdrawal for each message.
     fn count_overflow(&self) -> usize {
         if !self.messages.front().is_some_and(|it| it.permit.is_queue_full()) {
             return 0;
@@ -72,16 +95,19 @@ impl RecipientQueue {
     }
 
     /// Counts the oldest messages that are handed over, but that the later messages which are
-    /// handed over would push out of the history.
-    fn count_excess(&self, history: usize) -> usize {
-        if self.bytes <= history {
+    /// handed over would push out of the history. `broadcast_bytes` is the sender's total so far.
+    fn count_excess(&self, history: usize, broadcast_bytes: u64) -> usize {
+        let fits = |oldest: &AddressedMessage, count, bytes| {
+            upload_cost(count, bytes, broadcast_bytes - oldest.broadcast_bytes, history) <= history
+        };
+        if fits(&self.messages[0], self.messages.len(), self.bytes) {
             return 0;
         }
         let handed = self.messages.partition_point(|it| it.number < self.backlog.handed_over);
         let mut bytes = 0;
-        let fitting = self.messages.range(..handed).rev().take_while(|it| {
+        let fitting = self.messages.range(..handed).rev().zip(1..).take_while(|(it, count)| {
             bytes += it.message.cost();
-            bytes <= history
+            fits(it, *count, bytes)
         });
         handed - fitting.count()
     }
@@ -130,7 +156,7 @@ impl OutgoingMessages {
             ProbeFinding::Absent(since) => since,
         };
         if queue.has_before(queue.backlog.handed_over) {
-            return match queue.count_excess(transport.logs.limits.history) {
+            return match queue.count_excess(transport.logs.limits.history, self.broadcast_bytes) {
                 0 => BacklogStep::Send,
                 excess => self.drop_oldest(transport, member, excess, DropCause::Unkept),
             };
@@ -159,8 +185,8 @@ impl OutgoingMessages {
         }
     }
 
-    /// Drops a recipient's oldest `count` messages. The last enters the log without its content,
-    /// and gets its outcome there.
+    /// Drops a recipient's oldest `count` messages. The last enters the log as an addressed
+    /// withdrawal, and gets its outcome there.
     fn drop_oldest(
         &mut self,
         transport: &mut MessageTransport,
@@ -189,9 +215,11 @@ impl OutgoingMessages {
         if cause == DropCause::Left {
             logs.outcomes().notify_unreached(member, dropped.len() as u64, true);
         }
-        logs.send(WaitingMessage { is_auxiliary, ..auxiliary(to, Vec::new(), since) });
-        // A barrier may wait for these messages. A withdrawal would end that wait with a gap, which
-        // a restarted recipient must not get. It learns the number from an envelope that it skips.
+        let withdrawal = encode_withdrawal(member, order.number);
+        logs.send(WaitingMessage { is_auxiliary, ..auxiliary(to, withdrawal.clone(), since) });
+        // A barrier may wait for these messages at a process that is not owed that entry, or is too
+        // old to read it. A broadcast withdrawal ends that wait with a gap, which a restarted
+        // recipient must not get. It learns the number from an envelope that it skips.
         if is_named
             && cause == DropCause::Restarted
             && let Some(envelope) =
@@ -199,7 +227,7 @@ impl OutgoingMessages {
         {
             logs.send(auxiliary(to, envelope, since - BACKDATING));
         } else if is_named {
-            logs.send(auxiliary(None, encode_withdrawal(member, order.number), since));
+            logs.send(auxiliary(None, withdrawal, since));
         }
         let after = self.note_logged(transport, order.number);
         if let Some(queue) = self.recipients.get_mut(&member) {

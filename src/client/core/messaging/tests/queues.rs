@@ -189,3 +189,23 @@ fn a_long_message_arrives_although_its_links_keep_failing() {
     assert_eq!(world.ledger.deliveries, 1);
     expect_no_loss(&mut world);
 }
+
+/// The bystander's broadcasts push the sender's barrier and broadcast out of the history.
+#[test]
+fn a_missed_broadcast_does_not_take_the_earlier_backlog_with_it() {
+    let mut world = linked_chain(3, LogLimits { history: 100_000, ..LogLimits::default() });
+    world.nodes[2].life = Life::Paused { until: world.tick + 25 * SECOND };
+    world.pass(10 * SECOND);
+    for (sender, to, length) in
+        [(0, Some(2), 300_000), (0, Some(2), 100), (0, None, 100), (1, None, 200_000)]
+    {
+        assert!(world.send(sender, to, length));
+        world.pass(2 * SECOND);
+    }
+    let before = world.ledger.deliveries;
+    world.pass(20 * SECOND);
+    // The ledger requires a gap between the backlog and this message.
+    world.send(0, Some(2), 100);
+    world.settle();
+    assert_eq!((world.ledger.deliveries - before, &world.ledger.violation), (3, &None));
+}

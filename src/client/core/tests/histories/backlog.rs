@@ -2,7 +2,7 @@
 //! chain, the bystander `b` would wait many seconds for the next broadcast.
 
 use super::{
-    expect_kept,
+    History, expect_kept,
     guarantees::{record::Seen, script::Script},
 };
 
@@ -60,4 +60,36 @@ fn a_recipient_that_returns_gets_its_backlog_without_delaying_a_bystander() {
             assert!(delay < 2000, "{delay} ms in {script}");
         }
     }
+}
+
+/// Plays a script in which `a` sends `count` pieces to the absent `c` at second 8. Checks that `c`
+/// gets at least the newest `kept` pieces, and gaps that cover the older pieces.
+#[track_caller]
+fn expect_newest(count: usize, bytes: usize, then: &str, kept: usize) {
+    let pieces = format!("8 a send c {bytes};").repeat(count);
+    let script = format!("0 a start; 0.1 b start; 0.2 c start; 2 c cut 20; {pieces} {then}");
+    let History { record, gap_messages, .. } = expect_kept(&Script::parse(&script));
+    let arrivals = record.lives[2].arrivals();
+    let newest = (0..count).rev().take_while(|it| arrivals.contains_key(&(0, *it))).count();
+    assert!((kept..count).contains(&newest), "{newest} of {count} pieces");
+    assert!(gap_messages as usize >= count - newest, "the gaps count {gap_messages}");
+    assert!(arrivals.contains_key(&(0, count)), "the broadcast is missing");
+}
+
+#[test]
+#[ignore = "slow"]
+fn dropping_old_messages_after_a_broadcast_spares_the_rest_of_the_backlog() {
+    expect_newest(19, 500_000, "8 a send all 20; 11 a leave", 16);
+}
+
+#[test]
+#[ignore = "slow"]
+fn dropping_old_messages_before_a_broadcast_spares_the_rest_of_the_backlog() {
+    expect_newest(24, 500_000, "8 a send all 20", 18);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_uploaded_backlog_does_not_push_its_barrier_out_of_the_history() {
+    expect_newest(90, 100_000, "8 a send all 20; 11 a leave", 80);
 }

@@ -50,7 +50,7 @@ fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violati
 #[track_caller]
 fn expect_kept(script: &Script) -> History {
     let history = play(script, Instance::newest());
-    let History { record, hold_downs } = &history;
+    let History { record, hold_downs, .. } = &history;
     let found = Vec::from_iter(Oracle::new(record).judge().iter().map(Violation::to_string));
     assert!(found.is_empty(), "{script}\n{record}hold-downs: {hold_downs:?}\n{}", found.join("\n"));
     history
@@ -100,7 +100,7 @@ fn random_histories_keep_the_guarantees() {
 #[ignore = "slow"]
 fn random_histories_detect_a_planted_false_hold_down() {
     let stalls = |script: &Script| {
-        let History { record, hold_downs } = play(script, Instance::with_false_hold_downs());
+        let History { record, hold_downs, .. } = play(script, Instance::with_false_hold_downs());
         !hold_downs.is_empty()
             && Oracle::new(&record).judge().iter().any(|it| it.breach == Breach::Stall)
     };

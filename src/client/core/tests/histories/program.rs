@@ -61,6 +61,8 @@ pub(super) struct Program {
     losses: LossTally,
     departed: BTreeSet<MemberId>,
     full_since: Option<Millis>,
+    /// The sum of the counts in its `Gap` events.
+    pub(super) gap_messages: u64,
 }
 
 impl Program {
@@ -97,6 +99,7 @@ impl Program {
             losses: LossTally::default(),
             departed: BTreeSet::new(),
             full_since: None,
+            gap_messages: 0,
         }
     }
 
@@ -231,7 +234,10 @@ impl Program {
                     Seen::Message { id, from: from.map(|it| it.0), is_broadcast, is_verified }
                 }))
             }
-            NodeEvent::Gap { from, .. } => Some(Seen::Gap(from.map(|it| it.0))),
+            NodeEvent::Gap { from, messages } => {
+                self.gap_messages += messages;
+                Some(Seen::Gap(from.map(|it| it.0)))
+            }
             NodeEvent::Up { peer, .. } => Some(Seen::Up(number(&peer.id))),
             NodeEvent::Down { .. } => Some(Seen::Down),
             NodeEvent::Refused(_) => Some(Seen::Refused),

@@ -16,7 +16,7 @@ fn check(members: &str, steps: &str) {
         members.chars().zip(0..).map(|(member, index)| format!("0.{index} {member} start;"));
     let script = Script::parse(&(String::from_iter(starts) + steps));
     for mode in Mode::ALL {
-        let History { record, hold_downs } = expect_kept(&Script { mode, ..script.clone() });
+        let History { record, hold_downs, .. } = expect_kept(&Script { mode, ..script.clone() });
         assert!(hold_downs.is_empty() || steps.contains("slow"), "a hold-down in\n{record}");
     }
 }

@@ -54,6 +54,8 @@ pub(super) struct History {
     /// When the registry kept two neighbours apart. This helps to explain a stall, but is not in
     /// the record, because the oracle must not accept the product's own decision as an excuse.
     pub(super) hold_downs: Vec<Range<Millis>>,
+    /// The sum of the counts in the `Gap` events of the processes that still run.
+    pub(super) gap_messages: u64,
 }
 
 /// Plays a script. Then all send once more and flush, so that every loss has to be reported.
@@ -85,7 +87,8 @@ pub(super) fn play(script: &Script, service: Instance) -> History {
         let is_blocked = !process.program.is_idle() && !life.is_calling();
         assert!(!is_blocked, "{} cannot send any more", life.name);
     }
-    History { record: simulation.record, hold_downs: simulation.hold_downs }
+    let gap_messages = simulation.processes.values().map(|it| it.program.gap_messages).sum();
+    History { gap_messages, record: simulation.record, hold_downs: simulation.hold_downs }
 }
 
 impl Simulation {
