@@ -173,7 +173,9 @@ impl Oracle<'_> {
     fn order_waits(&self, (sender, number): MessageId, reader: usize) -> Vec<Span> {
         let addressed = (0..number).map(|it| (sender, it)).filter(|it| self.sent(*it).to.is_some());
         let arrivals = addressed.filter(|it| self.is_owed(*it, reader));
-        let complete_at = arrivals.map(|it| self.arrival(it, reader).unwrap_or(NEVER)).max();
+        let addressed = arrivals.map(|it| self.arrival(it, reader).unwrap_or(NEVER));
+        let broadcasts = (0..number).filter_map(|it| self.searched_until((sender, it), reader));
+        let complete_at = addressed.chain(broadcasts).max();
         let life = &self.lives[sender];
         let heir = self.lives[sender + 1..].iter().find(|it| it.id == life.id);
         let has_left = life.exit == Some(Act::Leave) && !self.may_leave_unheard(sender);
@@ -183,6 +185,20 @@ impl Oracle<'_> {
             .map(|it| it.start..it.end.min(it.start + ABSENCE).min(complete_at.unwrap_or(0)))
             .filter(|it| it.start < it.end && self.accepts(Excuse::SilentSender))
             .collect()
+    }
+
+    /// Returns until when a reader may wait for a broadcast that no other member could give it.
+    fn searched_until(&self, id: MessageId, reader: usize) -> Option<Millis> {
+        let sent = self.sent(id);
+        let until = self.arrival(id, reader).unwrap_or(NEVER).min(sent.at + ABSENCE + REPAIR);
+        let has_kept = |(holder, since): (usize, Millis)| {
+            since + REPAIR < until
+                && until < self.lives[holder].end.start
+                && !self.was_absent(holder, since..until)
+        };
+        let has_newcomer = self.lives.iter().any(|it| (sent.at..until).contains(&it.start.start));
+        let is_awaited = sent.to.is_none() && self.is_owed(id, reader) && has_newcomer;
+        (is_awaited && !self.holders(id).any(has_kept)).then_some(until)
     }
 
     /// To the others, a node that leaves while it cannot reach the service has crashed.

@@ -129,3 +129,23 @@ fn only_an_absent_member_may_miss_a_message_and_only_if_its_backlog_overflows() 
     record.faults.clear();
     assert!(has_breach(&record, Breach::Dropped));
 }
+
+/// `b` returns after `a` has crashed. The newcomer `c` has only the second broadcast.
+#[test]
+#[ignore = "slow"]
+fn a_message_may_wait_for_a_silent_senders_broadcast_only_if_no_member_has_that_broadcast() {
+    let mut record = expect_kept(&Script::parse(
+        "0 a start; 0.1 b start; 2 b cut 9; 3 a send all 20; 9 c start; 10 a send all 20; \
+        10.5 a kill",
+    ))
+    .record;
+    let is_second = |seen: &Seen| matches!(seen, Seen::Message { id: (0, 1), .. });
+    let second = record.lives[1].seen.iter().position(|it| is_second(&it.1)).unwrap();
+    for (seconds, is_stall) in [(62, true), (39, false)] {
+        record.lives[1].seen[second].0 = seconds * SECOND;
+        assert_eq!(has_breach(&record, Breach::Stall), is_stall);
+    }
+    let first = first_message(record.lives[0].id, true);
+    record.lives[2].seen.insert(0, (10 * SECOND, first));
+    assert!(has_breach(&record, Breach::Stall));
+}
