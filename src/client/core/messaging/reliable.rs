@@ -209,6 +209,7 @@ impl ReliableDelivery {
                 })
             });
         }
+        self.transport.check_awaited_senders();
     }
 
     /// Notes which links have ended in this turn, and schedules another turn immediately, in which

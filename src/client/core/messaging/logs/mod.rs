@@ -551,6 +551,18 @@ impl ChainLogs {
         self.apply(|logs, view| logs.store.note_member(member, view.now + time, view));
     }
 
+    /// Returns a process whose later entries wait while its earlier entries are searched for. The
+    /// caller finds out whether it has ended, and then calls [`Self::note_ended`].
+    pub(crate) fn poll_awaited_sender(&mut self) -> Option<Arc<MemberCertificate>> {
+        std::iter::from_fn(|| self.exchanges.iter_mut().find_map(NeighbourExchange::poll_held_up))
+            .find_map(|id| self.store.get(id)?.entries.iter().find_map(|it| it.proof.as_ref()))
+            .map(|proof| Arc::clone(&proof.signer))
+    }
+
+    pub(crate) fn note_ended(&mut self, process: &MemberCertificate) {
+        self.store.mark_ended(process.log);
+    }
+
     pub(crate) fn may_end_at(&self, part: Part) -> bool {
         self.audience.may_end_at(part)
     }

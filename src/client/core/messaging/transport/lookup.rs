@@ -130,6 +130,15 @@ impl MessageTransport {
                 == Some(Keying::Gone)
     }
 
+    /// Tells the logs which of the senders that they wait for will never return.
+    pub(crate) fn check_awaited_senders(&mut self) {
+        while let Some(process) = self.logs.poll_awaited_sender() {
+            if self.has_ended(&process) {
+                self.logs.note_ended(&process);
+            }
+        }
+    }
+
     /// Returns whether a member is a neighbour whose link shows that it runs a release without
     /// keys. Messages to such a neighbour need not wait for the service.
     fn is_older_neighbour(&self, member: MemberId) -> bool {

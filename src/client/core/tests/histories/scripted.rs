@@ -419,3 +419,25 @@ fn a_search_that_delays_nothing_waits_for_an_absent_holder() {
     let flush = expect_kept(&Script::parse(sender_sleeps)).record.lives[0].calls[0].result;
     assert_eq!(flush.unwrap().1, Outcome::Flushed);
 }
+
+/// `b` returns and finds only the newcomer `c`, which has the second broadcast but not the first.
+#[test]
+#[ignore = "slow"]
+fn a_search_holds_up_later_messages_for_as_long_as_their_sender_may_return() {
+    let steps = "0 a start; 0.1 b start; 2 b cut 9; 3 a send all 20; 9 c start; 10 a send all 20";
+    assert!(arrival(&format!("{steps}; 10.5 a cut 20"), 1, (0, 0)).is_some());
+    for (end, by) in [("leave", 31_000), ("kill; 12 a start", 31_000), ("kill", 40_000)] {
+        let at = arrival(&format!("{steps}; 10.5 a {end}"), 1, (0, 1));
+        assert!(at.is_some_and(|at| at < by), "{end}: {at:?}");
+    }
+}
+
+/// `d` returns behind the newcomer `f` with too much to leave there, and goes offline again.
+#[test]
+#[ignore = "slow"]
+fn older_members_get_the_messages_of_a_sender_that_goes_offline_twice() {
+    let steps = "seed 1; 0 a start; 0.06 b start; 0.28 d start; 5.32 d cut 9.49; \
+        5.36 d send all 20; 5.4 d send all 200000; 5.4 d send all 200000; 8.58 f no-udp; \
+        8.58 f start; 15.5 d send all 150000; 17.2 d cut 13";
+    assert!(arrival(steps, 0, (2, 2)).is_some());
+}

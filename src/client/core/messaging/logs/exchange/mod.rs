@@ -86,6 +86,8 @@ pub(super) struct NeighbourExchange {
     /// The logs for which the neighbour awaits answers to a fetch.
     asked: Rotation,
     fetches: Fetches,
+    /// The logs in which a failed fetch has just held up later entries.
+    held_up: BTreeSet<MessageLogId>,
     /// When to reconsider the entries that are being withheld from the neighbour.
     retry_at: Option<LocalTime>,
     /// Whether a `Busy` frame is pending, which says that an application is reading slowly.
@@ -113,6 +115,7 @@ impl NeighbourExchange {
             sendable: Rotation::default(),
             asked: Rotation::default(),
             fetches: Fetches::default(),
+            held_up: BTreeSet::new(),
             retry_at: None,
             is_busy: false,
             next_busy_at: LocalTime::START,
@@ -214,6 +217,11 @@ impl NeighbourExchange {
     /// Returns whether it is time to reconsider withheld entries, and clears that timer if so.
     pub(super) fn take_due_retry(&mut self, now: LocalTime) -> bool {
         self.retry_at.take_if(|at| *at <= now).is_some()
+    }
+
+    /// Returns a log whose search would be shorter if its sender were known to have ended.
+    pub(super) fn poll_held_up(&mut self) -> Option<MessageLogId> {
+        self.held_up.pop_first()
     }
 
     fn retry_by(&mut self, time: LocalTime) {
@@ -512,11 +520,16 @@ impl NeighbourExchange {
             }
             // Fetching is retried for as long as the entries may be owed, because a member that has
             // them may be absent and return. But the neighbour gets no later entry of this log
-            // meanwhile. So if there is a later entry, the retries end 15 s after the link came up.
+            // meanwhile. So the last entries of a sender that has ended are held up for only 15 s
+            // after the link came up.
             let mut search_until =
                 (entry.sent_at + ABSENCE_MAX + REPAIR_TIME).max(self.since + TRANSIT_TIME);
             if entry.span.end < log.end {
-                search_until = search_until.min(self.since + LINK_DELIVERY_TIMEOUT);
+                if log.has_ended {
+                    search_until = search_until.min(self.since + LINK_DELIVERY_TIMEOUT);
+                } else {
+                    self.held_up.insert(id);
+                }
             }
             if search_until.max(cursor.served_until) <= view.now {
                 return Some(StoredEntry { cause: HoleCause::Evicted, ..entry });
@@ -531,9 +544,9 @@ impl NeighbourExchange {
     /// because this side has no link. A newcomer on the other side is sent such *stranded* chunks
     /// although it is not owed them, provided that they are too few to delay it for long.
     ///
-    /// Suppose that A broadcasts while it is offline, returns behind the newcomer N, and fails
-    /// again before N has fetched the broadcast for the older members. Those members would search
-    /// for 15 s, get none of A's later messages meanwhile, and finally miss the broadcast.
+    /// Suppose that A broadcasts while it is offline, returns behind the newcomer N, and crashes
+    /// before N has fetched the broadcast for the older members. No search could then find the
+    /// broadcast, and A's later messages would wait until the search ends.
     fn stranded_since(
         &self,
         log: &SenderLog,

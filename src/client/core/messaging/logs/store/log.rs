@@ -98,6 +98,8 @@ impl StoredEntry {
 #[derive(Debug, Default)]
 pub(in super::super) struct SenderLog {
     pub(crate) sender: Option<MemberId>,
+    /// Whether the sending process is known to have left or to have been replaced.
+    pub(crate) has_ended: bool,
     /// The entries in memory. Each starts where the previous entry ends.
     pub(crate) entries: VecDeque<StoredEntry>,
     /// The position at which the next entry will be appended.

@@ -198,6 +198,10 @@ impl MessageStore {
         log.signed_at = log.signed_at.max(Some(proof.batch.time));
     }
 
+    pub(super) fn mark_ended(&mut self, id: MessageLogId) {
+        self.logs.entry(id).and_modify(|log| log.has_ended = true);
+    }
+
     /// Records that this process is owed all further broadcasts of a log.
     pub(super) fn mark_current(&mut self, id: MessageLogId, view: &NodeView) {
         self.open_mut(id, view).is_current = true;
