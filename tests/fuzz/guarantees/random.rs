@@ -80,6 +80,49 @@ impl Script {
         author.steps.sort_by_key(|step| step.at);
         Self { mode: Mode::ALL[(seed % 3) as usize], seed, steps: author.steps }
     }
+
+    /// Returns the history of [`Self::random`]. For one seed in ten, a member is also sent a
+    /// backlog, mixed with broadcasts, during its longest absence.
+    pub fn random_with_backlog(seed: u64) -> Self {
+        let mut script = Self::random(seed);
+        if seed % 10 == 9 {
+            script.add_backlog(&mut TestRng::from_seed(!seed));
+            script.steps.sort_by_key(|step| step.at);
+        }
+        script
+    }
+
+    fn add_backlog(&mut self, chance: &mut TestRng) {
+        let absences = self.steps.iter().filter_map(|step| {
+            let Act::Suffer(Fault::Pause | Fault::Suspend | Fault::Cut, time) = step.act else {
+                return None;
+            };
+            Some((time, step.at, step.member))
+        });
+        let Some((time, since, absent)) = absences.max() else { return };
+        let starts = self.steps.iter().filter(|it| it.act == Act::Start && it.at < since);
+        let others = Vec::from_iter(starts.map(|it| it.member).filter(|it| *it != absent));
+        let member = chance.pick(&others);
+        let at = since + chance.between(0, time / 20) * 10;
+        // The large sizes exceed the history and the send queue. A poor line would need minutes.
+        let is_poor =
+            |it: &Step| matches!(it.act, Act::NoUdp | Act::Trip(_) | Act::Uplink(_) | Act::Loss(_));
+        let sizes: &[usize] = if self.steps.iter().any(is_poor) {
+            &[400_000]
+        } else {
+            &[600_000, 9_500_000, 12_000_000]
+        };
+        let total = chance.pick(sizes);
+        // The oracle allows no transfer time for smaller pieces.
+        let pieces = chance.pick(&[6, 20, 60]).min(total / 20_000);
+        let bytes = total / pieces;
+        let mut acts = vec![Act::Send { to: Some(absent), bytes }; pieces];
+        for _ in 0..chance.between(1, 3) {
+            acts.insert(chance.below(acts.len() + 1), Act::Send { to: None, bytes: 20 });
+        }
+        acts.extend(chance.pick(&[None, None, Some(Act::Flush), Some(Act::Leave)]));
+        self.steps.extend(acts.into_iter().map(|act| Step { at, member, act }));
+    }
 }
 
 impl Author {
