@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use super::{
     super::{
+        clock::LocalTime,
         logs::{ENTRY_OVERHEAD_BYTES, WaitingMessage},
         timing::{HISTORY_TIME, TRANSIT_TIME},
         transport::{Keying, MessageTransport},
@@ -94,6 +95,13 @@ impl RecipientQueue {
         before_last.count() + 1
     }
 
+    /// Returns whether logging the whole queue would push later broadcasts out of the history.
+    fn would_evict_broadcasts(&self, history: usize, broadcast_bytes: u64) -> bool {
+        let overtaking = broadcast_bytes - self.messages[0].broadcast_bytes;
+        overtaking > 0
+            && upload_cost(self.messages.len(), self.bytes, overtaking, history) > history
+    }
+
     /// Counts the oldest messages that are handed over, but that the later messages which are
     /// handed over would push out of the history. `broadcast_bytes` is the sender's total so far.
     fn count_excess(&self, history: usize, broadcast_bytes: u64) -> usize {
@@ -124,9 +132,11 @@ impl OutgoingMessages {
     ) -> BacklogStep {
         let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
         // A member without a key understands no probe, and a node that is alone burdens nobody.
+        let is_alone = transport.logs.is_alone();
+        let history = transport.logs.limits.history;
         if !queue.backlog.check(queue.bytes, &transport.logs)
             || keying == Keying::Plain
-            || transport.logs.is_alone()
+            || is_alone && !queue.would_evict_broadcasts(history, self.broadcast_bytes)
         {
             queue.backlog.forget_probes();
             return BacklogStep::Send;
@@ -150,13 +160,17 @@ impl OutgoingMessages {
             let date = self.waiting.front().map_or(now, |(message, _)| message.since);
             queue.backlog.send_probe(member, date, &mut transport.logs);
         }
+        if is_alone && !queue.backlog.is_absent() {
+            queue.backlog.forget_probes();
+            queue.backlog.finding = ProbeFinding::Absent(now);
+        }
         let absent_since = match queue.backlog.finding {
             ProbeFinding::Unknown => return BacklogStep::Wait,
             ProbeFinding::Present => return queue.backlog.await_link(member, links, now),
             ProbeFinding::Absent(since) => since,
         };
         if queue.has_before(queue.backlog.handed_over) {
-            return match queue.count_excess(transport.logs.limits.history, self.broadcast_bytes) {
+            return match queue.count_excess(history, self.broadcast_bytes) {
                 0 => BacklogStep::Send,
                 excess => self.drop_oldest(transport, member, excess, DropCause::Unkept),
             };
@@ -164,10 +178,22 @@ impl OutgoingMessages {
         if let overflow @ 1.. = queue.count_overflow() {
             return self.drop_oldest(transport, member, overflow, DropCause::Unkept);
         }
-        // The rest happens once for each probe that has found nobody, and so in batches.
-        if !is_probing {
+        // Messages expire in batches, once for each probe. A node that is alone sends no probes.
+        if !is_probing && !is_alone {
             return BacklogStep::Wait;
         }
+        self.expire_backlog(transport, member, absent_since)
+    }
+
+    /// Reports a backlog whose recipient is absent, and drops the messages that are too old.
+    fn expire_backlog(
+        &mut self,
+        transport: &mut MessageTransport,
+        member: MemberId,
+        absent_since: LocalTime,
+    ) -> BacklogStep {
+        let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
+        let now = transport.now();
         // This asks the service, whose answer shows a departure or a restart in a later turn.
         if let Some(process) = transport.keyring.certificate_of(member).cloned() {
             transport.has_ended(&process);

@@ -93,3 +93,12 @@ fn dropping_old_messages_before_a_broadcast_spares_the_rest_of_the_backlog() {
 fn an_uploaded_backlog_does_not_push_its_barrier_out_of_the_history() {
     expect_newest(90, 100_000, "8 a send all 20; 11 a leave", 80);
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_backlog_of_a_sender_that_is_left_alone_does_not_evict_its_later_broadcast() {
+    let steps = "0 a start; 0.1 b start; 2 b pause 20; 3..3.19/0.01 a send b 500000; \
+        3.2 a send all 20; 12 a flush";
+    let arrivals = expect_kept(&Script::parse(steps)).record.lives[1].arrivals();
+    assert!((0..20).all(|number| arrivals.contains_key(&(0, number))));
+}
