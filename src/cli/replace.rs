@@ -7,7 +7,10 @@
 use std::{thread::sleep, time::Duration};
 
 use emnetchain_common::{
-    base::{clock, ids::InstanceId},
+    base::{
+        clock,
+        ids::{InstanceId, InstanceIdExt as _},
+    },
     platform::console::try_say,
 };
 use emnetchain_service::{

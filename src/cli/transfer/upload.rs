@@ -165,6 +165,7 @@ impl Upload {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use emnetchain_common::base::ids::MemberIdExt as _;
 
     fn report(upload: &mut Upload, id: usize, state: ReceiverState) -> Option<Fate> {
         upload
@@ -216,7 +217,7 @@ mod tests {
         let mut upload = Upload::new(1);
         let answered = [(1, 7), (2, 8), (3, 7), (1, 7), (3, 7)].map(|(id, place)| {
             let state = ReceiverState::Receiving { round: 0, blocks: 0, missing: Vec::new() };
-            upload.handle_report(MemberId(id), "r", Some([place; 32]), state);
+            upload.handle_report(MemberId::from_raw(id), "r", Some([place; 32]), state);
             upload.answered()
         });
         assert_eq!(answered, [1, 2, 2, 3, 3]);

@@ -7,7 +7,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use crate::{
     base::{
         clock::Instant,
-        keys::{MemberKey, PublicKeys},
+        keys::{MemberKey, MemberKeyExt as _, PublicKeys},
     },
     wire::certificate::{IssuerKey, MemberCertificate, Signature, sign},
 };
@@ -33,7 +33,7 @@ impl NodeKeys {
     pub(crate) fn new(seed: KeySeed, nonce: u64) -> Arc<Self> {
         let signing = Ed25519KeyPair::from_seed_unchecked(&seed).expect("any 32 bytes are a seed");
         let key = signing.public_key().as_ref().try_into().expect("a public key has 32 bytes");
-        let public = PublicKeys { signing: MemberKey(key), nonce };
+        let public = PublicKeys { signing: MemberKey::from_raw(key), nonce };
         Arc::new(Self { public, seed, signing })
     }
 

@@ -60,7 +60,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, Part, PartExt as _, Sides},
         log,
         network::IpNetwork,
         room::RoomAction,

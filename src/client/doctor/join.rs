@@ -16,7 +16,7 @@ use crate::{
         room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, TOKEN_EXPIRED},
         v2::{
             Code,
-            client::{Credentials, NodeRequest},
+            client::{CodeExt as _, Credentials, NodeRequest},
         },
     },
 };

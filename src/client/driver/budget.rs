@@ -287,9 +287,10 @@ mod tests {
     };
 
     use super::*;
+    use crate::base::ids::MemberIdExt as _;
 
     fn send(to: u64, payload: usize) -> BudgetClaim {
-        BudgetClaim::new(BudgetLane::Send(Some(MemberId(to))), payload)
+        BudgetClaim::new(BudgetLane::Send(Some(MemberId::from_raw(to))), payload)
     }
 
     fn fill(budget: &SendBudget, claim: BudgetClaim) -> Vec<SendPermit> {
@@ -304,7 +305,8 @@ mod tests {
     fn a_flush_waits_for_earlier_calls_unless_they_are_cancelled_or_for_another_member() {
         let budget = SendBudget::default();
         let _permits = fill(&budget, send(1, MIB));
-        let flush = |to: Option<u64>| BudgetClaim::new(BudgetLane::Flush(to.map(MemberId)), 0);
+        let flush =
+            |to: Option<u64>| BudgetClaim::new(BudgetLane::Flush(to.map(MemberId::from_raw)), 0);
         let claims = [send(1, 1), flush(None), flush(Some(1)), flush(Some(2))];
         let mut calls = claims.map(|claim| Box::pin(budget.acquire(claim)));
         assert_eq!(calls.each_mut().map(|it| poll(it).is_ready()), [false, false, false, true]);
@@ -331,7 +333,10 @@ mod tests {
         let large = Vec::from_iter((0..100).flat_map(|to| fill(&budget, send(to, 16 * MIB))));
         assert!(budget.try_acquire(send(100, 100)).is_ok());
         let small = Vec::from_iter((0..1000).flat_map(|to| fill(&budget, send(to, 64 * KIB))));
-        assert!((0..1000).map(|to| budget.queued_bytes(MemberId(to))).sum::<usize>() <= 128 * MIB);
+        assert!(
+            (0..1000).map(|to| budget.queued_bytes(MemberId::from_raw(to))).sum::<usize>()
+                <= 128 * MIB
+        );
         drop((large, small));
         assert!(mutex::lock(&budget.0).queues.is_empty());
     }

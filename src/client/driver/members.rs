@@ -111,14 +111,15 @@ impl MemberQueries {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::MemberIdExt as _;
 
     #[test]
     fn the_latest_departure_of_an_id_counts_and_the_oldest_are_forgotten() {
         let (log, silent) = (DepartureLog::default(), Some(DepartureReason::Silent));
-        let departure = |id, why| Departure { id: MemberId(id), why };
+        let departure = |id, why| Departure { id: MemberId::from_raw(id), why };
         log.record((0..4096).map(|id| departure(id, silent)).collect());
-        assert_eq!(log.reason_of(MemberId(0)), silent);
+        assert_eq!(log.reason_of(MemberId::from_raw(0)), silent);
         log.record(vec![departure(2, None)]);
-        assert_eq!([0, 1, 2].map(|id| log.reason_of(MemberId(id))), [None, silent, None]);
+        assert_eq!([0, 1, 2].map(|id| log.reason_of(MemberId::from_raw(id))), [None, silent, None]);
     }
 }

@@ -156,7 +156,7 @@ impl NodeSender {
         ban: Duration,
     ) -> Result<(), RoomError> {
         let ban_ms = u64::try_from(ban.as_millis()).unwrap_or(u64::MAX);
-        let order = Expulsion::new(member.0, reason.into(), ban_ms);
+        let order = Expulsion::new(member.number(), reason.into(), ban_ms);
         self.change(RoomAction::Remove(order)).await.map(drop)
     }
 

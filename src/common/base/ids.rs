@@ -25,24 +25,32 @@ impl InstanceId {
 
     /// The most replacements of an instance. This limits the names that a certificate check tries.
     const REPLACEMENTS_MAX: u64 = 999;
+}
 
+/// The part of [`InstanceId`] that the other crates use, but that is not public API.
+pub trait InstanceIdExt: Sized {
     /// Returns this id, then the ids of its replacements in order.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn and_successors(self) -> impl Iterator<Item = Self> {
+    fn and_successors(self) -> impl Iterator<Item = Self>;
+
+    /// Returns this id, then the ids that it may replace, latest first.
+    fn and_predecessors(self) -> impl Iterator<Item = Self>;
+
+    /// Returns whether this is the id of a replacement of `older`, direct or not.
+    fn replaces(self, older: Self) -> bool;
+}
+
+impl InstanceIdExt for InstanceId {
+    fn and_successors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_add(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
-    /// Returns this id, then the ids that it may replace, latest first.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn and_predecessors(self) -> impl Iterator<Item = Self> {
+    fn and_predecessors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_sub(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
-    /// Returns whether this is the id of a replacement of `older`, direct or not.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn replaces(self, older: Self) -> bool {
+    fn replaces(self, older: Self) -> bool {
         self.and_predecessors().skip(1).any(|id| id == older)
     }
 }
@@ -301,10 +309,6 @@ pub enum Part {
 }
 
 impl Part {
-    #[cfg(feature = "client")]
-    #[doc(hidden)] // for the other crates, not for users
-    pub const BOTH: [Self; 2] = [Self::Tail, Self::Head];
-
     /// Returns the other socket of the same client; also the part that a link's far end has.
     pub fn opposite(self) -> Self {
         match self {
@@ -320,6 +324,15 @@ impl Part {
             Self::Head => "head",
         }
     }
+}
+
+/// The part of [`Part`] that the other crates use, but that is not public API.
+pub trait PartExt: Sized {
+    const BOTH: [Self; 2];
+}
+
+impl PartExt for Part {
+    const BOTH: [Self; 2] = [Self::Tail, Self::Head];
 }
 
 impl fmt::Display for Part {
@@ -363,7 +376,7 @@ impl<T> IndexMut<Part> for Sides<T> {
 /// The id that the service assigns to a member of a chain, written like `n17`. It lasts as long as
 /// the node keeps its secret, and no other node ever gets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MemberId(#[doc(hidden)] pub u64);
+pub struct MemberId(pub(crate) u64);
 
 impl MemberId {
     /// Returns the id `n17` for 17, and `None` for `u64::MAX`, which stands for all members on the
@@ -375,6 +388,18 @@ impl MemberId {
     /// Returns 17 for the id `n17`.
     pub fn number(self) -> u64 {
         self.0
+    }
+}
+
+/// The part of [`MemberId`] that the other crates use, but that is not public API.
+pub trait MemberIdExt: Sized {
+    /// Wraps a number from the registry or the wire, without checking it.
+    fn from_raw(number: u64) -> Self;
+}
+
+impl MemberIdExt for MemberId {
+    fn from_raw(number: u64) -> Self {
+        Self(number)
     }
 }
 

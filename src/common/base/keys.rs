@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The Ed25519 public key that identifies a node, written as 43 characters of base64url. With a
 /// [secret file](crate::client::ChainBuilder::secret_file) it outlasts restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct MemberKey(#[doc(hidden)] pub [u8; 32]);
+pub struct MemberKey(pub(crate) [u8; 32]);
 
 /// The text is not a [`MemberKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +20,17 @@ impl MemberKey {
     /// Returns the key in the encoding of RFC 8032.
     pub fn as_bytes(&self) -> &[u8; 32] {
         &self.0
+    }
+}
+
+/// The part of [`MemberKey`] that the other crates use, but that is not public API.
+pub trait MemberKeyExt: Sized {
+    fn from_raw(bytes: [u8; 32]) -> Self;
+}
+
+impl MemberKeyExt for MemberKey {
+    fn from_raw(bytes: [u8; 32]) -> Self {
+        Self(bytes)
     }
 }
 

@@ -34,9 +34,13 @@ impl FromStr for IpNetwork {
     }
 }
 
-impl IpNetwork {
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn contains(self, ip: IpAddr) -> bool {
+/// The part of [`IpNetwork`] that the other crates use, but that is not public API.
+pub trait IpNetworkExt: Sized {
+    fn contains(self, ip: IpAddr) -> bool;
+}
+
+impl IpNetworkExt for IpNetwork {
+    fn contains(self, ip: IpAddr) -> bool {
         let common = match (self.address, ip.to_canonical()) {
             (IpAddr::V4(own), IpAddr::V4(ip)) => (own.to_bits() ^ ip.to_bits()).leading_zeros(),
             (IpAddr::V6(own), IpAddr::V6(ip)) => (own.to_bits() ^ ip.to_bits()).leading_zeros(),

@@ -80,16 +80,26 @@ impl Expulsion {
     pub fn new(member: u64, reason: String, ban_ms: u64) -> Self {
         Self { member, reason, ban_ms }
     }
+}
 
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn is_within_limits(&self) -> bool {
+/// The part of [`Expulsion`] that the other crates use, but that is not public API.
+pub trait ExpulsionExt: Sized {
+    fn is_within_limits(&self) -> bool;
+}
+
+impl ExpulsionExt for Expulsion {
+    fn is_within_limits(&self) -> bool {
         self.reason.len() <= REASON_BYTES_MAX && u128::from(self.ban_ms) <= BAN_MAX.as_millis()
     }
 }
 
-impl RoomAction {
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn check_limits(&self) -> Result<(), RoomError> {
+/// The part of [`RoomAction`] that the other crates use, but that is not public API.
+pub trait RoomActionExt: Sized {
+    fn check_limits(&self) -> Result<(), RoomError>;
+}
+
+impl RoomActionExt for RoomAction {
+    fn check_limits(&self) -> Result<(), RoomError> {
         let is_within = match self {
             Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,
             Self::SetState { data, .. } => data.0.len() <= ROOM_STATE_BYTES_MAX,

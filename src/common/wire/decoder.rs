@@ -93,33 +93,6 @@ impl Decoder {
         }
     }
 
-    /// Like [`Self::next`], for a connection whose protocol is not known yet.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
-        loop {
-            let ended = self.deep.take_if(|deep| deep.has_found() || deep.has_ended());
-            if let Some(deep) = ended.filter(|deep| deep.has_found()) {
-                return Some(WireEvent::RejectedV2(deep.error));
-            }
-            let (&byte, rest) = input.split_first()?;
-            let found = if self.deep.is_none() {
-                self.advance(input)
-            } else {
-                // Byte by byte, so that the order of the events does not depend on segmentation.
-                let mut first = &input[..1];
-                let found = self.advance(&mut first);
-                if let Some(deep) = self.deep.as_mut().filter(|_| first.is_empty()) {
-                    deep.step(byte);
-                    *input = rest;
-                }
-                found
-            };
-            if found.is_some() {
-                return found;
-            }
-        }
-    }
-
     /// Consumes `input`, which is not empty, as far as the current state lasts.
     fn advance(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         match self.state {
@@ -274,6 +247,39 @@ impl Decoder {
         }
         self.state = State::Oversized(scanner, probe);
         None
+    }
+}
+
+/// The part of [`Decoder`] that the other crates use, but that is not public API.
+pub trait DecoderExt: Sized {
+    /// Like [`Self::next`], for a connection whose protocol is not known yet.
+    fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent>;
+}
+
+impl DecoderExt for Decoder {
+    fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
+        loop {
+            let ended = self.deep.take_if(|deep| deep.has_found() || deep.has_ended());
+            if let Some(deep) = ended.filter(|deep| deep.has_found()) {
+                return Some(WireEvent::RejectedV2(deep.error));
+            }
+            let (&byte, rest) = input.split_first()?;
+            let found = if self.deep.is_none() {
+                self.advance(input)
+            } else {
+                // Byte by byte, so that the order of the events does not depend on segmentation.
+                let mut first = &input[..1];
+                let found = self.advance(&mut first);
+                if let Some(deep) = self.deep.as_mut().filter(|_| first.is_empty()) {
+                    deep.step(byte);
+                    *input = rest;
+                }
+                found
+            };
+            if found.is_some() {
+                return found;
+            }
+        }
     }
 }
 

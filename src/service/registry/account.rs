@@ -15,7 +15,7 @@ use crate::base::{
         ChainName, HeadAddr, Incarnation, InstanceId, Part, SessionId, Socket, Source, TailAddr,
         Timestamp,
     },
-    keys::{MemberKey, PublicKeys},
+    keys::{MemberKey, MemberKeyExt as _, PublicKeys},
 };
 
 /// The state that only a protocol 2 client has. It is a separate record, so that it costs legacy
@@ -68,7 +68,7 @@ impl BoundKeys {
     /// Creates keys from an Ed25519 public key and the random nonce of the client's process.
     pub fn new(signing: [u8; 32], nonce: u64, has_direct_links: bool) -> Self {
         Self {
-            keys: PublicKeys { signing: MemberKey(signing), nonce },
+            keys: PublicKeys { signing: MemberKey::from_raw(signing), nonce },
             has_direct_links,
             grace_ms: 0,
         }

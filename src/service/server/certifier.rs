@@ -10,7 +10,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use crate::{
     base::{
         clock,
-        ids::{ChainName, MemberId, Timestamp},
+        ids::{ChainName, MemberId, MemberIdExt as _, Timestamp},
         limits::INSTANCE_CERTIFICATE_RATE,
         mutex,
     },
@@ -45,7 +45,7 @@ impl Certifier {
     pub(super) fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
         let Notification::Welcome { node, chain, is_resumed } = news else { return None };
         let Certification { issuer, keys, at, is_strict, has_grace, .. } = *it;
-        let (pair, member) = (self.pair(issuer), MemberId(node.0));
+        let (pair, member) = (self.pair(issuer), MemberId::from_raw(node.0));
         let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
         let (node, resumed) = (member.to_string(), *is_resumed);

@@ -1,7 +1,10 @@
 //! Translates the registry's room notices into protocol 2 messages.
 
 use crate::{
-    base::{ids::MemberId, sanitise::plain},
+    base::{
+        ids::{MemberId, MemberIdExt as _},
+        sanitise::plain,
+    },
     registry::RoomNotice,
     wire::{
         extensions,
@@ -15,7 +18,7 @@ pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static st
         return (done_line(*id, *result), None);
     }
     if let RoomNotice::Removed(clients) = notice {
-        let members = Vec::from_iter(clients.iter().map(|client| MemberId(client.0)));
+        let members = Vec::from_iter(clients.iter().map(|client| MemberId::from_raw(client.0)));
         return (removed_lines(&members), None);
     }
     let error = final_error_of(notice);

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{Incarnation, InstanceId, MemberId, SessionId},
+        ids::{Incarnation, InstanceId, MemberId, MemberIdExt as _, SessionId},
         limits::UNSENT_BYTES_MAX,
         log,
     },
@@ -272,7 +272,11 @@ impl Outbox {
     pub(crate) fn dispatch_member_signal(&self, signal: &AddressedSignal) {
         let Some(connection) = self.connection(signal.session) else { return };
         let head = signal.socket.endpoint();
-        let line = signal_line(MemberId(signal.from.0), (head.ip, head.port).into(), &signal.data);
+        let line = signal_line(
+            MemberId::from_raw(signal.from.0),
+            (head.ip, head.port).into(),
+            &signal.data,
+        );
         let is_queued = connection.queue_signal(line, &self.metrics.member_signal_backlog);
         let outcome = if is_queued { "delivered" } else { "slow_reader" };
         self.metrics.member_signals.with_label_values(&[outcome]).inc();

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, PartExt as _},
     },
     client::core::{
         channel::{

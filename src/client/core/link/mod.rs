@@ -40,7 +40,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{Part, Sides},
+        ids::{Part, PartExt as _, Sides},
         log::{debug, info, info_span},
         network::IpNetwork,
     },

@@ -12,7 +12,11 @@ use super::{
     unreliable::UnreliableTurn,
 };
 use crate::{
-    base::{clock::Instant, ids::Part, limits::LINK_MESSAGE_BYTES_MAX},
+    base::{
+        clock::Instant,
+        ids::{Part, PartExt as _},
+        limits::LINK_MESSAGE_BYTES_MAX,
+    },
     client::{
         core::{
             channel::{LinkChannels, LinkId},

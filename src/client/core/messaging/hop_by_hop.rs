@@ -12,7 +12,7 @@ use super::{Messaging, MessagingEvent, side::SideLink, timing::REFRESH_INTERVAL}
 use crate::{
     base::{
         clock::Instant,
-        ids::{Part, Sides},
+        ids::{Part, PartExt as _, Sides},
     },
     client::{
         core::{

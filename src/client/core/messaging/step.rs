@@ -15,7 +15,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, Part, PartExt as _, Sides},
         log,
     },
     client::core::{channel::LinkChannels, keys::Certified},

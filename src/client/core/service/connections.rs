@@ -8,7 +8,10 @@ use super::{
     session::SessionPhase,
 };
 use crate::{
-    base::{ids::Part, log::debug},
+    base::{
+        ids::{Part, PartExt as _},
+        log::debug,
+    },
     client::{
         core::action::{Action, ConnectionId},
         event::Trouble,

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{Part, Sides},
+        ids::{Part, PartExt as _, Sides},
         log::debug,
     },
     client::{

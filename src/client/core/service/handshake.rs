@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::{ServiceClient, ServiceEvent, connector::Alternatives, session::SessionPhase};
 use crate::{
-    base::ids::{Endpoint, Part},
+    base::ids::{Endpoint, Part, PartExt as _},
     client::{
         core::action::Action,
         event::Trouble,
@@ -13,7 +13,10 @@ use crate::{
     },
     wire::{
         AddressPolicy, allow,
-        v2::{Code, client::highest_seq},
+        v2::{
+            Code,
+            client::{CodeExt as _, highest_seq},
+        },
     },
 };
 

@@ -8,7 +8,7 @@ use super::{
     ServiceClient, ServiceEvent, connector::BACKOFF_MAX, session::SessionPhase, side::SideState,
 };
 use crate::{
-    base::ids::{Part, Sides},
+    base::ids::{Part, PartExt as _, Sides},
     client::{core::action::Action, event::Trouble, url::Scheme},
     wire::{Object, chain, repair, v2::client::Beyond},
 };

@@ -9,7 +9,10 @@ use std::{net::SocketAddr, time::Duration};
 
 use super::{ServiceClient, session::parse_advertised};
 use crate::{
-    base::{clock::Instant, ids::Part},
+    base::{
+        clock::Instant,
+        ids::{Part, PartExt as _},
+    },
     client::{
         core::action::{Action, ConnectionId},
         url::Scheme,

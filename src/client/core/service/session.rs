@@ -11,7 +11,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::Part,
+        ids::{Part, PartExt as _},
         log::{debug, info},
         sanitise::plain,
     },

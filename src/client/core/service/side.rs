@@ -10,7 +10,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{Endpoint, Part},
+        ids::{Endpoint, Part, PartExt as _},
     },
     client::{
         core::network::likely_cause,

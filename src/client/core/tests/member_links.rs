@@ -7,6 +7,7 @@ use super::{
     *,
 };
 use crate::{
+    base::ids::MemberIdExt as _,
     client::LinkPath::{self, Direct, Relayed},
     wire::identity::signal_line,
 };
@@ -220,7 +221,7 @@ fn an_idle_link_outlives_the_service_and_a_pause() {
     area.pass(5 * SECOND);
     assert!(!area.nodes[0].service.is_established());
     assert_eq!(area.link(0, area.id(2)).map(|it| it.serial), Some(serial));
-    assert!(!area.with_links(0, |links| links.want(MemberId(99))), "there is no session");
+    assert!(!area.with_links(0, |links| links.want(MemberId::from_raw(99))), "there is no session");
 }
 
 #[test]
@@ -300,7 +301,7 @@ fn a_node_that_ends_closes_its_links() {
 #[test]
 fn attempts_are_bounded_and_so_are_the_signals_that_they_cause() {
     let mut area = chain(3);
-    let (began, strangers) = (area.now, (1000..2000).map(MemberId));
+    let (began, strangers) = (area.now, (1000..2000).map(MemberId::from_raw));
     area.with_links(0, |links| strangers.clone().for_each(|member| _ = links.want(member)));
     assert_eq!(area.nodes[0].links.count_member_links(), 32);
     area.pass(100 * MILLI);

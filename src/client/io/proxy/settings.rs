@@ -3,7 +3,10 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use crate::{
-    base::{host_port, network::IpNetwork},
+    base::{
+        host_port,
+        network::{IpNetwork, IpNetworkExt as _},
+    },
     client::url::{HostPort, percent_decode},
 };
 

@@ -335,10 +335,14 @@ pub(crate) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
     if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
 }
 
-impl Code {
+/// The part of [`Code`] that the other crates use, but that is not public API.
+pub trait CodeExt: Sized {
     /// Parses the `code` of an ERROR. Returns `None` for a code that this enum lacks.
-    #[doc(hidden)] // for the other crates, not for users
-    pub fn parse(code: &str) -> Option<Self> {
+    fn parse(code: &str) -> Option<Self>;
+}
+
+impl CodeExt for Code {
+    fn parse(code: &str) -> Option<Self> {
         Self::deserialize(StrDeserializer::<serde::de::value::Error>::new(code)).ok()
     }
 }

@@ -24,7 +24,7 @@ use super::{
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
-    base::{clock, log, mutex},
+    base::{clock, ids::InstanceIdExt as _, log, mutex},
     cluster::{
         handshake::handshaker::VerifiedPeer,
         rpc::{

@@ -13,7 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::{HttpSources, access::Reader, client::describe_cause, no_store, route::ApiRoute};
 use crate::{
     base::{
-        ids::{ChainName, MemberId, Socket, Timestamp},
+        ids::{ChainName, MemberId, MemberIdExt as _, Socket, Timestamp},
         limits::VIEW_ITEMS_MAX,
     },
     ops::api::{
@@ -120,7 +120,7 @@ impl BanReport {
         let bans = room.banned(now).into_iter().map(|(target, (until, reason))| {
             let (user, member) = match target {
                 BanTarget::User(user) => (Some(user.to_string()), None),
-                BanTarget::Client(client) => (None, Some(MemberId(client.0).to_string())),
+                BanTarget::Client(client) => (None, Some(MemberId::from_raw(client.0).to_string())),
             };
             Self {
                 user,

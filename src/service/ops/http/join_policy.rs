@@ -16,9 +16,11 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{ChainName, MemberId},
+        ids::{ChainName, MemberId, MemberIdExt as _},
         limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
-        log, runtime,
+        log,
+        room::ExpulsionExt as _,
+        runtime,
     },
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
@@ -251,7 +253,7 @@ impl RemovalRequest {
         let member: MemberId =
             self.member.parse().map_err(|_| JoinPolicyError::NoMember(quoted(chain)))?;
         let ban_ms = self.ban_seconds.saturating_mul(1000);
-        let order = Expulsion::new(member.0, self.reason.clone(), ban_ms);
+        let order = Expulsion::new(member.number(), self.reason.clone(), ban_ms);
         order.is_within_limits().then_some(order).ok_or(JoinPolicyError::Removal)
     }
 }
@@ -317,7 +319,7 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
                 Some(user) => format!("its user {user:?}"),
                 None => "its secret (it has no user, so a new secret evades this)".to_owned(),
             };
-            let (member, seconds) = (MemberId(member.0), ban_ms / 1000);
+            let (member, seconds) = (MemberId::from_raw(member.0), ban_ms / 1000);
             format!("removed {member} from chain {name}; {who} may not return for {seconds} s")
         }
     }

@@ -21,8 +21,9 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{ChainName, MemberId},
+        ids::{ChainName, MemberId, MemberIdExt as _},
         limits::{BANS_MAX, ROOM_STATE_BYTES_MAX, USER_BYTES_MAX, VIEW_ITEMS_MAX},
+        room::ExpulsionExt as _,
         runtime,
     },
     ops::api::{
@@ -243,7 +244,7 @@ fn target_of(
         (Some(_), None) => Err(bad_request(&format!(
             "`user` must be printable text of 1 to {USER_BYTES_MAX} bytes"
         ))),
-        (None, Some(Ok(id))) => Ok((BanTarget::Client(Serial(id.0)), id.to_string())),
+        (None, Some(Ok(id))) => Ok((BanTarget::Client(Serial(id.number())), id.to_string())),
         (None, Some(Err(_))) => Err(bad_request("`member` must be an id such as n17")),
         (None, None) | (Some(_), Some(_)) => Err(bad_request("give one of `user` and `member`")),
     }
@@ -273,7 +274,7 @@ pub(super) fn unavailable(why: impl ToString) -> ApiError {
 }
 
 pub(super) fn id_of(client: Serial) -> String {
-    MemberId(client.0).to_string()
+    MemberId::from_raw(client.0).to_string()
 }
 
 impl RoomMember {

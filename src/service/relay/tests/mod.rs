@@ -25,7 +25,10 @@ use self::messages::{
 };
 use super::{framing::*, *};
 use crate::{
-    base::{clock, ids::MemberId},
+    base::{
+        clock,
+        ids::{MemberId, MemberIdExt as _},
+    },
     telemetry::metrics::{Metrics, labels::RELAY_DROP_REASONS},
 };
 
@@ -81,7 +84,7 @@ impl TurnRig {
         let credentials = self.issuer.issue(
             self.issuer.next_grant(),
             kind,
-            Some([MemberId(1), MemberId(2)]),
+            Some([MemberId::from_raw(1), MemberId::from_raw(2)]),
             Duration::from_secs(600),
             self.now,
         );
@@ -313,11 +316,11 @@ fn drop_reasons_match_their_labels() {
 fn the_allocation_and_the_credential_of_a_departed_client_end() {
     let mut rig = TurnRig::new(RelayOptions::default());
     let ([mut a, b], _) = rig.link(ENDS);
-    assert_eq!(rig.server.holders(), [MemberId(1), MemberId(2)]);
+    assert_eq!(rig.server.holders(), [MemberId::from_raw(1), MemberId::from_raw(2)]);
     for _ in 0..3 {
         assert!(rig.send(a.at, &channel_data(b"goodbye")).is_ok());
         rig.wait(10);
-        rig.server.revoke(&[MemberId(1)], rig.now);
+        rig.server.revoke(&[MemberId::from_raw(1)], rig.now);
     }
     assert_eq!(rig.send(a.at, &channel_data(b"x")), Err(DropReason::NoAllocation));
     assert_eq!(rig.ask(&mut a, Ask::Allocate), 401);

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::{MemberId, Part},
+        ids::{MemberId, MemberIdExt as _, Part},
         mutex, runtime,
     },
     net::{
@@ -59,7 +59,8 @@ impl SharedEnd {
         [own, other]: [Serial; 2],
     ) -> Self {
         let is_second = part == Part::Head;
-        let holders = if is_second { [other, own] } else { [own, other] }.map(|it| MemberId(it.0));
+        let holders =
+            if is_second { [other, own] } else { [own, other] }.map(|it| MemberId::from_raw(it.0));
         Self { link: link.to_string(), kind: GrantKind::Neighbours, is_second, holders }
     }
 
@@ -177,7 +178,9 @@ impl RelayService {
         // Check in batches: reading the registry blocks Raft from applying entries.
         for part in holders.chunks(1024) {
             replica.read_registry(&mut |registry, _| {
-                departed.extend(part.iter().filter(|it| registry.client(Serial(it.0)).is_none()));
+                departed.extend(
+                    part.iter().filter(|it| registry.client(Serial(it.number())).is_none()),
+                );
             });
         }
         self.lock().turn.revoke(&departed, clock::now());

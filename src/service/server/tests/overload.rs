@@ -10,7 +10,7 @@ use super::{
 use crate::{
     base::{
         ids::Timestamp,
-        keys::{MemberKey, PublicKeys},
+        keys::{MemberKey, MemberKeyExt as _, PublicKeys},
     },
     registry::{IssuerSeed, Proposal, Registry, Rules, tests::recovery::RestartedCrowd},
     server::recovery::RUSH_ABANDONED_MIN,
@@ -80,7 +80,7 @@ async fn wait_is_sent_only_while_commits_make_progress() {
     let mut bench = Bench::with_replica(registry);
     bench.outbox.set_rules(Rules::NEWEST);
     let pair = Ed25519KeyPair::from_seed_unchecked(&[2; 32]).unwrap();
-    let signing = MemberKey(pair.public_key().as_ref().try_into().unwrap());
+    let signing = MemberKey::from_raw(pair.public_key().as_ref().try_into().unwrap());
     let subject = ProofSubject { chain: "", secret: "0123456789012345678901", seq: 7 };
     let sign = |bytes: &[u8]| pair.sign(bytes).as_ref().try_into().unwrap();
     let identify = Identify::new(PublicKeys { signing, nonce: 1 }, true, subject, sign).encode();

@@ -65,6 +65,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::base::ids::MemberIdExt as _;
 
     #[test]
     fn a_session_gets_some_certificates_however_many_the_others_take() {
@@ -78,11 +79,17 @@ mod tests {
     #[test]
     fn a_session_signals_a_bounded_number_of_members_each_at_a_bounded_rate() {
         let (mut limits, now) = (MemberLimits::new(), clock::now());
-        assert_eq!((0..20).filter(|_| limits.admit_signal(MemberId(0), now)).count(), 16);
-        assert_eq!((1..300).filter(|id| limits.admit_signal(MemberId(*id), now)).count(), 255);
+        assert_eq!((0..20).filter(|_| limits.admit_signal(MemberId::from_raw(0), now)).count(), 16);
+        assert_eq!(
+            (1..300).filter(|id| limits.admit_signal(MemberId::from_raw(*id), now)).count(),
+            255
+        );
         let later = now + Duration::from_secs(1);
-        assert_eq!((0..20).filter(|_| limits.admit_signal(MemberId(0), later)).count(), 2);
-        assert!(limits.admit_signal(MemberId(299), later));
+        assert_eq!(
+            (0..20).filter(|_| limits.admit_signal(MemberId::from_raw(0), later)).count(),
+            2
+        );
+        assert!(limits.admit_signal(MemberId::from_raw(299), later));
         limits.prune(later + Duration::from_secs(8));
         assert_eq!(limits.signals.capacity(), 0);
     }

@@ -7,7 +7,7 @@ use super::{member_limits::MemberLimits, state::V2Session};
 use crate::{
     base::{
         clock,
-        ids::MemberId,
+        ids::{MemberId, MemberIdExt as _},
         limits::{MEMBER_REQUEST_RATE, PEERS_RATE},
         runtime,
     },
@@ -43,7 +43,8 @@ impl Session {
                 let (router, session) = (self.server.signals.as_ref(), self.session());
                 let outcome = if !limits.admit_signal(to, now) {
                     "rate"
-                } else if router.is_some_and(|it| it.forward_to_member(session, Serial(to.0), data))
+                } else if router
+                    .is_some_and(|it| it.forward_to_member(session, Serial(to.number()), data))
                 {
                     "accepted"
                 } else {
@@ -61,7 +62,7 @@ impl Session {
         // current time back. Replaced keys could then have a newer certificate than current keys.
         let read = self.read_replica(|registry| {
             let asker = registry.account_at(self.session())?;
-            let find = |id: &MemberId| (*id, registry.keys_of(asker, Serial(id.0)));
+            let find = |id: &MemberId| (*id, registry.keys_of(asker, Serial(id.number())));
             let found: Vec<_> = members.iter().map(find).collect();
             Some((registry.issuer()?, asker.chain.clone(), registry.now(), found))
         });
@@ -113,7 +114,7 @@ impl Session {
         // Hide the count too. Nodes that know that their room is small form a mesh, in which they
         // tell each other about all members.
         let (peers, members) = if is_listed { sample } else { (Vec::new(), 0) };
-        let peers: Vec<_> = peers.into_iter().map(|peer| MemberId(peer.0)).collect();
+        let peers: Vec<_> = peers.into_iter().map(|peer| MemberId::from_raw(peer.0)).collect();
         self.send(&peers_line(&peers, members)).await
     }
 }

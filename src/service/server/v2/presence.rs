@@ -30,6 +30,6 @@ fn presence_at(
     let asker = registry.account_at(session).filter(|_| registry.rules() >= Rules::V5);
     let asker = asker.ok_or(PresenceRefusal)?;
     let Company { is_present, absent_ms } = registry.company_of(asker, now);
-    let node = request.node.map(|node| (node, registry.shares_chain(asker, Serial(node.0))));
+    let node = request.node.map(|node| (node, registry.shares_chain(asker, Serial(node.number()))));
     Ok(PresenceReply { is_present, absent_ms, node })
 }

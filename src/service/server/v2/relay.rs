@@ -6,7 +6,7 @@ use super::{member_limits::MemberLimits, state::V2Session};
 use crate::{
     base::{
         clock,
-        ids::{MemberId, Part},
+        ids::{MemberId, MemberIdExt as _, Part},
         limits::MEMBER_GRANT_RATE,
     },
     net::{
@@ -53,8 +53,8 @@ impl Session {
         limits: &mut MemberLimits,
     ) -> Next {
         let own = self.read_replica(|registry| {
-            let [own, _] = registry.direct_pair(self.session(), Serial(other.0))?;
-            Some(MemberId(own.client.0))
+            let [own, _] = registry.direct_pair(self.session(), Serial(other.number()))?;
+            Some(MemberId::from_raw(own.client.0))
         });
         let grant = own.ok_or(GrantRefusal::Unknown).and_then(|own| {
             let end = SharedEnd::of_member(own, other);
@@ -119,7 +119,8 @@ impl Session {
         let route =
             Route { client: self.permit.from(), local: self.connection.stream().local_ip() };
         let is_draining = *self.server.phase.borrow() >= Phase::Drained;
-        let asker = self.read_replica(|it| Some(MemberId(it.account_at(self.session())?.client.0)));
+        let asker = self
+            .read_replica(|it| Some(MemberId::from_raw(it.account_at(self.session())?.client.0)));
         let grant = relay.grant(route, link_end.as_ref(), asker, is_draining)?;
         grants.charge(rate, now);
         let instances = self.server.directory.borrow().others.len() + 1;

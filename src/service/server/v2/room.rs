@@ -5,7 +5,7 @@ use crate::{
     base::{
         clock,
         limits::{ROOM_MESSAGE_RATE, ROOM_STATE_BYTES_MAX},
-        room::{RoomAction, RoomError, StateBytes},
+        room::{RoomAction, RoomActionExt as _, RoomError, StateBytes},
     },
     net::ratelimit::TokenBucket,
     registry::{Command, RoomCommand, Rules},

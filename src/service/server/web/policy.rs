@@ -5,7 +5,12 @@ use std::net::IpAddr;
 use tungstenite::http::{HeaderMap, header::ORIGIN};
 
 use crate::{
-    base::{host_port, ids::is_local, network::IpNetwork, web_url::WebSocketUrl},
+    base::{
+        host_port,
+        ids::is_local,
+        network::{IpNetwork, IpNetworkExt as _},
+        web_url::WebSocketUrl,
+    },
     net::proxy_headers::is_proxy_header,
 };
 

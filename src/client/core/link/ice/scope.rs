@@ -10,7 +10,7 @@ use std::{
 use crate::{
     base::{
         ids::{Endpoint, is_discard_only, is_local},
-        network::IpNetwork,
+        network::{IpNetwork, IpNetworkExt as _},
     },
     client::core::network::PageNetwork,
     wire::{

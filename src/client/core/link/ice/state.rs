@@ -14,7 +14,11 @@ use super::{
     scope::{AddressScope, LocalNetwork},
 };
 use crate::{
-    base::{clock::Instant, keys::MemberKey, limits::LINK_MESSAGE_BYTES_MAX},
+    base::{
+        clock::Instant,
+        keys::{MemberKey, MemberKeyExt as _},
+        limits::LINK_MESSAGE_BYTES_MAX,
+    },
     client::{
         core::{
             action::{Action, PipeEvent, PipeId},
@@ -208,7 +212,7 @@ impl IceLink {
     }
 
     pub(crate) fn peer_key(&self) -> Option<MemberKey> {
-        Some(MemberKey(self.paths.remote.as_ref()?.identity))
+        Some(MemberKey::from_raw(self.paths.remote.as_ref()?.identity))
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {

@@ -44,15 +44,18 @@ impl FailureTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::clock;
+    use crate::base::{clock, ids::MemberIdExt as _};
 
     #[test]
     fn a_full_table_forgets_the_oldest_failure() {
         let (mut table, now) = (FailureTable::default(), clock::now());
         for (age, number) in (0..=MEMBERS_MAX as u64).rev().enumerate() {
-            table.record(MemberId(number), now + Duration::from_secs(age as u64));
+            table.record(MemberId::from_raw(number), now + Duration::from_secs(age as u64));
         }
         assert_eq!(table.0.len(), MEMBERS_MAX);
-        assert!(table.contains(MemberId(0)) && !table.contains(MemberId(MEMBERS_MAX as u64)));
+        assert!(
+            table.contains(MemberId::from_raw(0))
+                && !table.contains(MemberId::from_raw(MEMBERS_MAX as u64))
+        );
     }
 }

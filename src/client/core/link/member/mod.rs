@@ -28,7 +28,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, PartExt as _},
         log::debug,
     },
     client::{

@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use super::signal::{MemberDescription, PairingSignal};
 use crate::{
-    base::{clock::Instant, ids::MemberId, limits::MEMBER_REQUEST_RATE},
+    base::{
+        clock::Instant,
+        ids::{MemberId, MemberIdExt as _},
+        limits::MEMBER_REQUEST_RATE,
+    },
     client::core::{channel::LinkRequest, link::Links},
 };
 
@@ -25,7 +29,7 @@ pub(super) struct RequestPacer {
 
 impl RequestPacer {
     pub(super) fn new(now: Instant) -> Self {
-        Self { full_at: now, ready_at: None, last: MemberId(0) }
+        Self { full_at: now, ready_at: None, last: MemberId::from_raw(0) }
     }
 
     fn is_ready(&mut self, now: Instant) -> bool {

@@ -9,7 +9,7 @@ use super::{STABLE_AFTER, failures::FailureTable, signal::ShortcutWord};
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, PartExt as _},
         log::debug,
     },
     client::{

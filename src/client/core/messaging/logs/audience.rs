@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{Part, Sides},
+        ids::{Part, PartExt as _, Sides},
         limits::{ALONE_LINGER, LINK_DELIVERY_TIMEOUT},
     },
     wire::presence::PresenceReply,

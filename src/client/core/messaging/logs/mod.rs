@@ -57,7 +57,7 @@ use super::{
     trust::{BatchProof, Keyring},
 };
 use crate::{
-    base::ids::{MemberId, Part, Sides},
+    base::ids::{MemberId, Part, PartExt as _, Sides},
     client::{core::channel::LinkId, node_event::NodeEvent},
     wire::{
         certificate::MemberCertificate,

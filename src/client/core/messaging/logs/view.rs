@@ -4,7 +4,7 @@
 use super::LocalTime;
 use crate::{
     base::{
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, Part, PartExt as _, Sides},
         limits::RELIABLE_BYTES_MAX,
     },
     wire::multicast::MessageLogId,

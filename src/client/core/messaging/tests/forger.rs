@@ -6,7 +6,7 @@ use super::{
     world::{SECOND, World},
 };
 use crate::{
-    base::ids::MemberId,
+    base::ids::{MemberId, MemberIdExt as _},
     fuzz::TestRng,
     wire::{
         entry_stream::EntryStreamFrame,
@@ -46,8 +46,12 @@ impl Forger {
             (_, EntryStreamFrame::Entry(entry) | EntryStreamFrame::Early(entry, _)) => {
                 alter(entry, chance)
             }
-            (_, EntryStreamFrame::Certificate(certificate)) => certificate.member.0 ^= 1,
-            (_, EntryStreamFrame::FanOut(frame)) => frame.sender.0 ^= 1,
+            (_, EntryStreamFrame::Certificate(certificate)) => {
+                certificate.member = MemberId::from_raw(certificate.member.number() ^ 1)
+            }
+            (_, EntryStreamFrame::FanOut(frame)) => {
+                frame.sender = MemberId::from_raw(frame.sender.number() ^ 1)
+            }
             (_, EntryStreamFrame::Clock(uptime)) => *uptime = chance.between(0, *uptime),
             (2, EntryStreamFrame::Batch(batch)) => batch.time += 1,
             (_, EntryStreamFrame::Batch(batch)) => batch.digests.fill([0; 32]),
@@ -64,9 +68,9 @@ fn alter(entry: &mut EntryFrame, chance: &mut TestRng) {
         return;
     };
     match chance.between(0, 5) {
-        0 => entry.sender = Some(MemberId(chance.between(0, 3))),
+        0 => entry.sender = Some(MemberId::from_raw(chance.between(0, 3))),
         1 => (chunk.to, chunk.kind) = (None, MessageKind::Plain),
-        2 => chunk.to = chunk.to.map(|_| MemberId(chance.between(0, 3))),
+        2 => chunk.to = chunk.to.map(|_| MemberId::from_raw(chance.between(0, 3))),
         3 if entry.span.start.chunk() == 0 => {
             let start = LogOffset::of_message(entry.span.start.message() + chance.between(1, 3));
             entry.span = start..start.after(chunk.length);

@@ -155,7 +155,7 @@ impl Ledger {
         }
         let (ReaderEvent::Message(ArrivedMessage { from, .. }) | ReaderEvent::Gap { from, .. }) =
             arrival;
-        let sender = from.expect("every node has an id").0 as usize;
+        let sender = from.expect("every node has an id").number() as usize;
         let from = self.nodes[node].received.entry(sender).or_default();
         let ReaderEvent::Message(ArrivedMessage { bytes, is_broadcast, key, .. }) = arrival else {
             (from.is_after_gap, from.had_gap, self.gaps) = (true, true, self.gaps + 1);

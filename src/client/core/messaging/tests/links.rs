@@ -127,7 +127,7 @@ impl FrameLinks for SimLinks {
     fn end_backoff(&mut self, _: MemberId) {}
 
     fn want(&mut self, member: MemberId) -> bool {
-        self.wanted.insert(member.0 as usize);
+        self.wanted.insert(member.number() as usize);
         self.is_hopeful
     }
 

@@ -13,7 +13,7 @@ mod world;
 use self::world::{Life, SECOND, SLOW_LINE, World};
 use super::logs::{ENTRY_OVERHEAD_BYTES, LogLimits, LossTally, PlantedFault};
 use crate::{
-    base::ids::{MemberId, Part},
+    base::ids::{MemberId, MemberIdExt as _, Part},
     client::core::{channel::LinkId, tests::histories::guarantees::excuses::ExcuseCounts},
     wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause, MessageLogId},
 };
@@ -259,7 +259,7 @@ fn a_sender_learns_why_a_message_was_not_delivered() {
     world.nodes[2].busy = world.tick..world.tick + 10 * SECOND;
     (0..5).for_each(|_| assert!(world.send(0, None, 8)));
     world.settle();
-    let addressees = [(MemberId(9), 1)].into();
+    let addressees = [(MemberId::from_raw(9), 1)].into();
     let expected = LossTally { lost: 5, not_received: 1, addressees, ..LossTally::default() };
     assert_eq!((&world.ledger.nodes[0].losses, world.ledger.gaps), (&expected, 1));
 }

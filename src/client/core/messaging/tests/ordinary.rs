@@ -5,7 +5,7 @@ use super::{
     expect_no_loss, linked_chain, quit_together,
     world::{Life, SECOND, SLOW_LINE, World},
 };
-use crate::base::ids::MemberId;
+use crate::base::ids::{MemberId, MemberIdExt as _};
 
 fn chain(nodes: usize) -> World {
     linked_chain(nodes, LogLimits::default())
@@ -106,11 +106,14 @@ fn a_message_for_an_absent_member_is_unconfirmed_until_it_arrives() {
         world.nodes[1].life = Life::Paused { until: world.tick + 10 * SECOND };
         world.send(0, Some(1), 8);
         flush(&mut world, 0);
-        let addressees = [(MemberId(1), 1)].into();
+        let addressees = [(MemberId::from_raw(1), 1)].into();
         let open = LossTally { not_confirmed: 1, addressees, ..LossTally::default() };
         assert_eq!(world.ledger.nodes[0].losses, open);
-        let notice =
-            crate::client::NodeEvent::Unreached { to: MemberId(1), messages: 1, is_final: false };
+        let notice = crate::client::NodeEvent::Unreached {
+            to: MemberId::from_raw(1),
+            messages: 1,
+            is_final: false,
+        };
         assert_eq!(world.nodes[0].engine.transport.logs.poll_unreached(), Some(notice));
         // This one has arrived by the next flush.
         world.send(0, Some(1), 8);

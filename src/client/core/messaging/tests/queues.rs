@@ -9,7 +9,10 @@ use super::{
     expect_no_loss, linked_chain,
     world::{Life, SECOND, SLOW_LINE, World},
 };
-use crate::{base::ids::MemberId, client::core::channel::LinkId};
+use crate::{
+    base::ids::{MemberId, MemberIdExt as _},
+    client::core::channel::LinkId,
+};
 
 const MB: usize = 1_000_000;
 /// Bytes in a tick at 1 Mbit/s.
@@ -40,13 +43,19 @@ fn play(world: &mut World, seconds: u64) {
 
 /// Returns the ticks that a flush for one recipient takes, and its result.
 fn flush_to(world: &mut World, to: u64) -> (u64, LossTally) {
-    let mut flush = RecipientFlush::new(MemberId(to), world.nodes[0].engine.sending.accepted());
+    let mut flush =
+        RecipientFlush::new(MemberId::from_raw(to), world.nodes[0].engine.sending.accepted());
     for ticks in 0..120 * SECOND {
         let engine = &mut world.nodes[0].engine;
         if engine.sending.try_flush_to(&mut engine.transport, &mut flush) {
             return (
                 ticks,
-                engine.transport.logs.outcomes().take_recipient_losses().take(MemberId(to)),
+                engine
+                    .transport
+                    .logs
+                    .outcomes()
+                    .take_recipient_losses()
+                    .take(MemberId::from_raw(to)),
             );
         }
         world.pass(1);
@@ -184,7 +193,7 @@ fn a_long_message_arrives_although_its_links_keep_failing() {
     let mut world = transfer(1, MB);
     for _ in 0..8 {
         world.pass(4 * SECOND);
-        world.break_link(0, LinkId::Member(MemberId(2)));
+        world.break_link(0, LinkId::Member(MemberId::from_raw(2)));
     }
     assert_eq!(world.ledger.deliveries, 1);
     expect_no_loss(&mut world);

@@ -7,7 +7,7 @@ use super::world::{SECOND, TICK};
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, MemberIdExt as _, Part, Sides},
         keys::PublicKeys,
     },
     client::core::keys::{Certified, KeyAnswer},
@@ -60,15 +60,16 @@ impl SimService {
     }
 
     fn certify(&self, node: usize) -> Option<MemberCertificate> {
-        let (member, time) = (MemberId(node as u64), self.log_time * TICK.as_millis() as u64);
+        let (member, time) =
+            (MemberId::from_raw(node as u64), self.log_time * TICK.as_millis() as u64);
         Some(MemberCertificate::issue(&issuer(), self.chain, member, self.keys[node]?, time))
     }
 
     pub(super) fn key_of(&self, member: MemberId) -> KeyAnswer {
-        match self.seen_at.get(member.0 as usize) {
+        match self.seen_at.get(member.number() as usize) {
             None => KeyAnswer::Unassigned,
             Some(None) => KeyAnswer::Gone,
-            Some(Some(_)) => (self.certify(member.0 as usize))
+            Some(Some(_)) => (self.certify(member.number() as usize))
                 .map_or(KeyAnswer::Keyless, |it| KeyAnswer::Certified(it.into())),
         }
     }
@@ -137,7 +138,7 @@ impl SimService {
         PresenceReply {
             is_present: Sides(is_present),
             absent_ms: absent.min().map(|ticks| ticks * TICK.as_millis() as u64),
-            node: request.node.map(|it @ MemberId(id)| (it, self.silence(id as usize).is_some())),
+            node: request.node.map(|it| (it, self.silence(it.number() as usize).is_some())),
         }
     }
 }

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::{MemberId, Part, Sides},
+        ids::{MemberId, MemberIdExt as _, Part, Sides},
     },
     client::{
         core::{
@@ -163,7 +163,7 @@ impl World {
         let rng = Arc::new(move || chance.lock().unwrap().next().into());
         let mut engine = ReliableDelivery::new(keys, self.is_strict, rng, now);
         (engine.transport.logs.limits, engine.transport.logs.planted) = (self.limits, self.planted);
-        engine.handle_welcome(Some(MemberId(node as u64)), has_answers, certified);
+        engine.handle_welcome(Some(MemberId::from_raw(node as u64)), has_answers, certified);
         self.ledger.join(has_answers, engine.transport.keyring.own_key());
         self.nodes.push(SimNode {
             engine,
@@ -191,7 +191,7 @@ impl World {
         if is_accepted {
             let bytes = self.ledger.send(node, to, length);
             engine.set_time(now);
-            let to = to.map(|to| MemberId(to as u64));
+            let to = to.map(|to| MemberId::from_raw(to as u64));
             engine.accept(SubmittedMessage::unbudgeted(to, bytes, now), links);
         }
         is_accepted
@@ -376,8 +376,12 @@ impl World {
             engine.transport.logs.handle_link_opened(part);
         }
         self.open([(node, part.into()), (peer, part.opposite().into())], false);
-        self.set_mode(node, part, SideMode::Linked(Some(MemberId(peer as u64))));
-        self.set_mode(peer, part.opposite(), SideMode::Linked(Some(MemberId(node as u64))));
+        self.set_mode(node, part, SideMode::Linked(Some(MemberId::from_raw(peer as u64))));
+        self.set_mode(
+            peer,
+            part.opposite(),
+            SideMode::Linked(Some(MemberId::from_raw(node as u64))),
+        );
         // A real node tells delivery of a link in the turn in which the link comes up. The peer
         // must therefore see it now, because `node` may leave before the peer's next turn.
         let (now, far) = (self.now(peer), &mut self.nodes[peer]);
@@ -424,7 +428,7 @@ impl World {
         let has_path =
             self.has_member_links && self.service.is_up() && self.tick >= self.relay_down_until;
         if has_path && node != peer && can_link(node) && can_link(peer) {
-            let end = |node, peer| (node, LinkId::Member(MemberId(peer as u64)));
+            let end = |node, peer| (node, LinkId::Member(MemberId::from_raw(peer as u64)));
             self.open([end(node, peer), end(peer, node)], is_shortcut);
         }
     }

@@ -24,7 +24,7 @@ use super::{
     MessageTransport,
 };
 use crate::{
-    base::ids::{MemberId, Part, Sides},
+    base::ids::{MemberId, Part, PartExt as _, Sides},
     client::{
         core::channel::{FrameLinks, LinkId},
         event::LinkPath,

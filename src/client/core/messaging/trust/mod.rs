@@ -201,7 +201,7 @@ impl Keyring {
         message: &[u8],
         signature: &Signature,
     ) -> bool {
-        let key = &signer.keys.signing.0;
+        let key = signer.keys.signing.as_bytes();
         let digest = sha256(&[key, signature, message]);
         let is_valid = self.is_remembered(&digest) || is_signed(key, message, signature);
         if is_valid {

@@ -189,7 +189,11 @@ impl Keyring {
     /// sending process and this recipient.
     fn pair_info(&self, sender: &MemberCertificate, to: MemberId) -> Vec<u8> {
         let mut info = signing_context("seal", &self.chain);
-        info.extend([sender.member.0, sender.log.0, to.0].map(u64::to_be_bytes).as_flattened());
+        info.extend(
+            [sender.member.number(), sender.log.0, to.number()]
+                .map(u64::to_be_bytes)
+                .as_flattened(),
+        );
         info
     }
 }
@@ -198,7 +202,7 @@ impl Keyring {
 /// no separate encryption key: a malicious service could certify its own encryption key beside the
 /// signing key that a program trusts, and then read and forge sealed messages.
 fn sealing_key(key: MemberKey) -> Option<<SealingKem as Kem>::PublicKey> {
-    let point = CompressedEdwardsY(key.0).decompress()?.to_montgomery();
+    let point = CompressedEdwardsY(*key.as_bytes()).decompress()?.to_montgomery();
     <SealingKem as Kem>::PublicKey::from_bytes(point.as_bytes()).ok()
 }
 

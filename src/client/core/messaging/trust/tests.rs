@@ -9,7 +9,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
 use crate::{
-    base::{clock, limits::UNRELIABLE_BYTES_MAX},
+    base::{clock, ids::MemberIdExt as _, limits::UNRELIABLE_BYTES_MAX},
     fuzz::Target,
     wire::{
         direct::{
@@ -31,8 +31,13 @@ const TEXT: &[u8] = b"the authentic text";
 fn process(chain: &str, member: u64, issued_at: u64) -> Keyring {
     let issuer = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
     let keys = NodeKeys::new(NodeKeys::of_number(member).seed, issued_at);
-    let certificate =
-        MemberCertificate::issue(&issuer, chain, MemberId(member), keys.public, issued_at);
+    let certificate = MemberCertificate::issue(
+        &issuer,
+        chain,
+        MemberId::from_raw(member),
+        keys.public,
+        issued_at,
+    );
     let issuer = IssuerKey(issuer.public_key().as_ref().try_into().unwrap());
     let counter = AtomicU64::new(member);
     let mut keyring =
@@ -59,7 +64,12 @@ fn signed(sender: &mut Keyring, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn check(receiver: &mut Keyring, datagram: &[u8]) -> DatagramVerdict {
-    receiver.check_datagram(MemberId(1), &SignedDatagram::parse(datagram).unwrap(), None, NOW)
+    receiver.check_datagram(
+        MemberId::from_raw(1),
+        &SignedDatagram::parse(datagram).unwrap(),
+        None,
+        NOW,
+    )
 }
 
 fn frames<T>(
@@ -78,7 +88,7 @@ fn frames<T>(
 #[test]
 fn only_its_addressee_opens_an_envelope_and_only_for_its_purpose() {
     let (mut sender, mut addressee) = pair();
-    let envelope = sender.seal_datagram(MemberId(2), TEXT, NOW).unwrap();
+    let envelope = sender.seal_datagram(MemberId::from_raw(2), TEXT, NOW).unwrap();
     assert!(!envelope.windows(TEXT.len()).any(|it| it == TEXT));
     for mut other in [process("a", 3, 0), process("b", 2, 0)] {
         assert!(other.open_datagram(envelope.clone(), NOW).is_none() && other.rejected() == 1);
@@ -97,12 +107,12 @@ fn a_false_service_cannot_seal_or_open_for_a_known_key() {
     let ((mut sender, mut addressee), mut impostor) = (pair(), process("a", 3, 0));
     impostor.members.clone_from(&sender.members);
     impostor.own.clone_from(&sender.own);
-    let forged = impostor.seal_datagram(MemberId(2), TEXT, NOW).unwrap();
+    let forged = impostor.seal_datagram(MemberId::from_raw(2), TEXT, NOW).unwrap();
     assert!(addressee.open_datagram(forged, NOW).is_none());
     impostor.own.clone_from(&addressee.own);
     assert!(
         impostor
-            .open_datagram(sender.seal_datagram(MemberId(2), TEXT, NOW).unwrap(), NOW)
+            .open_datagram(sender.seal_datagram(MemberId::from_raw(2), TEXT, NOW).unwrap(), NOW)
             .is_none()
     );
 }
@@ -145,10 +155,12 @@ fn a_sender_does_not_stay_ahead_of_a_service_that_has_lost_time() {
 fn the_longest_datagrams_fit_two_pieces() {
     let ((mut sender, _), longest) = (pair(), [0; UNRELIABLE_BYTES_MAX]);
     let certificate = Some((**sender.own().unwrap()).clone());
-    let served = Some(vec![MemberId(1); 100]);
+    let served = Some(vec![MemberId::from_raw(1); 100]);
     let early =
         SignedDatagram { served, certificate, ..sender.sign_datagram(1, &longest, NOW).unwrap() };
-    for message in [early.encode(), sender.seal_datagram(MemberId(2), &longest, NOW).unwrap()] {
+    for message in
+        [early.encode(), sender.seal_datagram(MemberId::from_raw(2), &longest, NOW).unwrap()]
+    {
         assert!(DatagramPiece::cut(1, &message).iter().all(|it| it.len() <= UNRELIABLE_BYTES_MAX));
     }
 }
@@ -172,8 +184,10 @@ fn fuzz_entry_stream() {
         cause,
         is_fetched: false,
     };
-    let corpus =
-        [EntryStreamFrame::Entry(frame.clone()), EntryStreamFrame::Early(frame, vec![MemberId(3)])];
+    let corpus = [
+        EntryStreamFrame::Entry(frame.clone()),
+        EntryStreamFrame::Early(frame, vec![MemberId::from_raw(3)]),
+    ];
     let corpus = corpus.map(|frame| {
         let mut stream = Vec::new();
         ProofWriter::default().write(&proof, &mut stream);
@@ -192,7 +206,7 @@ fn fuzz_entry_stream() {
                 let chunk = frame.chunk.clone().map(|chunk| MessageChunk { stamp: 0, ..chunk });
                 assert_eq!(
                     (frame.sender, frame.span.start.message(), &chunk),
-                    (Some(MemberId(1)), 0, &sent)
+                    (Some(MemberId::from_raw(1)), 0, &sent)
                 );
             });
         verified.count() > 0
@@ -203,11 +217,13 @@ fn fuzz_entry_stream() {
 #[test]
 fn fuzz_datagrams() {
     let (mut sender, mut receiver) = pair();
-    let messages =
-        [signed(&mut sender, TEXT), sender.seal_datagram(MemberId(2), TEXT, NOW).unwrap()];
+    let messages = [
+        signed(&mut sender, TEXT),
+        sender.seal_datagram(MemberId::from_raw(2), TEXT, NOW).unwrap(),
+    ];
     let corpus = messages.map(|message| {
         let (from, kind, bytes) =
-            (MemberId(1), MessageKind::Signed, &DatagramPiece::cut(1, &message)[0]);
+            (MemberId::from_raw(1), MessageKind::Signed, &DatagramPiece::cut(1, &message)[0]);
         RoutedDatagram { from, to: None, kind, hops_left: 9, bytes }.encode()
     });
     Target::new("routed", 1 << 20).with(corpus).run(2000, |input, _| {
@@ -225,7 +241,9 @@ fn fuzz_datagrams() {
             Some((signer, signed.bytes.to_vec()))
         });
         verified
-            .inspect(|(signer, text)| assert_eq!((signer.member, &text[..]), (MemberId(1), TEXT)))
+            .inspect(|(signer, text)| {
+                assert_eq!((signer.member, &text[..]), (MemberId::from_raw(1), TEXT))
+            })
             .is_some()
     });
 }
@@ -245,13 +263,18 @@ fn fuzz_direct_stream() {
     let corpus = [
         direct,
         control,
-        encode_barrier(&[(MemberId(1), MessageNumber(7)), (MemberId(2), MessageNumber(9))]),
+        encode_barrier(&[
+            (MemberId::from_raw(1), MessageNumber(7)),
+            (MemberId::from_raw(2), MessageNumber(9)),
+        ]),
     ];
     Target::new("direct", 1 << 20).with(corpus).run(5000, |input, _| {
         let (found, mut direct, mut control) = (parse(input, input), Vec::new(), Vec::new());
         found.0.iter().for_each(|frame| frame.encode(&mut direct));
         found.1.iter().for_each(|frame| frame.encode(&mut control));
         assert_eq!(parse(&direct, &control), found);
-        number_in_barrier(input, MemberId(2)).is_some() || !direct.is_empty() || !control.is_empty()
+        number_in_barrier(input, MemberId::from_raw(2)).is_some()
+            || !direct.is_empty()
+            || !control.is_empty()
     });
 }

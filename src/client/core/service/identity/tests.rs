@@ -6,7 +6,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
 use crate::{
-    base::clock,
+    base::{clock, ids::MemberIdExt as _},
     client::core::{
         action::Action,
         service::{Alternatives, JoinSettings},
@@ -72,7 +72,7 @@ fn welcome(client: &mut ServiceClient, (id, keys, chain): (u64, u64, &str)) -> O
     let pair = Ed25519KeyPair::from_seed_unchecked(&[3; 32]).unwrap();
     let issuer = IssuerKey(pair.public_key().as_ref().try_into().unwrap());
     let keys = NodeKeys::of_number(keys).public;
-    let certificate = MemberCertificate::issue(&pair, chain, MemberId(id), keys, 9000);
+    let certificate = MemberCertificate::issue(&pair, chain, MemberId::from_raw(id), keys, 9000);
     let welcome = ServerMessage::Welcome { node: "n1".into(), chain: "", resumed: false };
     let line = WelcomeIdentity { issuer, certificate, is_strict: true, has_grace: false }
         .encode_in(&welcome);
@@ -148,7 +148,8 @@ fn requests_about_members_stay_within_the_limit_of_the_service() {
     hear(&mut client, HELLO);
     welcome(&mut client, OWN).unwrap();
     let flood = |client: &mut ServiceClient| {
-        (0..2000).for_each(|id| client.send_member_request(MemberId(id), &LinkRequest::Relay));
+        (0..2000)
+            .for_each(|id| client.send_member_request(MemberId::from_raw(id), &LinkRequest::Relay));
         done(client).len()
     };
     assert_eq!(flood(&mut client), 768);

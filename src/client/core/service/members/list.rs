@@ -9,7 +9,10 @@ use std::{
 };
 
 use crate::{
-    base::{departure::DepartureReason, ids::MemberId},
+    base::{
+        departure::DepartureReason,
+        ids::{MemberId, MemberIdExt as _},
+    },
     client::{
         members::{Departure, Host, Member},
         node_event::NodeEvent,
@@ -121,7 +124,7 @@ impl MemberList {
             self.remove_all(self.cursor..);
             self.was_complete = true;
         }
-        self.host = end.host.map(|(node, epoch)| Host { id: MemberId(node), epoch });
+        self.host = end.host.map(|(node, epoch)| Host { id: MemberId::from_raw(node), epoch });
         // No member ranks below the host, although its LEFT may still be on its way.
         self.remove_all(..self.host.map_or(u64::MAX, |host| host.epoch));
     }

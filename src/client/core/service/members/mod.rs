@@ -13,7 +13,11 @@ use std::time::Duration;
 use self::{list::MemberList, state::StateCopy};
 use crate::{
     base::{
-        clock::Instant, ids::MemberId, limits::MEMBER_PAGE_MAX, room::RoomError, sanitise::plain,
+        clock::Instant,
+        ids::{MemberId, MemberIdExt as _},
+        limits::MEMBER_PAGE_MAX,
+        room::RoomError,
+        sanitise::plain,
     },
     client::{
         core::action::{MemberAnswer, MemberQueryId, MemberQueryResult},
@@ -173,7 +177,7 @@ impl MemberTracker {
         }
         match message {
             ListMessage::Member { node, rank, name, data, key, user, grants, is_away } => {
-                let id = MemberId(node);
+                let id = MemberId::from_raw(node);
                 let name = plain(name);
                 let data = data.into();
                 self.list.insert(

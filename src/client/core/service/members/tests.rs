@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    base::{clock, departure::DepartureReason},
+    base::{clock, departure::DepartureReason, keys::MemberKeyExt as _},
     client::members::Host,
 };
 
@@ -14,7 +14,7 @@ struct Reader {
 fn member(node: u64) -> Member {
     Member {
         is_away: false,
-        id: MemberId(node),
+        id: MemberId::from_raw(node),
         name: String::new(),
         data: String::new(),
         key: None,
@@ -28,11 +28,11 @@ fn joined(node: u64) -> NodeEvent {
 }
 
 fn left(node: u64) -> NodeEvent {
-    NodeEvent::Left(MemberId(node))
+    NodeEvent::Left(MemberId::from_raw(node))
 }
 
 fn host(node: u64, epoch: u64) -> Host {
-    Host { id: MemberId(node), epoch }
+    Host { id: MemberId::from_raw(node), epoch }
 }
 
 impl Reader {
@@ -121,7 +121,8 @@ fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
     reader.receive(ListMessage::Left { node: 3, rank: 3, why: None });
     reader.page(&[], false, (2, 2));
     assert_eq!(reader.events(), [left(1), NodeEvent::Host(host(2, 2))]);
-    let departures = [(3, None), (1, why)].map(|(id, why)| Departure { id: MemberId(id), why });
+    let departures =
+        [(3, None), (1, why)].map(|(id, why)| Departure { id: MemberId::from_raw(id), why });
     assert_eq!(reader.tracker.take_departures(), departures);
     reader.query(MemberQueryKind::Members);
     assert_eq!(reader.request(), None, "the copy answers");
@@ -203,7 +204,7 @@ fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
     let mut list = MemberList::default();
     list.insert(1, member(1));
     assert!(matches!(list.next_event(true, false), Some(NodeEvent::Joined(_))));
-    let keyed = Member { key: Some(crate::base::keys::MemberKey([7; 32])), ..member(1) };
+    let keyed = Member { key: Some(crate::base::keys::MemberKey::from_raw([7; 32])), ..member(1) };
     list.rewind();
     list.insert(1, keyed.clone());
     assert!(list.next_event(true, false).is_none() && list.members().eq([&keyed]));

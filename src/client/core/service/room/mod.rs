@@ -14,7 +14,7 @@ use crate::{
     base::{
         clock::Instant,
         limits::ROOM_MESSAGE_RATE,
-        room::{RoomAction, RoomError},
+        room::{RoomAction, RoomActionExt as _, RoomError},
     },
     client::{
         core::action::{Action, RoomCallId},

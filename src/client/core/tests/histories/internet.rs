@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{Endpoint, Part},
+        ids::{Endpoint, Part, PartExt as _},
         log,
     },
     client::core::{

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part},
+        ids::{MemberId, MemberIdExt as _, Part, PartExt as _},
     },
     client::{
         Congestion, DeliveryError, NodeEvent,
@@ -182,8 +182,11 @@ impl Program {
             let payload = Record::payload((self.life, sent.len()), bytes);
             sent.push(Sent { at, to, bytes });
             let called_at = self.origin + Duration::from_millis(at);
-            self.send =
-                Some(PendingSend { to: to.map(MemberId), bytes: payload.into(), called_at });
+            self.send = Some(PendingSend {
+                to: to.map(MemberId::from_raw),
+                bytes: payload.into(),
+                called_at,
+            });
             self.advance_send(at);
         }
     }
@@ -225,25 +228,30 @@ impl Program {
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others say nothing about delivery")]
     fn read(&mut self, event: &NodeEvent, record: &mut Record) -> Option<Seen> {
-        let number = |id: &str| id.parse().ok().map(|MemberId(number)| number);
+        let number = |id: &str| id.parse().ok().map(MemberId::number);
         match event {
             &NodeEvent::Message { from, key, ref bytes, is_broadcast, .. } => {
                 Some(record.identify(bytes).map_or(Seen::Garbage, |id| {
                     let keys = NodeKeys::new([record.lives[id.0].member as u8; 32], 0);
                     let is_verified = key == Some(keys.public.signing);
-                    Seen::Message { id, from: from.map(|it| it.0), is_broadcast, is_verified }
+                    Seen::Message {
+                        id,
+                        from: from.map(|it| it.number()),
+                        is_broadcast,
+                        is_verified,
+                    }
                 }))
             }
             NodeEvent::Gap { from, messages } => {
                 self.gap_messages += messages;
-                Some(Seen::Gap(from.map(|it| it.0)))
+                Some(Seen::Gap(from.map(|it| it.number())))
             }
             NodeEvent::Up { peer, .. } => Some(Seen::Up(number(&peer.id))),
             NodeEvent::Down { .. } => Some(Seen::Down),
             NodeEvent::Refused(_) => Some(Seen::Refused),
             NodeEvent::Left(id) => {
                 self.departed.insert(*id);
-                Some(Seen::Left(id.0))
+                Some(Seen::Left(id.number()))
             }
             NodeEvent::Joined(member) => {
                 self.departed.remove(&member.id);

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, PartExt as _},
         limits::ALONE_LINGER,
     },
     wire::{
