@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! A forwarded entry that contradicts its signature never reaches the logs. An entry that the mesh
-//! brings straight from its sender is verified by the link instead. Only signed entries are flooded,
+//! brings straight from its sender is verified by the link. Only signed entries are flooded,
 //! and only when this node first sees them, so flooding ends. The chain makes sure that every
 //! member gets every entry, so a flooded copy may be dropped at any point without loss.
 
