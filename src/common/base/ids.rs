@@ -55,7 +55,8 @@ impl InstanceIdExt for InstanceId {
     }
 }
 
-/// One run of an instance: every start of the process gets a higher number from the registry.
+/// Numbers an instance's periods of service. The number rises when the instance restarts, is
+/// presumed dead, or installs a snapshot from the leader.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

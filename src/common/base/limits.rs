@@ -111,7 +111,8 @@ pub const PEER_DRAWS_MAX: u64 = 64;
 /// round trip after the CONNECT.
 pub const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The longest grace that a node may ask for. Messages are kept as long for an absent member.
+/// The longest time for which a node may ask to stay a member while it is absent. Messages are kept
+/// as long for an absent member.
 pub const GRACE_MAX: Duration = Duration::from_secs(30);
 
 /// The most clients that a search visits to answer PRESENCE. Reading the registry blocks Raft from
@@ -121,15 +122,16 @@ pub const PRESENCE_WALK_MAX: usize = 64;
 /// The most members in one page of a member list.
 pub const MEMBER_PAGE_MAX: usize = 1000;
 
-/// The size at which a page takes no further member, so that it delays a PONG only briefly on a
-/// slow line.
+/// The size at which a page of a member list takes no further member, so that it delays a PONG only
+/// briefly on a slow line.
 pub const MEMBER_PAGE_BYTES_MAX: usize = 64 * 1024;
 
-/// The most members in a page while the instance's rate limit for long pages is exceeded.
+/// The most members in a page of a member list while the instance's rate limit for long pages is
+/// exceeded.
 pub const MEMBER_SHORT_PAGE_MAX: usize = 32;
 
-/// The least time between two pages that are pushed to one subscriber. Changes in between are
-/// combined.
+/// The least time between two pages of member changes that are pushed to one subscriber. Changes in
+/// between are combined.
 pub const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The departures that are kept for the subscribers of one chain, in 4 KiB. A subscriber that falls
@@ -225,10 +227,12 @@ pub const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
 /// of the largest size and their envelope.
 pub const RPC_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The number of new Raft entries that triggers a snapshot, so that the log can be compacted.
+/// The number of new Raft entries that triggers a snapshot, so that the log can be compacted. The
+/// log must also be at least as large as the last snapshot.
 pub const SNAPSHOT_AFTER_ENTRIES: u64 = 20_000;
 
-/// The size of the Raft log that triggers a snapshot, regardless of the number of entries.
+/// The size of the Raft log that triggers a snapshot even after a single new entry. The log must
+/// also be at least twice as large as the last snapshot.
 pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 256 * 1024 * 1024;
 
 /// The number of Raft entries that are kept although a snapshot includes them, so that a follower
@@ -310,11 +314,13 @@ pub const NETWORK_SOURCES: u32 = 16;
 /// public address: such an address often serves many clients, or a supervisor.
 pub const LOCAL_PLACES: usize = 8;
 
-/// An IPv6 /48 may use at most `1 / NETWORK_SHARE` of the connection limit.
+/// An IPv6 /48 may use at most `1 / NETWORK_SHARE` of the connection limit, but always as many
+/// connections as a single source.
 pub const NETWORK_SHARE: usize = 4;
 
 /// `1 / SILENT_SHARE` of the connection limit is reserved for connections that have sent no request
-/// yet, so that a new client is not evicted during its first round trip.
+/// yet, so that a new client is not evicted during its first round trip. The reserve is capped at
+/// the limit for such connections.
 pub const SILENT_SHARE: usize = 8;
 
 /// The number of recent events that are kept for `explain`. At about 120 bytes each, they take 8

@@ -48,43 +48,43 @@ macro_rules! log_target {
     }};
 }
 
-/// [`tracing::error`] with our target.
+/// Calls [`tracing::error`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_error {
     ($($all:tt)+) => { ::tracing::error!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::warn`] with our target.
+/// Calls [`tracing::warn`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_warn {
     ($($all:tt)+) => { ::tracing::warn!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::info`] with our target.
+/// Calls [`tracing::info`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_info {
     ($($all:tt)+) => { ::tracing::info!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::debug`] with our target.
+/// Calls [`tracing::debug`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_debug {
     ($($all:tt)+) => { ::tracing::debug!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::trace`] with our target.
+/// Calls [`tracing::trace`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_trace {
     ($($all:tt)+) => { ::tracing::trace!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::info_span`] with our target.
+/// Calls [`tracing::info_span`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_info_span {
     ($($all:tt)+) => { ::tracing::info_span!(target: $crate::log_target!(), $($all)+) };
 }
 
-/// [`tracing::debug_span`] with our target.
+/// Calls [`tracing::debug_span`] with the target `emnetchain::<calling module>`.
 #[macro_export]
 macro_rules! log_debug_span {
     ($($all:tt)+) => { ::tracing::debug_span!(target: $crate::log_target!(), $($all)+) };

@@ -14,7 +14,8 @@ const LAYOUT_CONTROLS: [std::ops::RangeInclusive<char>; 4] = [
     '\u{2066}'..='\u{2069}',
 ];
 
-/// The longest error message. Only a message that quotes its input can be longer.
+/// The longest error message that is shown in full. Only a message that quotes its input can be
+/// longer.
 const MESSAGE_BYTES_MAX: usize = 2000;
 
 /// The bytes that remain at each end of a longer message: its subject is at the start, and the

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::sync::watch;
 
-/// A write or sync that failed.
+/// A disk operation that failed, such as a read, a write or a sync.
 #[derive(Debug, thiserror::Error)]
 #[error("{operation} {}: {source}", path.display())]
 pub struct DiskFault {

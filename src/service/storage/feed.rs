@@ -147,7 +147,7 @@ impl<T: Clone> RecentResults<T> {
     }
 }
 
-/// The ring of one instance; clones share it.
+/// An instance's ring buffer of recent events; clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct Feed(Arc<Mutex<FeedRing>>);
 
@@ -235,7 +235,7 @@ impl Feed {
     }
 }
 
-/// One watcher's place in the ring.
+/// One watcher's position in the ring buffer of recent events.
 #[derive(Debug)]
 pub struct FeedReader {
     feed: Feed,

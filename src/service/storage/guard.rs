@@ -76,7 +76,8 @@ impl LogGuard {
     /// instance.
     ///
     /// # Errors
-    /// If `previous` or an entry in `entries` differs from the entry applied at the same index.
+    /// If `previous` or an entry in `entries` differs from the entry applied at the same index. A
+    /// leader whose vote is older than the local vote is not checked.
     pub fn check_leader(
         &self,
         vote: &Vote,
@@ -134,7 +135,7 @@ impl LogGuard {
     }
 
     /// Checks that the entries through `upto` may be purged: they must all be applied, and `upto`
-    /// must match the local entry at its index.
+    /// must match the local entry at its index. Any purge passes while no entry has been applied.
     pub(super) fn check_purge(&self, upto: LogId) -> Result<(), DataFault> {
         let Some(applied) = self.applied() else { return Ok(()) };
         // An unapplied entry exists only in the log, so purging would lose it.

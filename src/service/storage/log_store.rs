@@ -65,18 +65,19 @@ impl LogStore {
         Self::open_on(Arc::new(RealDisk), options, Sizes::default())
     }
 
-    /// Verifies a log as [`Self::open`] does, but read-only.
+    /// Verifies a log without changing it, and returns a summary of its contents. The checks are
+    /// the same as in [`Self::open`].
     ///
     /// # Errors
-    /// If `open` would fail, or there is no log.
+    /// If the log is missing, is damaged, belongs to another cluster, or cannot be read.
     pub fn check(dir: &Path, cluster_id: [u8; 16]) -> Result<LogSummary, LogError> {
         Self::check_on(&RealDisk, dir, cluster_id)
     }
 
-    /// Like `check`, but on the given disk, which may be simulated.
+    /// Verifies a log without changing it, and returns a summary. `disk` may be simulated.
     ///
     /// # Errors
-    /// If `open` would fail, or there is no log.
+    /// If the log is missing, is damaged, belongs to another cluster, or cannot be read.
     pub fn check_on(
         disk: &dyn Disk,
         dir: &Path,

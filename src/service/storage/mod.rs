@@ -125,9 +125,9 @@ pub struct Stores {
 }
 
 impl Stores {
-    /// Opens the data directory of `node`, in the order described above. The effects of applied
-    /// entries are sent to `effects`. A new directory joins the given cluster, or gets a random
-    /// cluster id if `cluster` is `None`.
+    /// Locks the data directory of `node`, opens its raft log, and restores the registry. The
+    /// effects of applied entries are sent to `effects`. A new directory joins the given cluster,
+    /// or gets a random cluster id if `cluster` is `None`.
     ///
     /// # Errors
     /// If the directory is in use, belongs to another instance, is damaged beyond repair, or cannot
@@ -143,10 +143,12 @@ impl Stores {
         Self::open_on(Arc::new(RealDisk), path, node, cluster, effects, metrics, faults)
     }
 
-    /// Like `open`, but on the given disk, which may be simulated.
+    /// Locks the data directory of `node`, opens its raft log, and restores the registry. `disk`
+    /// may be simulated.
     ///
     /// # Errors
-    /// The same errors as for `open`.
+    /// If the directory is in use, belongs to another instance, is damaged beyond repair, or cannot
+    /// be read.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,

@@ -121,8 +121,9 @@ fn find(
     Ok(RegistrySources { images, image, image_fault, snapshot, snapshot_faults })
 }
 
-/// Applied entries are never revoked and votes never decrease. So if image, snapshot and log
-/// disagree, one of them is from another history or is an older copy.
+/// Fails if the stored parts contradict each other. Applied entries are never revoked and votes
+/// never decrease. So if image, snapshot and log disagree, one of them is from another history or
+/// is an older copy.
 fn refuse_contradictions(
     dir: &DataDir,
     log: LogEnds,
@@ -212,7 +213,7 @@ fn choose(
     Ok(Chosen { registry, at, digest, image: None })
 }
 
-/// Removes the image so that it is rebuilt, and logs why.
+/// Logs why the image will be rebuilt. Moves a damaged image aside, or closes an outdated image.
 fn replace_image(dir: &DataDir, sources: &mut RegistrySources) -> Result<(), StorageError> {
     let registry = dir.registry_dir();
     if let Some(fault) = &sources.image_fault {

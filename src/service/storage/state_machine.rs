@@ -341,13 +341,13 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-/// Refuses rules that are newer than the newest known.
+/// Fails if the rules version `rules` is above `newest`.
 fn check_rules(rules: Rules, newest: Rules) -> Result<(), Newer> {
     let newer = Newer { found: rules.0, newest: newest.0 };
     if rules > newest { Err(newer) } else { Ok(()) }
 }
 
-/// Refuses an entry that raises the rules above the newest known.
+/// Fails if the entry raises the rules version above `newest`.
 pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
     let EntryPayload::Normal(proposal) = &entry.payload else { return Ok(()) };
     proposal.commands.iter().try_for_each(|command| {

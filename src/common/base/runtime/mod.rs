@@ -85,7 +85,8 @@ pub async fn spawn_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// [`TokioRuntime`], made deterministic as described above.
+/// [`TokioRuntime`], with a longer timeout for vote requests and an ordered watch channel. In a
+/// simulation, its randomness is seeded and its blocking work runs inline.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

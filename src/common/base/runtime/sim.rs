@@ -16,11 +16,11 @@ use tokio::task::JoinHandle;
 use crate::base::mutex;
 
 thread_local! {
-    /// The process whose task is being polled on this thread.
+    /// The simulated process whose task is being polled on this thread.
     static CURRENT_PROCESS: RefCell<Option<Process>> = const { RefCell::new(None) };
 }
 
-/// Spawns a task. In a simulation, the task belongs to the same process as its parent.
+/// Spawns a task. In a simulation, the task belongs to the same simulated process as its parent.
 pub fn spawn<F>(future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,
@@ -87,7 +87,8 @@ impl Process {
     }
 }
 
-/// A future that is a part of a process. When the process is killed it stays pending for ever.
+/// A future that is a part of a simulated process. When the process is killed it stays pending for
+/// ever.
 #[derive(Debug)]
 pub struct ProcessTask<F> {
     process: Process,
@@ -128,7 +129,7 @@ impl<F> Drop for ProcessTask<F> {
     }
 }
 
-/// Makes a process the thread's current process, and restores the previous value on drop.
+/// Makes a simulated process the thread's current process, and restores the previous value on drop.
 struct CurrentProcessGuard(Option<Process>);
 
 impl CurrentProcessGuard {

@@ -65,7 +65,8 @@ pub struct DataDir {
 
 impl DataDir {
     /// Locks the directory, creates it if need be, and makes sure that it belongs to `node`. A
-    /// blank directory adopts `cluster`, or a random cluster id if that is `None`.
+    /// directory without any vote, entry or snapshot adopts `cluster`, or a random cluster id if
+    /// that is `None`.
     ///
     /// # Errors
     /// [`StorageError::Locked`] while another process holds it, [`StorageError::Foreign`] if it
@@ -79,7 +80,8 @@ impl DataDir {
         Self::open_on(Arc::new(RealDisk), path, node, cluster)
     }
 
-    /// Like `open`, but on the given disk, which may be simulated.
+    /// Creates the directory if it is missing, locks it, and verifies that it belongs to `node`.
+    /// `disk` may be simulated.
     pub(super) fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -273,7 +275,8 @@ fn create_identity(
     Ok(identity)
 }
 
-/// Assigns a blank directory to the configured cluster. A used directory keeps its identity.
+/// Assigns a directory without any vote, entry or snapshot to `cluster`, or to a random cluster id
+/// if that is `None`. A used directory keeps its identity.
 fn adopt(
     disk: &dyn Disk,
     path: &Path,

@@ -23,7 +23,8 @@ pub fn refuse(directory: &Path, why: &str) -> Result<(), DiskFault> {
     refuse_on(&RealDisk, directory, why)
 }
 
-/// Like `refuse`, but on the given disk.
+/// Writes the marker file that makes every later start refuse the directory, with the reason `why`.
+/// An existing marker file keeps its reason.
 pub(in crate::storage) fn refuse_on(
     disk: &dyn Disk,
     directory: &Path,
@@ -38,13 +39,13 @@ pub(in crate::storage) fn refuse_on(
     disk.sync_dir(directory)
 }
 
-/// Removes the marker file, so that the directory can be used.
+/// Removes the marker file `REFUSED`, so that the directory can be used.
 pub(in crate::storage) fn accept(disk: &dyn Disk, directory: &Path) -> Result<(), DiskFault> {
     disk.remove(&directory.join(REFUSAL_FILE))?;
     disk.sync_dir(directory)
 }
 
-/// Fails with the recorded reason if the directory has the marker file.
+/// Fails with the recorded reason if the directory has the marker file `REFUSED`.
 pub(in crate::storage) fn check_refusal(
     disk: &dyn Disk,
     directory: &Path,

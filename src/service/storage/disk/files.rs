@@ -127,8 +127,9 @@ impl WritePace {
     pub(in crate::storage) const GENTLE: Self =
         Self { bytes: 256 * 1024, rest: Duration::from_millis(8) };
 
-    /// Returns the size of the next step, which grows with the duration of the last sync. On a slow
-    /// disk client requests are slow anyway, and small steps would take minutes.
+    /// Returns how many bytes to write before the next sync. This step grows with the duration of
+    /// the last sync. On a slow disk client requests are slow anyway, and small steps would take
+    /// minutes.
     fn step_after(self, sync: Duration) -> u64 {
         let more = u128::from(self.bytes) * sync.as_millis() / Self::GENTLE.rest.as_millis();
         self.bytes.saturating_add(more.try_into().unwrap_or(u64::MAX)).min(Self::FULL.bytes)

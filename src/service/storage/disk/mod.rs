@@ -77,7 +77,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// [`Access::Write`] a missing file is created first.
     ///
     /// # Errors
-    /// If there is no file, or the system call fails.
+    /// If the file is missing and `access` is read-only, or the system call fails.
     fn lock(&self, path: &Path, access: Access) -> Result<Option<DiskLock>, DiskFault>;
 
     /// Returns the store of a registry's image. sled writes only to the real file system, so a

@@ -77,14 +77,15 @@ impl StallMonitor {
         }
     }
 
-    /// Like [`Self::slowest`], but forgets a slow operation after a few seconds of faster
-    /// operations.
+    /// Returns the highest latency of the last few seconds, a shorter period than [`Self::slowest`]
+    /// covers. A latency older than `RECENT` stays until the next measurement replaces it.
     pub(crate) fn recent(&self) -> Duration {
         self.state().recent.map(|(time, _)| time).unwrap_or_default()
     }
 
-    /// Returns the highest latency in the last two windows. The value does not expire while the
-    /// thread is idle, because idleness does not show that the disk has become faster.
+    /// Returns the highest latency in the last two measurement windows (`WINDOW`). The value does
+    /// not expire while the thread is idle, because idleness does not show that the disk has become
+    /// faster.
     pub fn slowest(&self) -> Duration {
         let state = self.state();
         state.slowest.max(state.slowest_before)

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The layout of keys and values that [`super`] describes.
+/// The version number of the layout of keys and values that [`super`] describes.
 pub(super) const FORMAT: u32 = 5;
 
 /// Longer values are split into pieces of this size. sled moves a leaf of 128 KiB into `blobs/`,
@@ -34,10 +34,10 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 pub(super) const RECORD_PREFIX: u8 = b'R';
 
-/// The key of the stamp.
+/// The key of the stamp, which holds the image's log position, record count and digest.
 pub(super) const STAMP: [u8; 1] = [b'S'];
 
-/// The keys with more than one piece, and how many each has.
+/// The keys whose values are split into several pieces, and the number of pieces of each value.
 pub(super) type LongValues = BTreeMap<Vec<u8>, u8>;
 
 /// Syncs the data file; tests substitute it to verify that it is called.
@@ -153,7 +153,7 @@ impl Database {
     }
 }
 
-/// Returns the key of a page.
+/// Returns the sled key of a page, which is a group of up to 16 records.
 pub(in crate::storage) fn record_key(page: u64) -> [u8; 9] {
     let mut key = [RECORD_PREFIX; 9];
     key[1..].copy_from_slice(&page.to_be_bytes());

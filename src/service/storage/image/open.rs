@@ -43,7 +43,7 @@ const THREAD_NAME: &str = "image-open";
 /// The maximum number of threads that read the image. More threads only contend inside sled.
 const SCANS_MAX: usize = 8;
 
-/// Opens an image, reads all of it and compares it with its stamp.
+/// Opens an image, reads all of it and compares it with the record count and digest in its stamp.
 pub(super) fn open(
     path: &Path,
     cluster: ClusterId,

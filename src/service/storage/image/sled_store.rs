@@ -54,7 +54,8 @@ impl ImageStore for SledStore {
         open::open(&self.path, self.cluster, &self.options)
     }
 
-    /// Until the first stamp is written the new image counts as damaged.
+    /// Moves the old image aside, and creates an empty image. The new image counts as damaged until
+    /// its stamp (log position, record count and digest) is written.
     fn replace(&self) -> Result<Box<dyn OpenImage>, DiskFault> {
         let old = self.superseded();
         dirs::remove(&old)?;

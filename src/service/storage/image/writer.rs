@@ -151,7 +151,7 @@ impl Worker for ImageWriter {
     const NAME: &str = "image-writer";
 
     /// Handles a wakeup, either for a full batch of dirty pages or for the first change after an
-    /// idle period. Syncs only if the flush interval has passed.
+    /// idle period. Syncs only if the flush interval has passed, or the whole image is rewritten.
     fn work(&mut self, (): (), _: &Receiver<()>) -> ControlFlow<()> {
         let is_flush_due = self.next_flush.is_none_or(|until| clock::now() >= until);
         self.attempt(|writer| writer.save(is_flush_due))
@@ -233,8 +233,8 @@ impl ImageWriter {
         Ok(())
     }
 
-    /// Replaces the image. The stamp is written last, so a crash before it leaves no image, and
-    /// startup uses the snapshot or the log.
+    /// Replaces the image. The stamp (log position, record count and digest) is written last, so a
+    /// crash before it leaves no valid image, and startup uses the snapshot or the log.
     fn replace(&mut self, image: &Image, stamp: &Stamp) -> Result<(), DiskFault> {
         drop(self.image.take());
         let new = {

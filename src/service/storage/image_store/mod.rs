@@ -49,7 +49,7 @@ pub trait ImageStore: Send + Sync + fmt::Debug {
 /// An image that is open for writing. Only the image writer uses it.
 pub trait OpenImage: Send {
     /// Overwrites pages, and in the same batch writes the stamp of the resulting registry. An image
-    /// without a stamp is ignored.
+    /// without a stamp counts as damaged.
     ///
     /// The caller stops at the first error.
     ///
@@ -89,7 +89,7 @@ pub struct Stamp {
 pub enum FoundImage {
     /// There is no image.
     Absent,
-    /// An image that agrees with its stamp.
+    /// An image whose records match the count and the digest that were stored with them.
     Intact(Box<Intact>),
     /// The image is corrupt, for the given reason.
     Damaged(String),
@@ -97,7 +97,7 @@ pub enum FoundImage {
     Hung,
 }
 
-/// An image that agrees with its stamp.
+/// An image whose records match the count and the digest that were stored with them.
 #[derive(Debug)]
 pub struct Intact {
     /// The image, for its writer.

@@ -35,7 +35,8 @@ pub(super) fn store_of(header: &Header, node: InstanceId) -> Option<StoreId> {
     header.at.last_membership.membership().get_node(&node.0)?.store
 }
 
-/// Writes the new snapshot, and commits the migration by replacing the identity (steps 1 and 2).
+/// Writes and verifies the new snapshot under a temporary name, and then commits the migration by
+/// replacing `identity.json`.
 pub(super) fn stage(
     disk: &dyn Disk,
     dir: &Path,
@@ -54,7 +55,8 @@ pub(super) fn stage(
     data_dir::write_identity(disk, dir, Identity { initialised: true, store, ..old })
 }
 
-/// Replaces the old files if a committed migration is still unfinished (step 3).
+/// Replaces the files of 0.2.0 with an empty log and the new snapshot. Does nothing unless the
+/// migration is committed and its snapshot still has the temporary name.
 pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
     let identity = data_dir::read_identity(disk, dir)?;
     let Some(identity) = identity.filter(|_| is_staged(disk, dir)) else { return Ok(()) };
@@ -85,8 +87,9 @@ fn read_staged(disk: &dyn Disk, dir: &Path, way_out: &'static str) -> Result<Hea
     Ok(snapshot::verify(&*file, drop).map_err(|bad| bad.refusal(file.path(), way_out))?.header)
 }
 
-/// Fails with a specific message if step 3 is unfinished, so that read-only commands do not report
-/// the half-replaced files as corrupt.
+/// Fails with "the migration was interrupted" if the migration's new snapshot still has its
+/// temporary name. The files of 0.2.0 may then be only partly replaced, and read-only commands
+/// would otherwise report them as corrupt.
 pub(in crate::storage) fn refuse_unfinished(
     disk: &dyn Disk,
     dir: &Path,

@@ -23,8 +23,9 @@ use crate::{
     },
 };
 
-/// Migrates the directory of a single instance, or finishes a migration that was interrupted.
-/// Does nothing to any other directory.
+/// Migrates the 0.2.0 directory of a single instance, or finishes a migration that was interrupted.
+/// Fails for a 0.2.0 directory that belongs to another instance or to a larger cluster, or that has
+/// no entries. Does nothing to directories of other versions.
 pub(in crate::storage) fn migrate_at_start(
     disk: &dyn Disk,
     dir: &Path,

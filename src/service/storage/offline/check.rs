@@ -42,21 +42,21 @@ pub struct CheckReport {
     migration: Option<String>,
 }
 
-/// The result of checking one part.
+/// The result of checking one part of a data directory: the image or the snapshot.
 #[derive(Debug)]
 pub enum Finding {
-    /// The part does not exist.
+    /// The image or snapshot does not exist.
     Absent,
-    /// The part is intact.
+    /// The image or snapshot is intact.
     Intact {
         /// The file or directory.
         path: PathBuf,
-        /// The last entry that the part covers, and the membership at that entry.
+        /// The last entry that the image or snapshot covers, and the membership at that entry.
         at: SnapshotMeta,
         /// The number of records.
         records: u64,
     },
-    /// The part is corrupt, or contradicts the log.
+    /// The image or snapshot is corrupt, or contradicts the log.
     Damaged {
         /// The file or directory.
         path: PathBuf,
@@ -110,8 +110,9 @@ impl CheckReport {
 }
 
 impl Finding {
-    /// Marks the part as damaged if its last entry contradicts the log. The check is skipped if the
-    /// log belongs to another instance, because such a log proves nothing about the part.
+    /// Marks the image or snapshot as damaged if its last entry contradicts the log. The check is
+    /// skipped if the log belongs to another instance, because such a log proves nothing about this
+    /// instance's data.
     fn against(self, identity: Identity, log: Option<&OfflineLog>) -> Self {
         let (Self::Intact { path, at, .. }, Some(log)) = (&self, log) else { return self };
         if other_store(identity, [at], Some(log.store())).is_some() {
@@ -124,7 +125,7 @@ impl Finding {
         }
     }
 
-    /// Returns the part's log position, if the part is intact.
+    /// Returns the log position of the image or snapshot, if it is intact.
     fn at(&self) -> Option<&SnapshotMeta> {
         match self {
             Self::Intact { at, .. } => Some(at),
@@ -132,7 +133,7 @@ impl Finding {
         }
     }
 
-    /// Returns the last entry that the part covers.
+    /// Returns the last entry that the image or snapshot covers, if it is intact.
     fn applied(&self) -> Option<LogId> {
         self.at()?.last_log_id
     }
@@ -254,7 +255,7 @@ pub(in crate::storage) enum Held {
     Legacy(Box<OldDirectory>),
 }
 
-/// Locks an existing data directory, and returns its identity.
+/// Locks an existing data directory, and returns its identity or, for version 0.2.0, its contents.
 pub(in crate::storage) fn hold(data_dir: &Path) -> Result<(Option<DiskLock>, Held), StorageError> {
     let lock = data_dir::lock_existing(&RealDisk, data_dir)?;
     if let Some(old) = OldDirectory::read(&RealDisk, data_dir)? {

@@ -289,7 +289,8 @@ impl SnapshotDir {
         Ok(published)
     }
 
-    /// The slot is always consistent, so a poisoned lock is harmless.
+    /// Locks the handle of the current snapshot. The handle is always consistent, so a poisoned
+    /// lock is harmless.
     fn guard(&self) -> MutexGuard<'_, Option<SnapshotFile>> {
         mutex::lock(&self.current)
     }

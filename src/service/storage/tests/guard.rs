@@ -212,7 +212,8 @@ async fn directory_of_term(term: u64) -> TempDir {
     directory_with(term, term).await
 }
 
-/// As [`directory_of_term`], with a last vote of another term.
+/// Returns a real directory with applied entries of `term`, and a last vote of the term `vote`.
+/// [`directory_of_term`] uses the same term for both.
 async fn directory_with(vote: u64, term: u64) -> TempDir {
     let temp = tempfile::tempdir().unwrap();
     let (sender, _effects) = mpsc::channel(1000);

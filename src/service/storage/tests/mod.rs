@@ -275,7 +275,8 @@ async fn filled(random: TestRng, entries: u64, covered: u64) -> (TempDir, Model)
     filled_by(Model::new(random), entries, covered).await
 }
 
-/// Like [`filled`], but with the given model.
+/// Returns a directory with an image of `entries` entries that `model` generates, and a snapshot
+/// through index `covered`. [`filled`] calls this with a new model.
 async fn filled_by(mut model: Model, entries: u64, covered: u64) -> (TempDir, Model) {
     let (temp, mut dir) = new_dir();
     let writing =

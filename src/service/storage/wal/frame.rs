@@ -63,7 +63,7 @@ pub(super) struct SegmentHeader {
     pub(super) store: Id,
     /// Index of the first entry.
     pub(super) first: u64,
-    /// The CRC of the previous segment's last header, or zero in the first segment.
+    /// The CRC of the previous segment's last header, or zero in a new log's first segment.
     pub(super) chain: u32,
 }
 
@@ -113,9 +113,11 @@ impl SegmentHeader {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) body_bytes: u32,
-    /// The index of the first entry. In a restart frame, the index at which the log continues.
+    /// The index of the first entry. In a restart frame, which has no entries and marks a
+    /// truncation or the log's start, the index at which the log continues.
     pub(super) first: u64,
-    /// Entries in the body; zero for a restart.
+    /// The number of entries in the body. It is zero in a restart frame, which only says at which
+    /// index the log continues.
     pub(super) count: u32,
     pub(super) body_sum: u32,
     /// The segment was durable up to this offset when the frame was written.

@@ -147,7 +147,8 @@ impl Log {
         self.evict();
     }
 
-    /// Records that a restart frame was synced. The log continues at index `first`, after `last`.
+    /// Records that a restart frame was synced. That frame says that the log continues at index
+    /// `first`, after `last`.
     pub(super) fn wrote_restart(
         &mut self,
         first: u64,

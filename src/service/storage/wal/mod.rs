@@ -111,8 +111,8 @@ pub struct LogSummary {
     /// The length of a torn, unacknowledged write at the end of the log. The next start truncates
     /// it.
     pub torn_bytes: u64,
-    /// Whether either slot of the state file is stale or damaged. The next start rewrites that
-    /// slot.
+    /// Whether either of the two copies in the state file is stale or damaged. The next start
+    /// rewrites that copy.
     pub one_state_copy_stale: bool,
 }
 
@@ -196,7 +196,8 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// Opens the log, or creates it. Opening writes nothing, so it succeeds on a full disk.
+    /// Opens the log, or creates it. Opening an existing log writes nothing, so it succeeds on a
+    /// full disk.
     pub(super) fn open(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -284,8 +285,8 @@ pub(super) struct Beginning {
     pub(super) store: Option<StoreId>,
 }
 
-/// Replaces a log of the unversioned format with an empty log. A call that was interrupted can be
-/// repeated, and a log of the current format is never touched.
+/// Replaces a log in the format of version 0.2.0 with an empty log. A call that was interrupted can
+/// be repeated, and a log of the current format is never touched.
 pub(super) fn replace_unversioned(
     disk: &dyn Disk,
     dir: &Path,

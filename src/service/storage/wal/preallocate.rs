@@ -9,7 +9,8 @@ use crate::{
 };
 
 impl LogWriter {
-    /// Preallocates space for the next frames.
+    /// Begins a new segment if the current segment is full. Otherwise extends the segment with
+    /// zeros if it has reached `ahead_bytes`, and less than half that many zeros are left.
     pub(super) fn reserve_space(&mut self) -> Result<(), DiskFault> {
         let ahead = self.sizes.ahead_bytes as u64;
         let (is_full, lacks_zeros) = {

@@ -46,7 +46,8 @@ impl Plan {
         self.read_with(seal, bytes_max, decode)
     }
 
-    /// Like `read`, but with the given decoder.
+    /// Reads the planned entries, decodes each with `decode`, and stops after the entry that
+    /// reaches `bytes_max` bytes in total.
     pub(super) fn read_with<T>(
         &self,
         seal: &Seal,
@@ -105,7 +106,8 @@ struct EntryReader<T> {
 }
 
 impl<T> EntryReader<T> {
-    /// Returns whether the entry fitted.
+    /// Decodes and adds an entry, even if it exceeds the remaining byte budget. Returns false, and
+    /// adds nothing, if the budget was already used up.
     fn take(&mut self, encoded: &[u8]) -> bool {
         if self.bytes_left == 0 {
             return false;

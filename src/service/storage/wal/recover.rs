@@ -42,7 +42,8 @@ pub(super) struct Repairs {
 /// Returns whether the directory has a log; `false` also for a log whose creation was interrupted.
 ///
 /// # Errors
-/// If there are segments, but no state file that lists them.
+/// If there are segments, but no state file that lists them. The empty segment of an interrupted
+/// creation is not an error.
 pub(super) fn log_exists(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     let names = disk.names(dir)?;
     if names.iter().any(|name| name == STATE_NAME) {
@@ -232,7 +233,8 @@ fn replay_frame(
         return Err("the frame does not follow the one before it".into());
     }
     // This is a restart frame: raft has truncated the entries from `first` on (Raft, section 5.3).
-    // They stay in the file, but are ignored.
+    // They stay in the file, but are ignored. In an empty log, such a frame sets the first index
+    // instead.
     if header.count == 0 {
         let first = header.first;
         if first > log.end() && !log.may_begin_anywhere() {

@@ -29,7 +29,7 @@ pub(super) struct Segment {
 }
 
 /// The file offset of the frame that begins with entry `first`. The entries up to the next mark's
-/// `first` follow in consecutive frames, with no restart frame between them.
+/// `first` follow in consecutive frames, with no truncation (restart frame) between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct FrameMark {
     pub(super) first: u64,

@@ -54,14 +54,15 @@ const SLOT_HEADER_BYTES: usize = 16;
 const WATERMARK_AT: u64 = 2 * SLOT_BYTES as u64;
 const WATERMARK_BYTES: usize = 20;
 
-/// How long after the last state change the second copy is written. An election writes several
-/// states in a row, and a vote that queued behind a copy's sync could come too late.
+/// How long after the last state change the file's second copy of the state is written. An election
+/// writes several states in a row, and a vote that queued behind a copy's sync could come too late.
 const COPY_AFTER: Duration = Duration::from_secs(2);
 
-/// The maximum delay of the second copy, even if the state keeps changing.
+/// The maximum delay before the second copy of the state is written, even if the state keeps
+/// changing.
 const COPY_WITHIN: Duration = Duration::from_secs(10);
 
-/// The log's persistent metadata, as stored in each slot.
+/// The log's persistent metadata, which the state file stores twice, in two slots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SavedState {
     /// Rises with every state written.
@@ -88,12 +89,12 @@ pub(super) struct StateFile {
     file: Arc<dyn DiskFile>,
     /// The slot to write next. If the slots differ, this is the older or damaged slot.
     next_slot: usize,
-    /// Set while only one slot holds the newest state.
+    /// Set while only one of the file's two slots holds the newest state.
     one_copy: Option<OneCopy>,
     seal: Seal,
 }
 
-/// The newest state while only one slot holds it.
+/// The newest state while only one of the file's two slots holds it.
 #[derive(Debug)]
 struct OneCopy {
     slot: Vec<u8>,
@@ -107,7 +108,7 @@ struct OneCopy {
 pub(super) struct OpenedState {
     pub(super) file: StateFile,
     pub(super) state: SavedState,
-    /// One slot is damaged, or a crash came before it was written.
+    /// Whether either of the two copies of the state is damaged, or is stale after a crash.
     pub(super) one_slot_stale: bool,
     /// How many bytes of the last segment are known to have been synced.
     pub(super) durable: u64,
@@ -152,8 +153,8 @@ impl StateFile {
         let seal = Seal::new(&state.cluster, &state.store);
         let noted = read_watermark(&*file, &seal)?;
         if noted.is_some_and(|noted| noted.generation > state.generation) {
-            // The watermark shows that a newer state was acknowledged. Using the older state could
-            // revoke a vote.
+            // The watermark, which is written after each sync, shows that a newer state was
+            // acknowledged. Using the older state could revoke a vote.
             let what = "the newest copy of the vote and the segment list is damaged";
             return Err(LogError::damaged(file.path(), 0, what));
         }
@@ -163,14 +164,15 @@ impl StateFile {
         Ok(OpenedState { file, state, one_slot_stale, durable })
     }
 
-    /// Writes a new state to the older slot, and syncs it.
+    /// Writes a new state over the older of the file's two copies, and syncs it.
     pub(super) fn write(&mut self, state: &SavedState) -> Result<(), DiskFault> {
         let slot = encode_slot(state);
         self.write_slot(&slot)?;
         let written = clock::now();
         let since = self.one_copy.as_ref().map_or(written, |one| one.since);
         self.one_copy = Some(OneCopy { slot, since, written });
-        // Only after the sync: the watermark must not cover a state that a power cut could lose.
+        // Record the new generation as durable only after the sync. Otherwise a power cut could
+        // lose the state but keep that record, and the next start would refuse the log.
         self.note_durable(state.generation, state.durable)
     }
 
@@ -180,7 +182,7 @@ impl StateFile {
         self.write_slot(&one.slot)
     }
 
-    /// Returns when the second copy is due, or `None` if no copy is pending.
+    /// Returns when the second copy of the state is due, or `None` if no copy is pending.
     pub(super) fn copy_due(&self) -> Option<Instant> {
         let one = self.one_copy.as_ref()?;
         Some((one.written + COPY_AFTER).min(one.since + COPY_WITHIN))
@@ -246,14 +248,14 @@ fn read_slot(
     }
 }
 
-/// The contents of the watermark.
+/// The watermark: the generation of the newest synced state, and the last segment's synced length.
 #[derive(Clone, Copy, Debug)]
 struct Noted {
     generation: u64,
     durable: u64,
 }
 
-/// Returns the watermark, if it is intact.
+/// Returns the watermark (the last synced generation and segment length), if it is intact.
 fn read_watermark(file: &dyn DiskFile, seal: &Seal) -> Result<Option<Noted>, DiskFault> {
     let page = read_page(file, WATERMARK_AT)?;
     let Some(bytes) = page.first_chunk::<WATERMARK_BYTES>() else { return Ok(None) };

@@ -190,8 +190,8 @@ impl LogWriter {
         self.idle_since + PROBE_AFTER + times * self.pulse.slowest().min(slowest_max)
     }
 
-    /// Rewrites the watermark unchanged and syncs it. A frozen file system blocks the write, a hung
-    /// device the sync.
+    /// Tests that the disk responds, by rewriting the log's synced length in the state file and
+    /// syncing that file. A frozen file system blocks the write, a hung device the sync.
     fn probe(&mut self) -> Result<(), DiskFault> {
         self.check_in_place()?;
         let (_, bytes) = self.current();
@@ -278,7 +278,8 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Appends frames to the current segment, syncs it, and updates the watermark.
+    /// Appends frames to the current segment, syncs it, and records its new synced length in the
+    /// state file.
     fn write_frames(
         &self,
         file: &dyn DiskFile,
@@ -291,8 +292,8 @@ impl LogWriter {
         file.sync()?;
         self.note_sync(started);
         self.metrics.log_sync_entries.observe(entries as f64);
-        // Write the watermark before acknowledging. ext4 may report a successful sync although its
-        // journal was just aborted, but then this write fails.
+        // Record the synced length before acknowledging. ext4 may report a successful sync although
+        // its journal was just aborted, but then this write fails.
         self.state_file.note_durable(self.state.generation, offset + bytes.len() as u64)
     }
 
@@ -317,8 +318,9 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Removes the entries after `after`. Later segments are unlisted first, so the log shrinks
-    /// from its end. A restart frame then invalidates the remaining entries after `after`.
+    /// Removes the entries after `after`. Later segments are removed from the state file's list
+    /// first, so the log shrinks from its end. A restart frame, which says where the log continues,
+    /// then invalidates the remaining entries after `after`.
     fn truncate(&mut self, after: Option<LogId>) -> Result<(), DiskFault> {
         let (first, keep, last) = {
             let log = self.shared.lock();
@@ -330,8 +332,8 @@ impl LogWriter {
             let keep = log.segments.iter().take_while(|segment| segment.first < first).count();
             (first, keep.max(1), last)
         };
-        // Unlist the later segments first. Otherwise a crash after the restart frame would leave
-        // listed segments that do not follow it.
+        // Remove the later segments from the state file's list first. Otherwise a crash after the
+        // restart frame would leave listed segments that do not follow it.
         if keep < self.state.segments.len() {
             let bytes = self.shared.lock().segments[keep - 1].bytes;
             self.state.dropped.extend(self.state.segments.drain(keep..));

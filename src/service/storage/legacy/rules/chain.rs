@@ -141,7 +141,7 @@ impl Replay {
     }
 
     /// Links the head of `left` with the next waiting tail. If unresponsive clients lie between
-    /// them, starts the gather timer instead.
+    /// them, instead starts the gather timer, which removes those clients when it expires.
     fn settle_head(&mut self, left: Serial) {
         self.index.gather_at(left, None);
         let Some(right) = self.facing(left) else { return };

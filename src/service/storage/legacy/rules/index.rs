@@ -72,8 +72,9 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Builds the index from the records. Gather timers are not stored, so clients with a waiting
-    /// head are marked as unsettled, and `settle` recreates their timers.
+    /// Builds the index from the records. Gather timers, which remove unresponsive clients, are not
+    /// stored, so clients with a waiting head are marked as unsettled, and `settle` recreates their
+    /// timers.
     pub(super) fn build(image: &Image) -> Self {
         let mut index = Self::default();
         for (serial, record) in &image.records {

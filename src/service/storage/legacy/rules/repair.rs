@@ -117,7 +117,7 @@ impl Replay {
     }
 
     /// Returns whether two pending requests come from the same socket or client. `a` must sort
-    /// before `b`, and clients sort before callers.
+    /// before `b`, and clients sort before callers (sockets outside the chain).
     fn is_same_party(&self, a: PendingRef, b: PendingRef) -> bool {
         let PendingRef::Side(client, part) = a else { return false };
         if let PendingRef::Side(other, _) = b {

@@ -81,7 +81,7 @@ async fn a_kill_and_then_a_power_cut_lose_nothing() {
 }
 
 /// The final rename is not synced, the instance saves a vote, and a power cut undoes the rename.
-/// Repeating the last step must keep that vote.
+/// The next start finishes the migration again, and must keep that vote.
 #[tokio::test(start_paused = true)]
 async fn a_repeated_last_step_keeps_the_new_log() {
     use openraft::storage::RaftLogStorage as _;

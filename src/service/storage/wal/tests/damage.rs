@@ -27,7 +27,7 @@ const MEDIUM: Sizes = Sizes {
     ..SMALL
 };
 
-/// Like `MEDIUM`, but with preallocation.
+/// Segments of 16 KiB, which are preallocated with zeros in steps of 2 KiB.
 const FILLED: Sizes = Sizes { ahead_bytes: 2 << 10, ..MEDIUM };
 
 /// A closed log in a temporary directory, and its expected contents.
@@ -370,9 +370,9 @@ async fn preallocated_zeros_end_the_log_and_zeroed_frames_are_refused() {
     }
 }
 
-/// Every sync updates the watermark, but a power cut may leave it stale. Later frames then prove
-/// that earlier frames were durable. Only the loss of the very last frames is indistinguishable
-/// from an unacknowledged write.
+/// Every sync updates the watermark (the log's synced length in the state file), but a power cut
+/// may leave it stale. Later frames then prove that earlier frames were durable. Only the loss of
+/// the very last frames is indistinguishable from an unacknowledged write.
 #[tokio::test]
 async fn the_watermark_and_later_frames_vouch_for_a_frame() {
     let fixture = Fixture::new().await;
@@ -386,7 +386,8 @@ async fn the_watermark_and_later_frames_vouch_for_a_frame() {
         ends.push(size(&last));
     }
     drop(store);
-    // The watermark covers the last frame, so truncating that frame is detected.
+    // The synced length in the state file covers the last frame, so truncating that frame is
+    // detected.
     let whole = fs::read(&last).unwrap();
     for end in [ends[3] - 1, ends[3] - 60, ends[2], ends[1]] {
         cut(&last, end);

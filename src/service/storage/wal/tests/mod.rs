@@ -140,7 +140,8 @@ impl Model {
         Ok(model)
     }
 
-    /// Like `of`, but also checks that streamed, single and limited reads return the same entries.
+    /// Returns the contents of a store, and checks that streamed, single and limited reads return
+    /// the same entries.
     async fn of_every_way(store: &mut LogStore) -> io::Result<Self> {
         let model = Self::of(store).await?;
         let mut reader = store.get_log_reader().await;

@@ -159,8 +159,8 @@ fn canary_one_sync_for_both_copies_of_the_state_is_seen() {
     assert!(count > 10, "only {count} of 100 power cuts tore both copies");
 }
 
-/// Shortly after a vote, both slots hold it. Until then, damage to the only copy is detected, so
-/// the vote is never silently rolled back.
+/// Shortly after a vote, both slots of the state file hold it. Until then, damage to the only copy
+/// is detected, so the vote is never silently rolled back.
 #[tokio::test]
 async fn losing_the_only_copy_of_a_vote_is_detected_until_it_is_duplicated() {
     let votes = [Vote::new(1, 1), Vote::new(2, 1)];
@@ -297,8 +297,8 @@ async fn run(disk: &SimDisk, script: &[Step]) -> (Model, Option<Step>) {
     (model, cut_short)
 }
 
-/// Like `run`, but on a disk that already holds `model`. Updates `model` with each acknowledged
-/// step.
+/// Runs the script on a disk that already holds `model`, and updates `model` with each acknowledged
+/// step. Returns the step that failed, if any.
 async fn run_from(disk: &SimDisk, model: &mut Model, script: &[Step]) -> Option<Step> {
     let mut store = open(disk.share(), &sim_dir(), false).ok()?;
     for step in script {
