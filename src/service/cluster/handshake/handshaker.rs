@@ -186,17 +186,17 @@ impl Handshaker {
         &self.0.place
     }
 
-    /// Returns the gate that admits raft messages.
+    /// Returns the gate, which blocks Raft's messages until this store is known to be intact.
     pub fn gate(&self) -> &RaftGate {
         &self.0.gate
     }
 
-    /// Returns the progress that this instance has acknowledged.
+    /// Returns the highest vote and log id that this instance has acknowledged.
     pub fn acknowledged(&self) -> &Acknowledged {
         &self.0.acknowledged
     }
 
-    /// Returns this instance's store.
+    /// Returns the id of the store in this instance's data directory.
     pub fn store(&self) -> StoreId {
         self.0.store
     }
@@ -206,7 +206,7 @@ impl Handshaker {
         self.0.rules
     }
 
-    /// Returns this instance.
+    /// Returns this instance's id.
     pub fn me(&self) -> InstanceId {
         self.0.me.node
     }
@@ -252,7 +252,8 @@ impl Handshaker {
         *mutex::lock(&self.0.list) = Some(list);
     }
 
-    /// Subscribes to the peers' reports that this instance is fenced or has been removed.
+    /// Subscribes to the peers' reports that this instance has been removed, or is fenced: it must
+    /// not continue with its data directory.
     pub fn learnt(&self) -> watch::Receiver<FenceState> {
         self.0.learnt.subscribe()
     }
@@ -327,14 +328,16 @@ impl Handshaker {
         Ok(())
     }
 
-    /// Acts on a peer's facts about this instance, which may open the gate or fence this instance.
+    /// Acts on a peer's facts about this instance. They may let an empty instance receive Raft's
+    /// messages, or show that this instance has lost data, has another history id, or was removed.
     fn learn(&self, by: InstanceId, facts: &PeerFacts) {
         let me = self.0.me.node;
         let mine = self.0.view.read(Registry::history);
         if let Some((mine, theirs)) = mine.zip(facts.history)
             && mine != theirs
         {
-            // An instance that already serves keeps running, and only refuses the peer.
+            // An instance that has already joined its cluster keeps running, and only refuses the
+            // peer.
             if !self.0.settled.load(Ordering::Acquire) {
                 self.fence(FenceReason::History { by, mine, theirs });
             }
@@ -462,7 +465,7 @@ impl Handshaker {
     /// authenticated the peer under a name.
     ///
     /// # Errors
-    /// If either side refuses the connection, or the handshake times out.
+    /// If the connection fails, either side refuses it, or the handshake times out.
     pub async fn respond(
         &self,
         stream: &mut Box<dyn Stream>,

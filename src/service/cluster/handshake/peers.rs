@@ -35,7 +35,7 @@ pub struct Peers(Arc<PeerTable>);
 #[derive(Debug, Default)]
 struct PeerTable {
     table: Mutex<BTreeMap<InstanceId, PeerEntry>>,
-    /// Notified when the last connection to a peer has ended.
+    /// Notified when the last connection for calls to a peer has ended while it was still needed.
     lost: Notify,
     connectivity: Connectivity,
 }
@@ -48,7 +48,7 @@ struct PeerEntry {
     /// The random id of the peer's process, from its last accepted handshake.
     run: Option<u64>,
     rules: Option<Rules>,
-    /// The progress that each store under this raft id has acknowledged.
+    /// The highest vote and log id that each store under this raft id has acknowledged.
     acknowledged: BTreeMap<StoreId, Progress>,
     /// The number of open connections for calls. It can exceed 1, because the end of an old
     /// connection may be reported after the start of its replacement.
@@ -72,7 +72,7 @@ pub enum Reachability {
     /// No connection has been attempted yet.
     #[default]
     Untried,
-    /// A connection to the peer is open.
+    /// A connection for calls (heartbeats, votes and proposals) to the peer is open.
     Reached,
     /// There is no connection, for this reason.
     Lost(String),
@@ -90,7 +90,7 @@ impl Peers {
         &self.0.connectivity
     }
 
-    /// Records a peer whose handshake was accepted.
+    /// Records the facts of a peer whose handshake or announcement was accepted.
     pub fn met(&self, id: InstanceId, facts: &PeerFacts) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
@@ -151,7 +151,8 @@ impl Peers {
         }
     }
 
-    /// Waits until any peer is lost. Returns at once if a peer was lost since the last wait.
+    /// Waits until the last connection for calls to any peer is lost. Returns at once if that has
+    /// happened since the last wait.
     pub async fn any_lost(&self) {
         self.0.lost.notified().await;
     }

@@ -83,7 +83,8 @@ impl std::fmt::Debug for Upgrades {
     }
 }
 
-/// The newest rules version that each member supports; `None` for a member that did not respond.
+/// The newest rules version that each member supports; `None` for a member that did not respond, or
+/// that this instance refuses.
 #[derive(Debug)]
 struct RulesSurvey {
     in_force: Rules,

@@ -40,7 +40,7 @@ impl Cluster {
     /// the result.
     ///
     /// # Errors
-    /// If the change was refused, or its outcome is unknown.
+    /// If no leader with a quorum is reachable, the change was refused, or its outcome is unknown.
     pub async fn change(&self, change: Change) -> Result<String, ChangeError> {
         self.wait_for_quorum().await?;
         let changed = self.change_at_leader(change).await;
@@ -63,9 +63,10 @@ impl Cluster {
         self.confirm_applied(written.index).await
     }
 
-    /// Like [`Self::execute`], but through the proposer that reads `queue`. The proposer retries
-    /// the command at the next leader, and the registry applies it once. So the outcome is unknown
-    /// only if this instance loses the quorum after it has sent the command.
+    /// Commits an operator's command through the proposer that reads `queue`, and waits until it is
+    /// applied here. Unlike [`Self::execute`], this survives a change of leader: the proposer
+    /// retries the command, and the registry applies it once. The outcome is unknown only if the
+    /// command has been sent, and this instance then loses the quorum, stops serving or times out.
     pub(crate) async fn submit(
         &self,
         queue: &mpsc::WeakSender<Queued>,

@@ -44,7 +44,7 @@ impl<'a> Announcer<'a> {
         }
     }
 
-    /// Announces to all of `members` except this instance, concurrently.
+    /// Exchanges this instance's state with all the other `members`, concurrently.
     pub(super) async fn announce_to_all(&self, mut members: Roster, timeout: Duration) {
         members.remove(&self.handshaker.me());
         join_all(members.iter().map(|(id, member)| self.announce(*id, member, timeout))).await;

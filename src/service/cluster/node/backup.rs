@@ -43,7 +43,8 @@ impl Cluster {
     /// Returns a snapshot that reflects every response sent to a client before this call.
     ///
     /// # Errors
-    /// If there is no leader, this replica has diverged, or writing the snapshot times out.
+    /// If this replica has or may have diverged, it cannot catch up with a leader in time, writing
+    /// the snapshot times out, or Raft has stopped.
     pub async fn backup(&self) -> Result<SnapshotFile, BackupError> {
         // A backup of a diverged replica would preserve the damage.
         if let Some(why) = self.divergence().borrow().trouble() {

@@ -76,7 +76,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BootstrapAnswer {
-    /// Returns this instance's bootstrap state as reported to `peer`; `None` while it is starting.
+    /// Returns this instance's bootstrap state as reported to `peer`; `None` while its log is empty
+    /// and its member list has not been set yet.
     ///
     /// # Errors
     /// If Raft has stopped.
@@ -147,7 +148,8 @@ impl Cluster {
                 if let Some(reason) = self.fence_state().borrow().turned.clone() {
                     return Err(reason.into());
                 }
-                // No reachable member remembers more progress of this store than it holds.
+                // No reachable member remembers a vote or an entry that this store has lost, so
+                // Raft may receive messages.
                 self.handshaker.gate().open();
             }
             match bootstrap {
@@ -254,8 +256,8 @@ impl Cluster {
         join_all(asking).await.into_iter().collect()
     }
 
-    /// Returns the bootstrap entry, if it exists and names this store, or if this instance is
-    /// responsible for creating it.
+    /// Returns the members for the log's first entry, if another instance has that entry and it
+    /// names this store, or if this instance may create the entry now.
     fn bootstrap_entry(
         &self,
         members: &BTreeMap<InstanceId, Member>,
@@ -294,7 +296,7 @@ fn is_in_later_membership(store: StoreId, answers: &Answers) -> bool {
 }
 
 /// Creates the bootstrap entry, if this instance has the lowest id in its list and every other
-/// listed instance reports an empty log and the same list.
+/// listed instance reports an empty log, the same list and a distinct store.
 fn entry_to_create(
     (me, store): (InstanceId, StoreId),
     members: &BTreeMap<InstanceId, Member>,

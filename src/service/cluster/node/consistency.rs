@@ -36,7 +36,8 @@ use crate::{
 
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval after a conflict, when the deciding responses may only have been late.
+/// The shorter interval after a comparison that no majority has decided, because the deciding
+/// responses may only have been late.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,7 +76,8 @@ impl<'a> ConsistencyChecker<'a> {
         }
     }
 
-    /// Compares until the result is conclusive, at most [`ATTEMPTS_MAX`] times.
+    /// Compares this replica's digests with the voters' digests until the result is conclusive, at
+    /// most [`ATTEMPTS_MAX`] times.
     pub(super) async fn compare_until_conclusive(&self) {
         for _ in 0..ATTEMPTS_MAX {
             let verdict = self.compare().await;
@@ -87,7 +89,8 @@ impl<'a> ConsistencyChecker<'a> {
         }
     }
 
-    /// Compares once, and updates the divergence state.
+    /// Compares this replica's digests with the voters' digests once, and updates the divergence
+    /// state.
     async fn compare(&self) -> Comparison {
         let installed = self.group.view.installed();
         let verdict = self.poll_voters().await;

@@ -89,8 +89,8 @@ impl Cluster {
         })
     }
 
-    /// Describes a follower that hears its leader, but receives no entries; `None` if entries
-    /// arrive.
+    /// Describes a follower that lacks committed entries and has received none for several seconds;
+    /// `None` otherwise.
     pub(crate) fn replication_stall(&self) -> Option<String> {
         // The leader sends only a limited number of entries ahead of this instance's syncs.
         let stalled = self.local.stalls().of_receiving();

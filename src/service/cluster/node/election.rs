@@ -56,10 +56,10 @@ use crate::{
 /// began at slightly different times.
 const JITTER_MIN: Duration = Duration::from_millis(50);
 
-/// The range of the jitter on a disk that syncs instantly.
+/// The range of the random delay before a campaign, on a disk that syncs instantly.
 const JITTER_RANGE: Duration = Duration::from_millis(250);
 
-/// The upper limit of that range.
+/// The upper limit of the random delay's range, which grows with slow syncs and failed campaigns.
 const JITTER_RANGE_MAX: Duration = Duration::from_secs(4);
 
 /// The duration of a campaign on a disk that syncs instantly: a few round trips.
@@ -86,7 +86,7 @@ struct Campaigns {
     awake_since: Instant,
     /// When the last campaign of this instance began, and the term that it began in.
     last: Option<(Instant, u64)>,
-    /// Campaigns that ended without a leader.
+    /// The number of campaigns in a row after which the term had risen, but no leader was heard.
     failed: u32,
     /// Since when this instance has let better candidates campaign first.
     deferring_since: Option<Instant>,
@@ -137,7 +137,7 @@ impl Campaigns {
 /// Whether this instance can campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Candidacy {
-    /// This instance is the leader, is not a voter, or may not campaign.
+    /// This instance is the leader, is not a voter, may not campaign, or has a stalled disk.
     None,
     /// This instance is the only voter, and can elect itself at any time.
     SoleVoter,
@@ -172,7 +172,9 @@ impl<'a> Election<'a> {
         }
     }
 
-    /// Elects the sole voter, unless that is already in progress.
+    /// Waits for the next tick, and elects this instance if it is still the sole voter. Skips the
+    /// election while any disk operation of the Raft log is pending, because that may be the vote
+    /// of an election in progress.
     async fn lead_alone(&self) -> Result<(), WriteError> {
         self.ticker.next().await;
         if self.candidacy() != Candidacy::SoleVoter || self.log.pending().is_some() {
@@ -185,7 +187,9 @@ impl<'a> Election<'a> {
         Ok(())
     }
 
-    /// Waits for the lease and the jitter, then campaigns unless something has happened meanwhile.
+    /// Waits until the leader's lease and a random delay are over, and campaigns. Returns without a
+    /// campaign if the lease ends early, a leader or candidate was heard, this task was paused,
+    /// this instance can no longer campaign, or it lets a better candidate go first.
     async fn wait_and_campaign(&self, campaigns: &mut Campaigns) -> Result<(), WriteError> {
         let earliest_start = self.earliest_start(campaigns);
         let due = earliest_start + jitter(self.sync_time(), campaigns.failed);
@@ -230,8 +234,8 @@ impl<'a> Election<'a> {
         self.log.slowest().max(self.log.pending().unwrap_or_default()).min(SYNC_MAX)
     }
 
-    /// Returns whether this voter would have to give way as the leader, to a voter that could be
-    /// elected instead.
+    /// Returns whether another voter should campaign first: this instance is not connected to a
+    /// quorum or has lately handed the leadership over, and that voter could lead.
     fn knows_better_candidate(&self) -> bool {
         let connectivity = self.member.handshaker.peers().connectivity();
         let own = connectivity.own_report();

@@ -32,7 +32,7 @@ pub enum ClusterError {
     /// Raft is not running.
     #[error("raft is not running: {0}")]
     Raft(#[source] ErrorSource),
-    /// The first commands of an incarnation could not be written.
+    /// A command could not be written, because Raft has stopped.
     #[error(transparent)]
     Write(#[from] WriteError),
 }

@@ -136,7 +136,9 @@ impl<'a> FailureDetector<'a> {
         }
     }
 
-    /// Returns the lost instances that still have sessions, each with its current incarnation.
+    /// Returns the other instances that still have sessions although they are silent, stalled or no
+    /// longer members, each with its current incarnation. The list is empty unless this instance
+    /// leads.
     fn lost(&self, window: &mut ObservationWindow) -> Vec<(InstanceId, Incarnation)> {
         let now = clock::now();
         let states = self.raft.metrics();
@@ -176,8 +178,9 @@ impl ObservationWindow {
     }
 }
 
-/// Returns whether a member is lost after this `silence` (`None` if it was never heard). Only
-/// silence within the `observed` window counts.
+/// Returns whether a member is presumed dead after this `silence` (`None` if it was never heard).
+/// The silence counts only up to `observed`, the time for which this instance has led without a
+/// pause.
 fn is_lost(silence: Option<Duration>, observed: Duration) -> bool {
     silence.unwrap_or(observed).min(observed) > LOST_AFTER
 }

@@ -75,7 +75,8 @@ impl<'a> Leadership<'a> {
         log.pending() > Some(SUSPICIOUS_WRITE.max(2 * log.recent()))
     }
 
-    /// Samples Raft's state, and renews and returns this instance's report.
+    /// Samples Raft's state, and renews and returns the status report that this instance sends to
+    /// the other members.
     fn renew_report(&self, is_resting: bool) -> PeerReport {
         let cluster = self.0;
         let (log, me) = (&cluster.disk.log, cluster.instance);
@@ -102,7 +103,8 @@ impl<'a> Leadership<'a> {
         cluster.connectivity().own_report()
     }
 
-    /// Returns the voters that could succeed this instance; none unless it leads.
+    /// Returns the other voters that are not being removed and have a recent or assumed status
+    /// report; none unless this instance leads.
     fn successors(&self) -> Vec<Successor> {
         let cluster = self.0;
         let replication = cluster.raft.metrics().borrow_watched().replication.clone();

@@ -45,15 +45,16 @@ impl LocalMember<'_> {
         takes_part && gate::names(membership, self.id().0, self.handshaker.store())
     }
 
-    /// Returns whether this instance is a voter that the other members could follow.
+    /// Returns whether this instance is a voter, may vote with its store, and does not seem to run
+    /// at the wrong address.
     pub(super) fn may_campaign(self) -> bool {
         let is_voter = self.raft.voter_ids().any(|voter| voter == self.id().0);
         is_voter && self.may_vote() && self.address_mismatch().is_none()
     }
 
     /// Returns the address in the membership and the address that this instance was started with,
-    /// if the members cannot reach it at the former. A sole voter has no mismatch, because its
-    /// membership follows its flags.
+    /// if they differ and no member has connected since startup. A sole voter has no mismatch,
+    /// because its membership follows its flags.
     pub(super) fn address_mismatch(self) -> Option<(String, String)> {
         let known = self.members().remove(&self.id())?.raft_addr;
         let list = self.handshaker.list().unwrap_or_default();

@@ -103,8 +103,9 @@ impl Cluster {
         Proposer::new(router, self.instance, incarnation, metrics, self.proposals.clone())
     }
 
-    /// Returns whether this instance may vote and campaign: its gate is open, and the membership in
-    /// its own log names its own store. See [`gate`](super::state::gate).
+    /// Returns whether this instance may vote: its store is known to have lost nothing, it has not
+    /// been removed, and the membership in its own log names that store. See
+    /// [`gate`](super::state::gate).
     pub fn may_vote(&self) -> bool {
         self.local_member().may_vote()
     }
@@ -114,8 +115,8 @@ impl Cluster {
         self.local_member().is_removed()
     }
 
-    /// Subscribes to what handshakes have revealed about this instance: that it is fenced, or has
-    /// been removed.
+    /// Subscribes to what handshakes have revealed about this instance: that it must not continue
+    /// with its data directory, or has been removed.
     pub fn fence_state(&self) -> watch::Receiver<FenceState> {
         self.handshaker.learnt()
     }

@@ -21,7 +21,8 @@ use crate::{
 pub(super) struct FaultLog(BTreeMap<InstanceId, PeerFault>);
 
 impl FaultLog {
-    /// Logs and exports the changes in this instance's report.
+    /// Logs and exports any change in the faults of this instance's network paths, which `own`
+    /// lists.
     pub(super) fn update(&mut self, cluster: &Cluster, own: &PeerReport) {
         if self.0 == own.faults {
             return;

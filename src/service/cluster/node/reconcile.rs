@@ -28,7 +28,9 @@ impl Cluster {
     /// is no leader.
     ///
     /// # Errors
-    /// If Raft has stopped, or rejects the address.
+    /// If a handshake shows that this instance must not use its data directory, the member list
+    /// names an instance that this cluster has never had, or Raft has stopped or rejects the
+    /// address.
     pub async fn reconcile(
         &self,
         bootstrap: &Bootstrap,

@@ -20,7 +20,7 @@ use crate::{
 /// this time has a lasting fault, which must not keep a serving instance out of a load balancer.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The progress of an instance's return.
+/// Tracks whether an instance that was cut off or paused has reconnected and caught up.
 #[derive(Debug, Default)]
 pub(crate) struct Rejoin {
     last_check: Option<Instant>,

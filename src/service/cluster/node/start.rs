@@ -78,8 +78,8 @@ pub struct Started {
 }
 
 impl Started {
-    /// Lets signals travel outside the raft log. Returns the router for this instance's clients,
-    /// and the receiver of the signals for them.
+    /// Lets signals, with which clients set up links, travel outside the raft log. Returns the
+    /// router for this instance's clients, and the receiver of the signals for them.
     pub(crate) fn with_signals(self) -> (Self, Arc<SignalRouter>, SignalReceiver) {
         let Self { cluster, service } = self;
         let Cluster { raft, network, view, metrics, .. } = &cluster;
@@ -104,7 +104,8 @@ impl Cluster {
         Box::pin(Self::start_advertising(ClientAddrs::default(), options, log, machine, view)).await
     }
 
-    /// Like [`Self::start`], and advertises these client listeners to the other instances.
+    /// Starts Raft over the given stores, and sends the client listeners `addrs` to the other
+    /// instances in every handshake. See [`Self::start`] for the requirements and errors.
     pub(crate) async fn start_advertising(
         addrs: ClientAddrs,
         options: ClusterOptions,

@@ -22,7 +22,7 @@ pub struct ClusterStatus {
     pub node: InstanceId,
     /// "leader", "follower", "candidate", "learner" or "shutdown".
     pub role: &'static str,
-    /// The leader; `None` if this instance has not heard from a leader recently.
+    /// The leader; `None` if this instance neither leads nor has heard from a leader recently.
     pub leader: Option<InstanceId>,
     /// The raft term.
     pub term: u64,

@@ -25,7 +25,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(500);
 /// instance avoids further handovers.
 const REST: (Duration, Duration) = (Duration::from_secs(6), Duration::from_secs(600));
 
-/// Why a leader gives way.
+/// Why a leader hands the leadership to another voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HandoverReason {
     /// The leader is not connected to a quorum, and the successor is.
@@ -81,7 +81,8 @@ impl Successor {
         if !report.can_lead() {
             None
         } else if leader.serves == 0 {
-            // Any change is an improvement, so rests do not apply.
+            // Without a quorum any change is an improvement, so the backoff after a recent handover
+            // does not apply.
             Some(HandoverReason::NoQuorum)
         } else if leader.is_resting || report.is_resting {
             None
@@ -97,27 +98,29 @@ impl Successor {
     }
 }
 
-/// A decision to give way.
+/// A decision to hand the leadership over: the successor, and the reason.
 pub(super) type Handover = (InstanceId, HandoverReason);
 
-/// Remembers since when each reason has held, and when this instance last gave way.
+/// Remembers since when each voter has been a better leader than this instance, and when this
+/// instance last handed the leadership over.
 #[derive(Debug, Default)]
 pub(super) struct Succession {
     /// For each better voter: since when it has been better, and the commit index at that time.
     pending: BTreeMap<InstanceId, (Instant, Option<u64>)>,
-    /// The last handover, the length of the rest after it, and the end of that rest.
+    /// The last handover, the length of the backoff after it, and the end of that backoff.
     last: Option<(Handover, Duration, Instant)>,
 }
 
 impl Succession {
-    /// Returns whether this instance has lately given way. It then neither takes the leadership
-    /// back nor tries another handover, unless the leader is not connected to a quorum.
+    /// Returns whether this instance has lately decided to hand the leadership over. It then
+    /// neither takes the leadership back nor tries another handover, unless the leader is not
+    /// connected to a quorum.
     pub(super) fn is_resting(&self, now: Instant) -> bool {
         self.last.is_some_and(|(.., until)| now < until)
     }
 
-    /// Decides whether to give way now; to be called at each tick. `successors` is empty unless
-    /// this instance leads.
+    /// Decides whether to hand the leadership over now; to be called at each tick. `successors` is
+    /// empty unless this instance leads.
     pub(super) fn decide(
         &mut self,
         own: &PeerReport,
@@ -149,9 +152,9 @@ impl Succession {
         Some((best.id, reason))
     }
 
-    /// Starts the rest after a handover. If the same handover is needed again, it has not helped,
-    /// for a cause that the probes do not show. So each repetition lengthens the rest, which limits
-    /// the number of useless elections.
+    /// Starts the rest, the backoff after a handover. If the same handover is soon needed again, it
+    /// has not helped, for a cause that the probes do not show. So each repetition lengthens the
+    /// rest, which limits the number of useless elections.
     fn begin_rest(&mut self, handover: Handover, now: Instant) {
         let repeated =
             self.last.filter(|(last, _, until)| *last == handover && now < *until + REST.1);
@@ -247,7 +250,8 @@ mod tests {
     #[test]
     fn the_rest_grows_while_the_same_handover_is_repeated() {
         let (mut succession, mut now) = (Succession::default(), clock::now());
-        // The seconds since the last rest ended, the successor, and the seconds of the next rest.
+        // Each row has the seconds since the last rest (the backoff after a handover) ended, the
+        // successor, and the seconds of the next rest.
         for (pause, to, rest) in
             [(0, 2, 6), (0, 2, 24), (599, 2, 96), (0, 2, 384), (0, 2, 600), (600, 2, 6), (0, 3, 6)]
         {

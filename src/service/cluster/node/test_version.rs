@@ -45,7 +45,7 @@ impl<'a> MarkWriter<'a> {
             let mark = Mark { by: self.instance };
             let Some(leader) = self.router.find_leader(LEADER_TIMEOUT).await else { continue };
             if leader.id == self.instance {
-                // The next round repeats a failed write.
+                // A failure is ignored, because the loop writes another mark after `MARK_INTERVAL`.
                 drop(self.local.write(None, vec![Command::Mark(mark)]).await);
             } else {
                 self.network.mark(leader.id, &leader.member, mark, LEADER_TIMEOUT).await;

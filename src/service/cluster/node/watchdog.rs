@@ -19,7 +19,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// Logs and exports pending operations.
+/// Exports for how long disk operations and proposals have been pending, and logs disk stalls.
 pub(super) struct Watchdog<'a> {
     disk: &'a StallMonitors,
     proposals: &'a StallMonitor,

@@ -2,12 +2,13 @@
 
 use tokio::{sync::mpsc, task::yield_now};
 
-/// Bounds the delay of a batch's first item on an instance that is never idle.
+/// The most times that `gather` yields to other tasks. This bounds the delay of a batch's first
+/// item on an instance that is never idle.
 const ROUNDS_MAX: usize = 8;
 
 /// Yields to the other ready tasks, and moves the items that they queue into `batch`, until they
-/// queue nothing more or the batch has `max` items. Otherwise each item would get an entry or a
-/// packet of its own.
+/// queue nothing more, the batch has `max` items, or this has yielded `ROUNDS_MAX` times. Otherwise
+/// each item would get an entry or a packet of its own.
 pub(super) async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>, max: usize) {
     for _ in 0..ROUNDS_MAX {
         let before = batch.len();

@@ -56,7 +56,7 @@ impl HeartbeatPipeline {
     /// response is used once, and a rejection takes precedence.
     ///
     /// # Errors
-    /// If there is no response to this heartbeat or to an earlier heartbeat.
+    /// If neither this heartbeat nor an earlier heartbeat has a usable response within `wait`.
     pub(in crate::cluster) async fn send(
         &mut self,
         link: Arc<Link>,

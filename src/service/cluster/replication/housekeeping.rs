@@ -34,7 +34,8 @@ const LOG_CHECK: Duration = Duration::from_secs(1);
 /// The bounds of the log's length, in entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogBounds {
-    /// The number of new entries that triggers a snapshot.
+    /// The number of entries since the last snapshot that triggers the next snapshot, provided that
+    /// the log also has at least as many bytes as the last snapshot.
     pub snapshot_after_entries: u64,
     /// The number of entries that are kept although a snapshot covers them, for members that lag a
     /// little.
@@ -112,7 +113,8 @@ pub async fn propose_ticks(
     }
 }
 
-/// Writes a [`Command::Tick`] whenever this instance leads a log that has been idle for long.
+/// Writes a [`Command::Tick`], which stores the log time, whenever this instance leads, the
+/// registry has clients, and the log has been idle for `STORE_TIME_EVERY`.
 ///
 /// # Errors
 /// If raft has stopped.
@@ -137,8 +139,9 @@ pub(in crate::cluster) async fn store_time(
     }
 }
 
-/// Triggers a snapshot whenever the log has many entries since the last snapshot, or is large in
-/// comparison with it. openraft then purges the log.
+/// Triggers a snapshot whenever the log has many new entries and is as large as the last snapshot,
+/// or has reached both `SNAPSHOT_AFTER_LOG_BYTES` and twice that snapshot's size. openraft then
+/// purges the log.
 ///
 /// # Errors
 /// If raft has stopped.

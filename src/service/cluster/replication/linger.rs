@@ -8,26 +8,28 @@
 
 use std::time::{Duration, Instant};
 
-/// The time from one batch to the next while batches linger.
+/// The time from one batch to the next while batches linger, that is, wait for more commands.
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// A batch of this many commands shares its entry's cost well enough, and does not linger.
+/// A batch of this many commands shares its entry's cost well enough, and does not wait for more.
 const ENOUGH_COMMANDS: usize = 32;
 
-/// A trial begins after this many batches have followed their predecessors within [`INTERVAL`].
-/// Failed trials then delay under 1 % of the batches.
+/// The proposer tries letting batches wait for more commands after this many batches have followed
+/// their predecessors within [`INTERVAL`]. Failed trials then delay under 1 % of the batches.
 const TRIAL_AFTER_BATCHES: u32 = 256;
 
-/// A useful wait earns a credit, and a useless wait costs a credit. Lingering ends at zero.
+/// Batches wait for more commands while there is credit. A batch earns a credit if it grew in the
+/// second half of the interval or has `ENOUGH_COMMANDS`, and otherwise costs a credit.
 const CREDIT_INITIAL: u32 = 2;
 const CREDIT_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Linger {
-    /// When the next lingering batch is due: [`INTERVAL`] after the last batch.
+    /// When the next batch stops waiting for more commands: [`INTERVAL`] after the last batch.
     due: Option<Instant>,
     credit: u32,
-    /// The batches that count towards the next trial.
+    /// How many batches have followed their predecessors within `INTERVAL` while there was no
+    /// credit. At `TRIAL_AFTER_BATCHES`, batches begin to wait for more commands.
     close_batches: u32,
     /// Whether the next batch has grown in the second half of the interval.
     has_grown_late: bool,

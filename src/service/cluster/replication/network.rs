@@ -68,7 +68,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone)]
 pub struct MemberNetwork {
     transport: Arc<dyn Transport>,
-    /// The link for calls to each member.
+    /// The link to each member for calls, such as heartbeats, votes and forwarded proposals.
     calls: Arc<Mutex<MemberLinks>>,
     /// Records the votes and entries that the peers acknowledge.
     peers: Peers,
@@ -125,8 +125,8 @@ impl MemberNetwork {
     /// Sends a typed request ([`Question`]) to an instance.
     ///
     /// # Errors
-    /// [`CallError::Failed`] with the reason if it refuses; after any other error the outcome is
-    /// unknown.
+    /// [`CallError::Failed`] with the reason if the instance reports a failure. After `Unreachable`
+    /// or `Unsendable` the request was not sent; after any other error the outcome is unknown.
     pub async fn ask<Q: Question>(
         &self,
         target: InstanceId,
@@ -151,8 +151,10 @@ impl MemberNetwork {
     /// member's open connections are not affected.
     ///
     /// # Errors
-    /// If `target` does not respond there. The kind is [`io::ErrorKind::ConnectionAborted`] if
-    /// another instance or another store responds.
+    /// If no handshake with `target` succeeds there in time. The kind is
+    /// [`io::ErrorKind::ConnectionAborted`] if either side refuses the handshake, for example
+    /// because another store responds. With TLS, another instance fails earlier, at the check of
+    /// its certificate, and gives a different kind.
     pub async fn probe_store(
         &self,
         target: InstanceId,
@@ -186,7 +188,8 @@ impl MemberNetwork {
     /// Tells a voter to campaign at once, as this leader's successor.
     ///
     /// # Errors
-    /// [`CallError::Failed`] if it refuses.
+    /// [`CallError::Failed`] if the voter refuses, and another variant if there is no valid
+    /// response.
     pub(in crate::cluster) async fn request_campaign(
         &self,
         target: InstanceId,
@@ -215,7 +218,7 @@ impl MemberNetwork {
         others.into_iter().filter(is_same).map(|(_, other)| other).collect()
     }
 
-    /// Has the leader write a mark.
+    /// Asks the leader to write a mark, the command of the test builds' fictitious rules version.
     #[cfg(feature = "rules-3")]
     pub(in crate::cluster) async fn mark(
         &self,
@@ -243,9 +246,10 @@ impl MemberNetwork {
         }
     }
 
-    /// Like [`Self::calls`], but never replaces a link. openraft's clients keep the address that
-    /// they were created with, and a replaced link loses its calls in flight, because the member
-    /// closes the older connection.
+    /// Returns the link for calls to a member, and creates it with the address in `fallback` if
+    /// there is none. Unlike [`Self::calls`], this never replaces a link: openraft's clients keep
+    /// the address that they were created with, and a replaced link loses its calls in flight,
+    /// because the member closes the older connection.
     fn current_calls(&self, target: InstanceId, fallback: &Member) -> Arc<Link> {
         let mut calls = mutex::lock(&self.calls);
         let open = || (fallback.clone(), Arc::new(self.link(target, fallback, Lane::Calls)));

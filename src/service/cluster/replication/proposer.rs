@@ -68,7 +68,8 @@ pub trait EntryWriter: Send + Sync + 'static {
         commands: Vec<Command>,
     ) -> BoxFuture<'static, Result<WrittenEntry, WriteError>>;
 
-    /// Waits until there is a leader with a current lease.
+    /// Waits until this instance leads, or has just heard from the leader. By default, returns at
+    /// once.
     fn led(&self) -> BoxFuture<'static, ()> {
         std::future::ready(()).boxed()
     }
@@ -77,7 +78,8 @@ pub trait EntryWriter: Send + Sync + 'static {
 /// Why a write was not confirmed.
 #[derive(Debug, thiserror::Error)]
 pub enum WriteError {
-    /// No leader, or leadership was lost: the outcome is unknown, and it may be tried again.
+    /// The write failed for a temporary reason, such as a missing leader, a change of leader or a
+    /// timeout. The outcome is unknown, and the write may be tried again.
     #[error("try again: {0}")]
     Again(String),
     /// Raft has stopped.

@@ -52,7 +52,8 @@ pub(crate) enum RoutedSignal {
 #[derive(Debug)]
 struct QueuedSignal {
     signal: RoutedSignal,
-    /// The index of the entry that the recipient's instance must have applied.
+    /// The index of the entry that the recipient's instance must apply before it delivers the
+    /// signal.
     after: u64,
     expires: Instant,
 }
@@ -125,7 +126,8 @@ impl SignalRouter {
         (Arc::new(Self { raft, network, view, local, remote: Mutex::default() }), receiver)
     }
 
-    /// Forwards a client's signal, if it names its current link. Never waits.
+    /// Forwards a client's signal to its neighbour, if the signal names their current link. Never
+    /// waits.
     pub(crate) fn send(&self, signal: LinkSignal) {
         let routed = self.view.look(|it| Some((it.registry.route_signal(signal)?, it.entry)));
         let Some((signal, after)) = routed else { return };

@@ -214,7 +214,8 @@ impl Router {
         }
     }
 
-    /// Waits until `leader` is no longer the known leader, or its term has changed.
+    /// Waits until `leader` is no longer the known leader, its term, address or store has changed,
+    /// or Raft has stopped.
     pub(in crate::cluster) async fn replaced(&self, leader: &Leader) {
         let mut states = self.states();
         while leader_in(&states.borrow_and_update()).as_ref() == Some(leader)

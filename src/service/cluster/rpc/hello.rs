@@ -168,7 +168,8 @@ pub enum Known {
     Named {
         /// The store that is recorded for the id, if any.
         store: Option<StoreId>,
-        /// Whether an instance with this id has served clients.
+        /// Whether an instance with this id has begun an incarnation, and so may have served
+        /// clients.
         lived: bool,
     },
     /// The entry with this index removed the id from the cluster.
@@ -184,15 +185,17 @@ pub struct PeerFacts {
     pub store: StoreId,
     /// The id of the sender's process, chosen at random at startup.
     pub run: u64,
-    /// The sender's progress: the higher of its log at startup and its acknowledgements since.
+    /// The sender's vote and last log id: the higher of its log at startup and its acknowledgements
+    /// since.
     pub progress: Progress,
-    /// The progress that the sender has acknowledged since its start.
+    /// The highest vote and log id that the sender has acknowledged since its start.
     pub acknowledged: Option<Progress>,
     /// The newest rules version that the sender supports.
     pub rules: Rules,
     /// The status of the recipient's raft id, according to the sender.
     pub known: Known,
-    /// The progress that the recipient's store has acknowledged, as the sender remembers it.
+    /// The highest vote and log id that the recipient's store has acknowledged, as the sender
+    /// remembers them.
     pub remembered: Option<Progress>,
 }
 
@@ -275,13 +278,14 @@ impl Hello {
     /// Reads a hello from a new connection, and returns it with the sender's highest version.
     ///
     /// # Errors
-    /// [`PeerRefusal::Preamble`] if the bytes are not a hello, [`PeerRefusal::Version`] if its
-    /// version is too old.
+    /// [`PeerRefusal::Preamble`] if reading fails or the bytes are not a hello,
+    /// [`PeerRefusal::Version`] if its version is too old.
     pub async fn read(input: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Self), PeerRefusal> {
         Self::read_with_addrs(input).await.map(|(version, (hello, _))| (version, hello))
     }
 
-    /// As [`Self::read`], with the sender's client listeners.
+    /// Reads a hello from a new connection, and returns the sender's highest version, the hello,
+    /// and the addresses at which the sender listens for clients. Fails as [`Self::read`] does.
     pub(crate) async fn read_with_addrs(
         input: &mut (impl AsyncRead + Unpin),
     ) -> Result<(u16, (Self, ClientAddrs)), PeerRefusal> {
@@ -302,7 +306,8 @@ impl Hello {
     }
 }
 
-/// Sends the listener's response or the dialler's verdict: an optional refusal, and the facts.
+/// Sends the listener's response to a hello, or the dialler's final verdict on that response: an
+/// optional refusal, and the facts.
 ///
 /// # Errors
 /// If the connection fails.
@@ -320,7 +325,7 @@ pub async fn send(
     output.flush().await
 }
 
-/// Encodes an answer with the sender's client listeners.
+/// Encodes the listener's response to a hello, with the addresses at which it listens for clients.
 pub(crate) fn encode_answer(
     version: u16,
     refusal: Option<PeerRefusal>,
@@ -330,7 +335,7 @@ pub(crate) fn encode_answer(
     encode(version.min(VERSION), refusal, &(facts, truncated(addrs)))
 }
 
-/// Returns the first listeners of each kind, as many as fit.
+/// Shortens the lists of chain listeners and reflectors until they fit `CLIENT_ADDRS_BYTES_MAX`.
 fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
     let mut addrs = addrs.clone();
     while postcard::to_stdvec(&addrs).expect("it can be encoded").len() > CLIENT_ADDRS_BYTES_MAX {
@@ -346,7 +351,8 @@ fn client_addrs(rest: &[u8]) -> ClientAddrs {
     postcard::from_bytes(rest).unwrap_or_default()
 }
 
-/// Reads a response or a verdict: an optional refusal, and the peer's facts.
+/// Reads the listener's response to our hello, or the dialler's final verdict on our response: an
+/// optional refusal, and the peer's facts.
 ///
 /// # Errors
 /// If the connection fails, or carries an invalid message.
@@ -356,7 +362,9 @@ pub async fn receive(
     receive_with_addrs(input).await.map(|(refusal, facts, _)| (refusal, facts))
 }
 
-/// As [`receive`], with the sender's client listeners.
+/// Reads the listener's response to our hello, and returns its refusal if any, its facts, and the
+/// addresses at which it listens for clients. [`receive`] also uses this to read the dialler's
+/// final verdict, which has no addresses.
 pub(crate) async fn receive_with_addrs(
     input: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>, ClientAddrs)> {

@@ -63,7 +63,8 @@ pub enum CallError {
     /// The answer is to another kind of request.
     #[error("the response does not match the request")]
     Mismatched,
-    /// The request is too long to be sent; it was not carried out.
+    /// The request is too long to be sent, or a snapshot's file cannot be read. The request was not
+    /// carried out.
     #[error("the request cannot be sent: {0}")]
     Unsendable(String),
     /// There is no connection, for this reason; the request was not carried out.
@@ -134,7 +135,7 @@ impl Link {
     /// Queues a request behind the earlier requests. Waits only for space in the queue.
     ///
     /// # Errors
-    /// If the request is too large for a frame.
+    /// If the request is too large for a frame, or the link's task has ended.
     pub async fn start(&self, request: &RpcRequest) -> Result<PendingAnswer, CallError> {
         self.enqueue(request, true).await
     }
@@ -163,7 +164,7 @@ impl Link {
     /// Sends a request and waits for its response, with a timeout.
     ///
     /// # Errors
-    /// If there is no answer.
+    /// If there is no response in time, or the response reports a failure.
     pub async fn call(
         &self,
         request: &RpcRequest,

@@ -139,7 +139,8 @@ pub enum Response {
     Contradicted(String),
     /// The proposal was applied, with this result.
     Proposed(WrittenEntry),
-    /// The snapshot is installed, unless the response carries a higher vote than the sender's.
+    /// The snapshot is installed, or the log already had its entries, unless the response carries a
+    /// higher vote than the sender's.
     Snapshot(SnapshotResponse<TypeConfig>),
     /// The response to a leadership transfer.
     TransferLeader(TransferLeaderResponse<TypeConfig>),

@@ -76,7 +76,7 @@ impl Service {
         }
     }
 
-    /// Returns whether this instance may give a vote: see [`gate`].
+    /// Returns whether the membership in this instance's own log lets its store vote: see [`gate`].
     fn may_vote(&self) -> bool {
         let greeter = &self.0.greeter;
         let membership = self.0.raft.metrics().borrow_watched().membership_config.clone();

@@ -96,7 +96,7 @@ pub enum ServeError {
     /// A request claimed to come from another instance.
     #[error("a request in the name of another instance")]
     Forged,
-    /// Raft has stopped.
+    /// Raft has stopped, or another request has followed entries that contradict applied entries.
     #[error("raft has stopped")]
     Stopped,
     /// A request arrived on the wrong lane.
@@ -154,10 +154,11 @@ impl Service {
         self.serve_peer(stream, guest).await
     }
 
-    /// The first half of [`Self::serve`]: the handshake.
+    /// Performs the listener's side of the handshake, and returns the verified peer. This is the
+    /// first half of [`Self::serve`].
     ///
     /// # Errors
-    /// If the connection fails, or either side refuses the handshake.
+    /// If the connection fails, or the handshake times out or is refused by either side.
     pub async fn handshake(
         &self,
         stream: &mut Box<dyn Stream>,
@@ -166,10 +167,11 @@ impl Service {
         self.0.greeter.respond(stream, proven).await.map_err(ServeError::Unwelcome)
     }
 
-    /// The second half of [`Self::serve`]: serves requests.
+    /// Serves a verified peer's requests until the connection closes or a newer connection replaces
+    /// it. This is the second half of [`Self::serve`].
     ///
     /// # Errors
-    /// If the connection fails, or a request is invalid.
+    /// If the connection fails, a request is invalid, or Raft has stopped.
     pub async fn serve_peer(
         &self,
         stream: Box<dyn Stream>,

@@ -70,17 +70,20 @@ pub(in crate::cluster) enum PeerFault {
 pub(in crate::cluster) struct PeerReport {
     /// The term and the id of the leader, if the instance leads or has just heard from the leader.
     pub(in crate::cluster) leader: Option<(u64, InstanceId)>,
-    /// The members that the instance reaches.
+    /// The members that the instance reaches: its connection for calls to them is open, and its
+    /// small and large probes have not gone unanswered.
     pub(in crate::cluster) reaches: BTreeSet<InstanceId>,
     /// The lasting faults of its paths to other members.
     pub(in crate::cluster) faults: BTreeMap<InstanceId, PeerFault>,
-    /// How many instances it could serve as the leader, itself included; 0 if they are no quorum.
+    /// How many instances it could serve as the leader: itself, and the members with working paths
+    /// in both directions. It is 0 if these instances are no quorum.
     pub(in crate::cluster) serves: usize,
     /// How many of the instances in `serves` have been connected to it for [`STEADY_AFTER`].
     pub(in crate::cluster) serves_steadily: usize,
     /// Whether the instance may campaign, and its disk and its replica are intact.
     pub(in crate::cluster) is_eligible: bool,
-    /// Whether the instance has lately given way as the leader.
+    /// Whether the instance has lately decided to hand the leadership over, and so avoids taking it
+    /// back.
     pub(in crate::cluster) is_resting: bool,
     /// How long a sync of its log takes at present.
     pub(in crate::cluster) sync_time: Duration,
@@ -151,7 +154,8 @@ impl PathState {
         self.run.is_none_or(|(_, since)| now - since < FIRST_PROBES_TIME)
     }
 
-    /// Returns why the peer is not reached; `None` if it is.
+    /// Returns the fault of the path to the peer: unanswered small or large probes, or no open
+    /// connection for calls. Returns `None` if the path works.
     fn failure(&self, has_calls: bool, now: Instant) -> Option<PeerFault> {
         let is_tested = !self.is_untested(now);
         if is_tested && !ProbeSize::Small.is_fresh(self.small_answered, now) {
@@ -214,7 +218,8 @@ impl Connectivity {
         self.with_path(id, |path| path.has_failed_call = !is_answered);
     }
 
-    /// Returns whether a peer has lately answered a small probe, or is still untested.
+    /// Returns whether a peer has lately answered a small probe. Also returns true if its release
+    /// answers no probes, or its process has only just been seen.
     pub(in crate::cluster) fn is_responsive(&self, id: InstanceId) -> bool {
         let now = clock::now();
         self.with_path(id, |path| {
@@ -232,7 +237,8 @@ impl Connectivity {
         })
     }
 
-    /// Returns whether a peer is connected to this instance, and answers calls without delay.
+    /// Returns whether the paths to and from a peer both work, and the last announcement to that
+    /// peer has not failed.
     pub(in crate::cluster) fn is_in_contact(&self, id: InstanceId) -> bool {
         self.with_path(id, |path| path.connected_since.is_some() && !path.has_failed_call)
     }

@@ -19,13 +19,14 @@ pub enum Divergence {
     /// No difference is known.
     #[default]
     Fits,
-    /// Two digests differed at this entry in the last round, and neither had a quorum. That may be
-    /// transient.
+    /// Two digests differed at this entry in a single comparison, and neither had a quorum. That
+    /// may be transient, so the replica still serves clients.
     Suspect {
         /// The entry.
         entry: u64,
     },
-    /// Two digests contradict each other at this entry, and no majority has either of them.
+    /// A second comparison has found conflicting digests, at this entry, and no majority has either
+    /// of them. The replica does not serve clients.
     Contested {
         /// The entry.
         entry: u64,

@@ -45,9 +45,9 @@ pub enum FenceReason {
         by: InstanceId,
         /// The store.
         store: StoreId,
-        /// The progress of the store.
+        /// The vote and the last log id that the store holds.
         held: Progress,
-        /// The progress that it acknowledged.
+        /// The vote and the log id that the peer remembers this store acknowledging.
         remembered: Progress,
     },
     /// A member has a different history id, so it was bootstrapped separately.
@@ -69,7 +69,7 @@ pub enum FenceReason {
 /// The facts that this instance has learnt about itself from its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FenceState {
-    /// Why this instance is fenced, if it is.
+    /// Why this instance must not continue with its data directory; `None` if it may.
     pub turned: Option<FenceReason>,
     /// The index of the entry that removed this instance from the cluster, and the instance that
     /// reported the removal.

@@ -29,7 +29,8 @@ use std::sync::{
 use crate::{base::ids::StoreId, storage::raft_types::Membership};
 
 /// Whether raft may receive messages. Clones share the state, which starts closed. It opens when
-/// this store is known to have lost nothing, and closes for good if the store has lost data.
+/// this store is known to have lost nothing. It closes for good if the store has lost data or has
+/// the wrong history id, or the instance was removed.
 #[derive(Clone, Debug, Default)]
 pub struct RaftGate(Arc<State>);
 

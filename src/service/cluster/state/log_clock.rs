@@ -25,7 +25,8 @@ pub struct LogClock(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// For how long this process has run, as of the last sample.
+    /// For how long this process has run as of the last sample, not counting pauses or the time in
+    /// which it led but could not commit.
     run: Duration,
     sampled_at: Instant,
     term: u64,
@@ -33,7 +34,7 @@ struct State {
     base: (Timestamp, Duration),
     /// The timestamp of the first entry since which log time has kept pace with real time.
     steady_since: Option<Timestamp>,
-    /// Whether this instance leads without a quorum.
+    /// Whether this instance leads, but has no quorum or its commits have stalled.
     is_cut_off: bool,
 }
 
@@ -80,7 +81,8 @@ impl LogClock {
         state.sampled_at = now;
     }
 
-    /// Stops the clock while this instance leads without a quorum.
+    /// Samples the monotonic clock, and stops or resumes log time. `is_cut_off` says that this
+    /// instance leads, but has no quorum or its commits have stalled.
     pub(in crate::cluster) fn set_cut_off(&self, is_cut_off: bool) {
         self.look();
         self.state().is_cut_off = is_cut_off;
@@ -117,7 +119,8 @@ impl State {
         self.is_cut_off || now.saturating_duration_since(self.sampled_at) > GAP_MAX
     }
 
-    /// Returns for how long this process has run. The result never decreases between two samples.
+    /// Returns for how long this process has run, not counting pauses or the time in which it led
+    /// but could not commit. The result never decreases between two samples.
     fn run_until(&self, now: Instant) -> Duration {
         if self.is_cut_off {
             return self.run;

@@ -17,7 +17,8 @@ use std::{
 
 use crate::base::clock;
 
-/// How long after startup the members have to connect before the address counts as wrong.
+/// How long after startup the members have to connect, before the diagnosis tells the operator to
+/// correct this instance's address.
 const CALLED_WITHIN: Duration = Duration::from_secs(4);
 
 /// This instance's listening address, and whether a member has connected to it. Clones share their

@@ -54,7 +54,7 @@ impl Progress {
         Self { vote, last: None }
     }
 
-    /// Returns whether this is behind `other`.
+    /// Returns whether this has a lower vote than `other`, or the same vote and a lower log id.
     pub fn is_behind(&self, other: &Self) -> bool {
         self.compare(other) == Ordering::Less
     }
@@ -97,7 +97,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// The progress that this instance has acknowledged; clones share it.
+/// The highest vote and log id that this instance has acknowledged; clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Acknowledged(Arc<Mutex<State>>);
 

@@ -77,8 +77,9 @@ impl ReplicationStalls {
         mutex::lock(&self.0).commit.time
     }
 
-    /// Like [`Self::of_commit`], but not counting the time in which a follower was catching up. The
-    /// quorum may be waiting for that follower, as it would under any leader.
+    /// Returns for how long this leader has neither committed a pending entry ([`Self::of_commit`])
+    /// nor seen a lagging follower make progress. The quorum may be waiting for that follower to
+    /// catch up, as it would under any leader.
     pub(in crate::cluster) fn of_all_replication(&self) -> Duration {
         let samples = mutex::lock(&self.0);
         samples.commit.time.min(samples.catching_up.map_or(Duration::MAX, |at| clock::now() - at))

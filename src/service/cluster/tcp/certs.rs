@@ -66,7 +66,8 @@ pub enum CertsError {
 /// written.
 ///
 /// # Errors
-/// If a file for an instance exists, or the CA is another cluster's, or the disk fails.
+/// If a file for an instance exists, only one of the CA's two files exists, the CA is unusable or
+/// another cluster's, a certificate cannot be generated, or the disk fails.
 pub fn make_certs(
     dir: &Path,
     cluster: ClusterId,

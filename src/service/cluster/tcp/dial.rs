@@ -30,7 +30,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for connecting to an address, after which the next address is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Connects by TCP. Names are resolved at every connect, and all addresses tried.
+/// Connects by TCP. Names are resolved at every connect, and their addresses are tried in turn
+/// until a connection succeeds.
 #[derive(Clone, Debug)]
 pub struct TcpTransport {
     me: NodeName,

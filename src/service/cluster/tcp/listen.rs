@@ -66,9 +66,10 @@ pub enum RpcServerError {
 struct AcceptChecks {
     security: Security,
     connection_slots: Arc<Slots>,
-    /// When a refusal was last logged.
+    /// When a failed TLS handshake was last logged.
     last_warning: Mutex<Option<Instant>>,
     metrics: Metrics,
+    /// This instance's name, which is updated when a peer dials it under a replacement's raft id.
     /// See [`RpcServer::report_replacement`].
     assigned: Option<watch::Sender<NodeName>>,
     sources: SourceAddresses,

@@ -80,10 +80,11 @@ struct LoadedTls {
 }
 
 impl Tls {
-    /// Reads the files of `me`.
+    /// Loads the certificate, the key and the CA of instance `me`.
     ///
     /// # Errors
-    /// If a file is unusable, or the key file's permissions are too open.
+    /// If a file is unusable, the key file's permissions are too open, or the certificate is not
+    /// for `me` or not signed by the CA.
     pub fn load(files: TlsFiles, me: NodeName) -> Result<Self, CertificateFileError> {
         let loaded = read(&files, me)?;
         Ok(Self::new(files, me, loaded))

@@ -463,8 +463,9 @@ async fn found(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
     found_with(wires, ids, |given| given).await
 }
 
-/// Like [`found`], with instances that exchange no reports, as in releases before rules version 12.
-/// Their leader does not give way to a better connected voter.
+/// Bootstraps a cluster and waits until it serves, as [`found`] does. Its instances exchange no
+/// status reports, as in releases before rules version 12, so the leader does not hand the
+/// leadership to a better connected voter.
 async fn found_without_reports(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
     let rules = RulesOptions { newest: Rules::V11, ..RulesOptions::default() };
     found_with(wires, ids, |given| Given { rules, ..given }).await

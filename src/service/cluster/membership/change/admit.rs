@@ -135,8 +135,8 @@ impl Leading<'_> {
             Ok(_) => "another store answers there".to_owned(),
             Err(error) => error.to_string(),
         };
-        // Only a refused connection proves that the member has stopped. After a timeout it may
-        // merely be slow.
+        // The member counts as stopped only if a connection to its old address, or the handshake
+        // there, is refused. After a timeout it may merely be slow.
         let gone = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionAborted];
         let still = self.network.probe_store(instance, known, PROBE_TIMEOUT).await;
         if still.is_err_and(|error| gone.contains(&error.kind())) {

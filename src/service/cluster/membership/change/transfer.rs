@@ -36,7 +36,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// whole log, and until its campaign reaches this leader.
 const STEP_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The longest sync time that lengthens a step.
+/// Twice the successor's sync time is added to `STEP_TIMEOUT`. A longer sync time counts as this
+/// much.
 const SYNC_TIME_MAX: Duration = Duration::from_millis(1500);
 
 /// What a transfer does if the successor does not get the leader's whole log.
@@ -168,8 +169,8 @@ impl Leading<'_> {
         }
     }
 
-    /// Returns whether a voter leads in a later term than `vote`. If it cannot connect to this
-    /// instance, only the reports show that.
+    /// Returns whether the voter `to` has taken over from the leader of `vote`. If it cannot
+    /// connect to this instance, only the members' status reports show that.
     fn is_known_to_lead(&self, to: InstanceId, vote: Vote) -> bool {
         let reports = self.peers.connectivity().reports();
         let mut reported = reports.values().filter_map(|report| report.leader);
@@ -220,8 +221,8 @@ impl Leading<'_> {
         objection().map_or(Ok(to), |why| Err(self.refusal(format!("instance {id} {why}"))))
     }
 
-    /// Returns why a voter should not lead, according to its own report. A voter of an earlier
-    /// release sends no report, and so meets no objection.
+    /// Returns why a voter should not lead, according to the status report that it sends with its
+    /// probes. Returns `None` if there is no recent report, as from a voter of an earlier release.
     fn objection(&self, to: InstanceId, must_serve_as_many: bool) -> Option<String> {
         let connectivity = self.peers.connectivity();
         let (report, own) = (connectivity.reports().remove(&to)?, connectivity.own_report());

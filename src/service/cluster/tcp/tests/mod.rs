@@ -103,7 +103,8 @@ impl World {
         Routed { tcp, addresses: Arc::clone(&self.addresses) }
     }
 
-    /// As [`Self::transport`], with the handshake of a member that has no data yet.
+    /// Returns a [`Self::transport`] that connects as `node`, and performs the handshake of a
+    /// member that has no data yet.
     fn greeted(&self, node: u64, security: Security, view: &RegistryView) -> VerifiedTransport {
         let store = StoreId(u128::from(node));
         let greeter =
