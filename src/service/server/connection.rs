@@ -148,7 +148,8 @@ impl Connection {
         matches!(outcome, Outcome::Written | Outcome::Buffered)
     }
 
-    /// Like `send_local`, but for the session's last message, which shares a packet with the FIN.
+    /// Writes the session's last message from the session's own task, in one packet with the FIN if
+    /// possible. Returns false if the write failed or the buffer is full.
     pub(super) fn send_last(&self, message: &[u8]) -> bool {
         let mut state = self.state();
         // Drop the queued signals, which cannot be written after the FIN.

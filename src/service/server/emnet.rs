@@ -39,7 +39,8 @@ impl Session {
             let command = match request {
                 ClientRequest::Command(command) => command,
                 ClientRequest::V2(_) => return, // only the chain server speaks protocol 2
-                // A request that does not reach the registry leaves the connection silent.
+                // An invalid request is answered without the registry, so it takes no slot. Stop if
+                // the connection has been evicted meanwhile.
                 ClientRequest::Answer(_) if !self.permit.is_held() => break,
                 ClientRequest::Answer(message) => {
                     if self.connection.send_local(&encode(&message)) && self.flushed().await {
@@ -69,7 +70,7 @@ impl Session {
                 Err(_) => break, // perhaps no quorum; another instance may have one
             }
         }
-        // All answers are sent. An evicted connection does not linger for the client's FIN.
+        // No further answer will be sent. An evicted connection does not wait for the client's FIN.
         if self.permit.is_held() {
             self.close(&mut |_| {}).await;
         } else {
@@ -77,7 +78,8 @@ impl Session {
         }
     }
 
-    /// Waits until a reserved token is due. Returns false if the session must end.
+    /// Waits until the source's rate limit allows the lookup for which `token` was reserved.
+    /// Returns false if the session must end.
     async fn wait_for_token(&self, token: &mut LookupToken<'_>) -> bool {
         let Some(wait) = &mut token.wait else { return true };
         select! {

@@ -57,7 +57,8 @@ pub(super) struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts until the instance drains, and returns when it stops and the sessions are closed.
+    /// Accepts connections until the instance drains. Then returns once all sessions have ended, or
+    /// at the latest `stop_deadline` after the instance begins to stop.
     ///
     /// # Errors
     /// If the listener fails or a session panics; the instance must not run with a server missing.

@@ -111,8 +111,8 @@ impl LookupLimiter {
 }
 
 impl LookupToken<'_> {
-    /// Spends the token: the id counts as unknown until the registry answers. Returns false if the
-    /// lookup was evicted.
+    /// Spends the rate limit's token, on the assumption that the lookup will miss. Returns false if
+    /// the lookup was evicted from the queue while it waited.
     pub(super) fn spend(&mut self) -> bool {
         self.is_spent = true;
         let wait = self.wait.take();

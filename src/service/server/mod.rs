@@ -121,7 +121,8 @@ pub enum Phase {
     /// An operator has drained it: no new connections are accepted, existing ones continue.
     /// Datagrams are answered.
     Drained,
-    /// Like `Drained`, because the instance is shutting down.
+    /// The instance is shutting down. It accepts no new connections, but still serves existing
+    /// connections and answers datagrams.
     Draining,
     /// Sessions are closed, and the servers end.
     Stopping,
@@ -406,7 +407,8 @@ fn encode(message: &Message) -> Vec<u8> {
 /// Why a connection or a request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rejection {
-    /// Evicted from its slot, by the limit of its source, its /48 or the instance.
+    /// A session or a pending request was evicted, by the limit of its source, its /48 or the
+    /// instance.
     Displaced,
     /// Too many bytes that are not a request, before or after the request.
     Flood,
@@ -416,17 +418,18 @@ enum Rejection {
     Ignored(Ignored),
     /// A legacy request to an instance that has not been able to start serving.
     NotReady,
-    /// The relay connection of an optional link found no slot, or lost its slot.
+    /// A relay connection between members that are not neighbours was refused or evicted, because
+    /// of a connection limit.
     OptionalLink,
     /// A page whose origin is not admitted.
     Origin,
-    /// No request within the deadline.
+    /// The client sent no request within the deadline, or a protocol 2 client stopped pinging.
     Overdue,
     /// A page behind a proxy that is not listed, or that omits the page's address.
     Proxy,
     /// The registry refused the request.
     Refused(Refusal),
-    /// Evicted before it had sent a request.
+    /// Evicted while it had neither a session nor a pending request.
     Silent,
     /// The client leaves its answers unread.
     SlowReader,

@@ -49,15 +49,16 @@ pub struct ServerOptions {
     /// descriptor budget: at most four fifths of the open file limit, and no more than storage,
     /// raft and the HTTP API leave.
     pub connections_max: usize,
-    /// The most client connections from one IPv4 address or one IPv6 /64, enforced while more than
+    /// The most client connections from one IPv4 address or one IPv6 /64, enforced while at least
     /// half of `connections_max` is in use. A /48 may have sixteen times as many, up to a quarter
-    /// of all. At the limit, the oldest silent connection of the same source or /48 is evicted.
+    /// of all. At the limit, the source or /48 loses its oldest connection that has neither a
+    /// session nor a pending request.
     pub connections_per_address_max: usize,
     /// Whether loopback and private addresses are bound by `connections_per_address_max` too. They
     /// often stand for many clients: a proxy, a network of containers.
     pub local_addresses_limited: bool,
-    /// The most connections without a pending request. At the limit, the oldest such connection of
-    /// the source or /48 that has the most is evicted.
+    /// The most connections with neither a session nor a pending request. At the limit, the oldest
+    /// such connection of the source or /48 that has the most is evicted.
     pub silent_max: usize,
     /// The timeout for a connection's first complete request, counted from the accept.
     pub first_message_deadline: Duration,

@@ -154,7 +154,8 @@ impl Outbox {
         self.dispatch_certified(effects, &[]);
     }
 
-    /// Like `dispatch`, but also adds these certificates to their WELCOME messages.
+    /// Delivers the effects for this outbox's sessions in order, without blocking. Each WELCOME
+    /// that has an entry in `certifications` is sent with its client's signed certificate.
     pub(crate) fn dispatch_certified(&self, effects: &[Effect], certifications: &[Certification]) {
         let mut corked = BTreeMap::<u64, Corked>::new();
         for (index, effect) in effects.iter().enumerate() {
@@ -345,7 +346,8 @@ impl Registration {
         &self.outbox.certifier
     }
 
-    /// Uses one of the moves of [`Outbox::allow_moves`], if any is left.
+    /// Returns whether one more client may be asked to move to another instance, and if so deducts
+    /// it from the count of [`Outbox::allow_moves`].
     pub(super) fn take_move(&self) -> bool {
         let allowed = &self.outbox.moves_allowed;
         allowed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()

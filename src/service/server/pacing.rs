@@ -15,17 +15,19 @@ use super::{
 use crate::base::{ids::Source, log};
 
 impl Session {
-    /// Waits until the bytes that have arrived may be read. Returns false if the connection is
-    /// shed.
+    /// Waits for the pacer before a read, if this is a TLS connection that has not sent a request
+    /// yet. Returns false if the connection must close because of overload.
     pub(super) async fn wait_for_turn_to_read(&self) -> bool {
         let is_handshake = self.labels.is_none() && self.connection.stream().is_tls();
         !is_handshake || self.take_step().await
     }
 
     /// Waits until the first request of protocol 2 may be handled. Returns false if the connection
-    /// is shed or evicted.
+    /// must close instead: because of overload, an eviction or a stop, or because the client has
+    /// given up.
     pub(super) async fn may_begin_v2(&self, reader: &mut RequestReader) -> bool {
-        // With TLS, reading the request already took a step, so no further step is needed.
+        // A TLS connection has already waited for the pacer before reading the request, so it does
+        // not wait again.
         let is_admitted = self.connection.stream().is_tls()
             || select! {
                 biased;
@@ -50,8 +52,8 @@ impl Session {
         is_admitted
     }
 
-    /// Returns whether the client has closed its connection while it waited for a busy instance. A
-    /// client may also close right after a LEAVE, which must still take effect.
+    /// Returns whether the instance is overloaded with handshakes, and the client has closed its
+    /// connection without sending LEAVE. A LEAVE must take effect even after a close.
     fn has_given_up(&self, reader: &mut RequestReader) -> bool {
         const LEAVE: &[u8] = b"LEAVE";
         if !self.server.handshakes.is_behind() || !self.connection.stream().is_closed_by_peer() {
@@ -62,8 +64,9 @@ impl Session {
         !reader.unread().windows(LEAVE.len()).any(|bytes| bytes == LEAVE)
     }
 
-    /// Notes that the connection ends before its first request. A connection that has taken no step
-    /// is a health check or a legacy client, and not a member that has given up.
+    /// Counts an abandoned handshake if the connection ends before its first request. A connection
+    /// that has never asked the pacer for a turn is not counted: it is taken for a health check or
+    /// a legacy client, and not for a member that has given up.
     pub(super) fn end_unfinished_handshake(&self) {
         if self.labels.is_none() && self.handshake_steps.load(Ordering::Relaxed) > 0 {
             self.server.handshakes.note_abandoned();

@@ -39,7 +39,9 @@ impl RequestReader {
         self.decode(Decoder::next)
     }
 
-    /// Like [`Self::next_object`], while the client's protocol is not known yet.
+    /// Decodes the next message or error while the client's protocol is not known yet. Unlike
+    /// [`Self::next_object`], it also reports when a too large or too deeply nested message asks
+    /// for protocol 2.
     pub(super) fn next_event(&mut self) -> Option<WireEvent> {
         self.decode(Decoder::next_event)
     }

@@ -18,7 +18,8 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// delays the detection of crashed nodes.
 pub(super) const RUSH_ABANDONED_MIN: usize = 32;
 
-/// Recognises a rush by the handshakes that clients abandon during a recovery.
+/// Detects that too many clients are reconnecting at once after an outage, by counting the
+/// handshakes that they abandon.
 ///
 /// The instance's own queue does not show every rush: clients also give up because of a congested
 /// network, or because the first commits after an outage are slow. Such a client may then back off
@@ -30,8 +31,10 @@ struct AbandonedHandshakes {
 }
 
 impl AbandonedHandshakes {
-    /// Adds the handshakes of the last interval, and returns whether to report them. A report waits
-    /// until it would extend the recovery, which needs members that have returned.
+    /// Adds the handshakes that were abandoned in the last interval, and returns whether to report
+    /// an overload to the registry. A report needs `RUSH_ABANDONED_MIN` of them since the outage,
+    /// including at least one that is not yet reported. It is postponed until it would extend the
+    /// time for reconnecting, which needs members that have returned.
     fn update(&mut self, count: usize, state: RecoveryState) -> bool {
         if !state.is_recovering {
             *self = Self::default();
@@ -46,18 +49,19 @@ impl AbandonedHandshakes {
     }
 }
 
-/// The state of the latest recovery, according to this instance's replica.
+/// The state of the latest recovery (the time in which members reconnect after an outage),
+/// according to this instance's replica.
 #[derive(Clone, Copy, Debug, Default)]
 struct RecoveryState {
     is_recovering: bool,
     awaits_members: bool,
-    /// Whether a report would extend the recovery. It is always false before rules version 9, whose
-    /// leader would refuse a report.
+    /// Whether reporting an overload would give members more time to reconnect. It is always false
+    /// before rules version 9, whose leader would refuse a report.
     can_extend: bool,
 }
 
-/// Periodically updates admission control, and proposes to extend a recovery while the instance is
-/// overloaded. Never returns.
+/// Periodically tells admission control whether members are reconnecting after an outage, and
+/// proposes to give them more time while the instance is overloaded. Never returns.
 pub(super) async fn follow_recoveries(
     instance: InstanceId,
     server: Arc<ServerContext>,
@@ -101,8 +105,8 @@ mod tests {
             (1, nobody_is_back, false),
             (0, returning, true),
             (0, returning, false),
-            // During a rush, a single further abandoned handshake is reported, because that client
-            // needs time to return too.
+            // Once the threshold is reached, a single further abandoned handshake is reported,
+            // because that client needs time to return too.
             (1, returning, true),
             (0, calm, false),
             (1, returning, false),

@@ -71,7 +71,7 @@ impl ClientRequest {
 }
 
 /// Builds the request for a protocol 2 CONNECT that arrived at the port of chain `own`. If
-/// `are_listed`, any other named chain must have a join policy.
+/// `are_listed`, the chain must have a join policy, unless it is `own` or the default chain.
 pub(crate) fn sign_in(
     connect: Connect,
     has_ice: bool,

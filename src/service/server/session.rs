@@ -108,7 +108,8 @@ pub(super) struct Session {
     pub(super) permit: Permit,
     /// Its metric labels, from its first request on.
     pub(super) labels: Option<SessionLabels>,
-    /// The steps that its handshake has taken. Only its own task changes this.
+    /// How often the handshake has asked the pacer for a turn. Only the session's task changes
+    /// this.
     pub(super) handshake_steps: AtomicU8,
     pub(super) _counted: GaugeGuard,
 }
@@ -183,7 +184,8 @@ impl Session {
     pub(super) fn run(mut self, unpolled: UnpolledGuard) -> impl Future<Output = ()> {
         async move {
             // The runtime's first report of a socket says that it is writable, and whether a
-            // request has arrived. Until then the client must not be taken for silent.
+            // request has arrived. Until then the client must not be evicted for having sent
+            // nothing.
             let _ = poll_fn(|context| self.connection.stream().poll_writable(context)).await;
             drop(unpolled);
             if self.protocol == Protocol::Emnet {
@@ -249,8 +251,8 @@ impl Session {
         }
     }
 
-    /// Returns the stage of a stream that begins with TURN or HTTP; `None` if more bytes are needed
-    /// to tell.
+    /// Detects TURN or HTTP from a stream's first bytes, and returns the stage that handles it.
+    /// Returns `Some(None)` for any other stream, and `None` if more bytes are needed to tell.
     fn other_protocol(&self, bytes: &[u8]) -> Option<Option<SessionStage>> {
         const GET: &[u8] = b"GET ";
         let bytes = &bytes[proxy::header_length(bytes).unwrap_or_default()..];
@@ -262,15 +264,16 @@ impl Session {
             .then(|| is_http.then(|| SessionStage::Upgrade(bytes.to_vec())))
     }
 
-    /// Returns when the request that was just read reached this host, if the rules in force have a
-    /// use for it.
+    /// Returns when the request that was just read reached this host. Returns `None` before rules
+    /// version 3, which introduced the age of a request.
     fn arrival(&self) -> Option<Instant> {
         let has_use = self.registration.rules() >= Rules::V3;
         has_use
             .then(|| clock::now().checked_sub(self.connection.stream().time_since_last_data()))?
     }
 
-    /// Reads until a request is complete. Returns `None` on disconnect, timeout or eviction.
+    /// Reads until a request is complete. Returns `None` if the session must end: because
+    /// `read_until` has failed, or because the instance has not been able to start serving.
     pub(super) async fn read_request(
         &self,
         reader: &mut RequestReader,
@@ -280,8 +283,8 @@ impl Session {
         self.unless_not_ready(request)
     }
 
-    /// Rejects a legacy request that cannot be served. The legacy protocols have no errors; closing
-    /// makes a client retry.
+    /// Rejects a legacy request if the instance is still starting and cannot reach a leader. The
+    /// legacy protocols have no errors; closing makes a client retry.
     fn unless_not_ready(&self, request: ClientRequest) -> Option<ClientRequest> {
         if matches!(request, ClientRequest::Command(_)) && self.has_never_served() {
             self.reject(Rejection::NotReady);
@@ -290,7 +293,8 @@ impl Session {
         Some(request)
     }
 
-    /// Reads until `find` returns something. Returns `None` on disconnect, timeout or eviction.
+    /// Reads until `find` returns something. Returns `None` if the session must end: on a
+    /// disconnect, a read error, a timeout, too much input, overload, an eviction or a stop.
     pub(super) async fn read_until<T>(
         &self,
         reader: &mut RequestReader,
@@ -336,7 +340,8 @@ impl Session {
         }
     }
 
-    /// Returns whether the connection was accepted only to be refused: see `Acceptor::run`.
+    /// Returns whether the instance is still starting and cannot reach a leader. It then accepts
+    /// connections only to refuse them: see `Acceptor::run`.
     fn has_never_served(&self) -> bool {
         self.registration.is_unavailable() && *self.server.phase.borrow() == Phase::Starting
     }
@@ -353,7 +358,8 @@ impl Session {
                 WireEvent::RejectedV2(_) => continue,
             };
             let request = decoded.map_err(Rejection::Wire).and_then(|object| {
-                // A CONNECT at the repair server gets an error that names the right port.
+                // Accept a protocol 2 CONNECT at the repair server too, so that it gets an error
+                // that names the right port.
                 let is_for_us =
                     self.protocol == Protocol::Chain || object.text("msg") == Some("CONNECT");
                 if is_for_us && self.protocol != Protocol::Emnet && v2::is_asked_for(&object) {
@@ -498,7 +504,8 @@ impl Session {
         let poll_ack = async {
             let mut pause = CONFIRM_BACKOFF.0;
             while !self.connection.stream().is_acknowledged()? {
-                // The offer has expired (rule 15). Delivered later, it would name a partner that is
+                // The registry has stopped waiting for this acknowledgement (chain rule 15), so
+                // reset the connection. Delivered later, the message would name a partner that is
                 // linked to another client by then.
                 if self.connection.is_released() {
                     self.connection.stream().abort();

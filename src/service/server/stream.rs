@@ -41,7 +41,7 @@ pub trait ClientStream: fmt::Debug + Send + Sync + 'static {
     /// Writes the last bytes, and the FIN right behind them if all of them are taken.
     ///
     /// # Errors
-    /// As [`Self::try_write`].
+    /// As for [`Self::try_write`]: `WouldBlock` if nothing is taken; else the connection is broken.
     fn try_write_last(&self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.try_write(bytes)?;
         if taken == bytes.len() {

@@ -251,8 +251,8 @@ impl ClientStream for MaybeTls {
         }
     }
 
-    /// Accepts all or nothing. Records that the socket does not accept are buffered, and further
-    /// writes block until they are sent.
+    /// With TLS, encrypts as many bytes as rustls can buffer. Records that the socket does not
+    /// accept stay buffered, and further writes return `WouldBlock` until they are sent.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         let Some(mut secure) = self.secure() else { return self.tcp.try_write(bytes) };
         if !secure.send(&self.tcp)? {

@@ -31,7 +31,8 @@ impl Session {
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     Ok(()) | Err(_) => break,
                 },
-                // An allocation takes a slot, so idle connections cannot evict it.
+                // Once the client has a TURN allocation, count the connection as a session, so that
+                // idle connections cannot evict it. Close it if the limits leave no room.
                 report = &mut allocated, if is_silent => {
                     is_silent = false;
                     let applicant = report.map(|kind| match kind {

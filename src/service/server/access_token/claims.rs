@@ -34,7 +34,8 @@ fn optional<T>(
 }
 
 impl AccessClaims {
-    /// Checks the claims that every token has, at a Unix time in milliseconds.
+    /// Checks the claims that apply to both joining and management tokens: `exp`, `nbf`, `aud` and
+    /// the keys of `emnet`. `now_ms` is the Unix time in milliseconds.
     pub(crate) fn check(&self, audience: Option<&str>, now_ms: u64) -> Result<(), AccessRefusal> {
         let now = now_ms as f64 / 1000.0;
         // RFC 7519, 4.1.4: a token is valid only before `exp`, which may have a fraction.

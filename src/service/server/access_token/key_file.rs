@@ -137,7 +137,7 @@ fn begins_public_key<'a>(lines: impl Iterator<Item = &'a str>) -> bool {
     })
 }
 
-/// Matches PEM and JWK.
+/// Returns whether the text looks like a key in PEM or JWK format.
 fn is_key_text(text: &str) -> bool {
     text.contains("-----BEGIN") || text.contains("\"kty\"")
 }
@@ -157,7 +157,7 @@ fn split_key_info(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     parts.ok()
 }
 
-/// Returns the size of an RSAPublicKey (RFC 8017, A.1.1).
+/// Returns the length in bytes of the modulus of an RSAPublicKey (RFC 8017, A.1.1).
 fn rsa_modulus_bytes(der: &[u8]) -> Option<usize> {
     let numbers = yasna::parse_der(der, |key| key.collect_sequence_of(|it| it.read_bigint_bytes()));
     let [(modulus, _), _exponent] = <[_; 2]>::try_from(numbers.ok()?).ok()?;

@@ -1,6 +1,6 @@
 //! Admission control: limits on client connections in total, per source address and per IPv6 /48.
 //!
-//! The limits per source and per /48 apply only while more than half of all connections are in use,
+//! The limits per source and per /48 apply only while at least half of all connections are in use,
 //! because thousands of clients may share the address of a carrier-grade NAT.
 //!
 //! - A connection is *silent* while it has neither a session nor a pending request. A new
@@ -93,12 +93,14 @@ impl Caps {
         }
     }
 
-    /// Returns how many of `cap` connections may have a slot.
+    /// Returns how many of `cap` connections may have a slot, which every session and every pending
+    /// request needs.
     fn slots(&self, cap: usize) -> usize {
         slots_among(cap, self.silent)
     }
 
-    /// Returns how many of `cap` connections are reserved for silent connections.
+    /// Returns how many of `cap` connections are reserved for silent connections, which have
+    /// neither a session nor a pending request.
     fn silent_of(&self, cap: usize) -> usize {
         cap.saturating_sub(self.slots(cap))
     }
@@ -131,7 +133,7 @@ impl Admission {
         }
     }
 
-    /// Admits a new connection, which starts out silent.
+    /// Admits a new connection. It starts out silent: without a session or a pending request.
     pub(super) fn admit(
         self: &Arc<Self>,
         from: IpAddr,
@@ -151,10 +153,10 @@ impl Admission {
     /// connections must not exceed the descriptor budget. An unpolled connection may have sent its
     /// request long ago: if it is only waiting for a busy CPU, it must not be evicted as silent.
     ///
-    /// The same holds for a handshake that waits for its step, so a short burst stays in the
-    /// kernel's backlog and loses nothing. But that backlog is first in, first out. Once the
-    /// instance is behind, connections are accepted while the pacer's queue has room, and the pacer
-    /// chooses among them.
+    /// The same holds for a handshake that is queued in the pacer, so a short burst stays in the
+    /// kernel's backlog and loses nothing. But that backlog is first in, first out. Once handshakes
+    /// have kept the instance busy for `BEHIND_AFTER`, connections are accepted while the pacer's
+    /// queue has room, and the pacer chooses among them.
     pub(super) async fn wait_for_capacity(&self) -> sync::MutexGuard<'_, ()> {
         let guard = self.accept_lock.lock().await;
         loop {
@@ -188,9 +190,10 @@ impl Admission {
         }
     }
 
-    /// Records whether members are returning after an outage. The limit per source then spares
-    /// silent connections: the members behind a large NAT all return at once, and would evict each
-    /// other before any of them has shown that it is a member.
+    /// Records whether members are returning after an outage. The limits per source and per /48
+    /// then evict no connection that has yet to send its request: the members behind a large NAT
+    /// all return at once, and would evict each other before any of them has shown that it is a
+    /// member.
     pub(super) fn set_awaits_members(&self, awaits_members: bool) {
         self.state().awaits_members = awaits_members;
     }
@@ -207,7 +210,8 @@ impl Admission {
         Caps { all: now.connections_max, silent: now.silent_max, source, network }
     }
 
-    /// Appends a connection to the silent queue, and evicts other connections as needed.
+    /// Appends a connection to the queue of silent connections, which have neither a session nor a
+    /// pending request. It first evicts other connections as the limits require.
     fn enter_silent(
         &self,
         state: &mut State,
@@ -215,8 +219,9 @@ impl Admission {
         connection: &Arc<Connection>,
     ) -> Arrival {
         let caps = self.caps(state, source.is_local());
-        // A source that exceeds its limit with slots alone keeps its share of silent connections.
-        // Otherwise its new connections would evict each other before sending anything.
+        // Even a source whose sessions and pending requests alone exceed its limit may keep a share
+        // of silent connections. Otherwise its new connections would evict each other before
+        // sending anything.
         let is_full = |key: &QuotaKey| {
             let cap = caps.of(*key);
             let share = caps.silent_of(cap);
@@ -230,8 +235,9 @@ impl Admission {
         state.silent.enter(source, Arc::clone(connection))
     }
 
-    /// Evicts the oldest silent connection of the source or /48 that has the most or, if none is
-    /// silent, a connection with a slot. Returns false if there are no connections.
+    /// Evicts the oldest silent connection of the source or /48 that has the most. Only if no
+    /// connection is silent does it evict a connection with a session or a pending request. Returns
+    /// false if there are no connections.
     fn evict_one(&self, state: &mut State) -> bool {
         self.handshakes.note_eviction();
         let silent = state.silent.oldest_of_largest();
@@ -294,9 +300,9 @@ pub(super) struct Permit {
 
 #[derive(Clone, Copy, Debug)]
 enum QueuePosition {
-    /// In the queue of silent connections.
+    /// The connection has neither a session nor a pending request.
     Silent(Arrival),
-    /// In the table of slots.
+    /// The connection has a session or a pending request, and so is in the table of slots.
     Slot(OccupiedSlot),
 }
 
@@ -328,14 +334,16 @@ impl Permit {
         self.from
     }
 
-    /// Counts a silent connection under the address that its proxy has named.
+    /// Counts the connection under the client's address, which a proxy may have named. Call it
+    /// before the first request, because the connection re-enters the silent queue.
     pub(super) fn set_source(&mut self, from: IpAddr) {
         self.from = from;
         self.mark_silent();
     }
 
-    /// Takes a slot, unless the connection has one. Returns false if the connection was evicted, or
-    /// is turned away and stays silent.
+    /// Takes a slot (the right to hold a session or a pending request), unless the connection
+    /// already has a slot. Returns false if the connection was evicted, or if it is refused a slot
+    /// and so stays in the silent queue.
     pub(super) fn take_slot(&mut self, applicant: Applicant) -> bool {
         let Self { admission, from, position } = self;
         let mut state = admission.state();
@@ -362,7 +370,8 @@ impl Permit {
         true
     }
 
-    /// Records that the request has finished, making this the newest silent connection.
+    /// Records that the connection has no pending request: frees its slot, if any, and makes it the
+    /// newest silent connection. Does nothing if the connection was evicted.
     pub(super) fn mark_silent(&mut self) {
         let mut state = self.admission.state();
         if let Some(connection) = self.position.leave(&mut state, &self.admission.metrics) {

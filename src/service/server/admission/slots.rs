@@ -41,8 +41,9 @@ pub(in crate::server) enum Applicant {
     /// help, because a node uses the relay of its own instance. So such connections may borrow
     /// three quarters of the capacity that is reserved for handshakes.
     Resident,
-    /// The relay connection of an optional link. It is admitted only while less than three quarters
-    /// of each limit is in use, so that a new session seldom has to displace it.
+    /// The relay connection of a link between members that are not neighbours. It is admitted only
+    /// while less than three quarters of each limit is in use, so that a new session seldom has to
+    /// displace it.
     OptionalLink,
 }
 
@@ -53,7 +54,7 @@ pub(super) enum OccupiedSlot {
     OptionalLink(Arrival),
 }
 
-/// The answer to an [`Applicant`].
+/// Whether an [`Applicant`] gets a free slot, the slot of another connection, or no slot.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Vacancy {
     Free,
@@ -61,7 +62,7 @@ pub(super) enum Vacancy {
     None,
 }
 
-/// The connections that have a slot.
+/// The connections that have a slot: pending requests, sessions and relay connections.
 #[derive(Debug)]
 pub(super) struct SlotTable<T> {
     requests: EvictionQueue<T>,
@@ -127,7 +128,8 @@ impl<T> SlotTable<T> {
             Applicant::Resident => (false, slots + caps.silent_of(caps.all) * 3 / 4),
             Applicant::OptionalLink => return self.vacancy_for_optional_link(source, caps),
         };
-        // Optional links count against no limit here, because they are displaced below.
+        // Relay connections between members that are not neighbours (optional links) count against
+        // no limit here, because the applicant can displace them below.
         let needed = self.len() - self.optional_links.len();
         let needed_of = |key| self.len_of(key) - self.optional_links.len_of(key);
         let is_exhausted = |key: &QuotaKey| needed_of(*key) >= caps.slots(caps.of(*key));
@@ -159,7 +161,8 @@ impl<T> SlotTable<T> {
         if is_free { Vacancy::Free } else { Vacancy::None }
     }
 
-    /// Returns the newest optional link of the source or /48 that has the most.
+    /// Returns the newest optional link of the source or /48 that has the most. An optional link is
+    /// a relay connection between members that are not neighbours.
     fn optional_link(&self) -> Option<OccupiedSlot> {
         self.optional_link_of(self.optional_links.largest_first().next()?)
     }
@@ -168,10 +171,11 @@ impl<T> SlotTable<T> {
         self.optional_links.newest(key).map(OccupiedSlot::OptionalLink)
     }
 
-    /// Returns a slot of the largest source or /48, if that holder would still have at least as
-    /// many slots as the applicant's source or /48 after the exchange. Two sources therefore never
-    /// displace each other in turns. If a `quota` is exhausted, only the sources that share it are
-    /// considered.
+    /// Returns a slot to take from the source or /48 with the most slots. That holder must be above
+    /// the minimum fair share, and must still have at least the load of the applicant's source or
+    /// /48 after the exchange. Two sources therefore never displace each other in turns. If the
+    /// `quota` of a /48 is exhausted, only its sources are considered. If the quota of the
+    /// applicant's own source is exhausted, the result is `None`.
     fn above_fair_share(
         &self,
         applicant: Source,

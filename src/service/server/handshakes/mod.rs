@@ -33,43 +33,49 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-/// A round that takes longer halves the size of the next round. A commit passes through a dozen
-/// tasks, each of which may have to wait for a round.
+/// The target duration of a round, in which a batch of handshake steps and all other ready tasks
+/// run. A longer round halves the next batch. A commit passes through a dozen tasks, each of which
+/// may have to wait for a round.
 const ROUND_TARGET: Duration = Duration::from_millis(2);
 
-/// The limits on the number of steps in a round. The minimum keeps busy sessions from starving
-/// handshakes. The maximum is no more than the listeners accept in a round, so that a backlog
-/// builds up in our queue, which is fair, and not in the kernel's.
+/// The limits on the number of handshake steps in a round, that is, between two yields to the
+/// runtime. The minimum keeps busy sessions from starving handshakes. The maximum is no more than
+/// the listeners accept in a round, so that a backlog builds up in our queue, which is fair, and
+/// not in the kernel's.
 const ROUND_STEPS_MIN: usize = 2;
 const ROUND_STEPS_MAX: usize = 16;
 
-/// The steps that an idle instance admits without waiting for a round.
+/// The number of handshake steps (a read and its processing) that an idle instance admits
+/// immediately, before it begins to queue them.
 const ROUND_STEPS_INITIAL: usize = 8;
 
-/// A busy period ends after this many consecutive rounds without a step. A connection takes up to
-/// three rounds from the kernel's backlog to its first step.
+/// Pacing stops once no handshake has asked to proceed for this many consecutive rounds. A round is
+/// one yield to the runtime. Fewer rounds could stop the pacing while clients are still arriving: a
+/// connection takes up to three rounds from the kernel's backlog to the pacer.
 const IDLE_ROUNDS: u32 = 4;
 
-/// The steps after the first that count as part of a begun handshake; TLS with WebSocket needs
-/// four. A client that sends its bytes in more pieces competes like a new connection for each
-/// further step.
+/// After its first step (a read and its processing), a handshake has priority over new connections
+/// for this many more steps; TLS with WebSocket needs four. A client that sends its bytes in more
+/// pieces competes like a new connection for each further step.
 const FOLLOWING_STEPS_MAX: u8 = 6;
 
 /// The instance is *behind* once it has been busy with handshakes for this long. Clients begin to
 /// give up after 400 ms.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_millis(300);
 
-/// The most that a single round counts towards [`BEHIND_AFTER`], so that a pause of the whole
-/// process does not look like an overload.
+/// The most time that a single round (one yield to the runtime) counts towards [`BEHIND_AFTER`], so
+/// that a pause of the whole process does not look like an overload.
 const ROUND_COUNTED_MAX: Duration = Duration::from_millis(20);
 
 /// With more commands waiting for the proposer, commits are the bottleneck, and further clients
-/// would time out between HELLO and WELCOME. Rounds then pause for [`COMMIT_BACKLOG_PAUSE`]. They
-/// do not stop, because an instance without a quorum must still redirect clients and serve TURN.
+/// would time out between HELLO and WELCOME. The pacer then pauses for [`COMMIT_BACKLOG_PAUSE`]
+/// between batches of handshakes. It does not stop, because an instance without a quorum must still
+/// redirect clients and serve TURN.
 const COMMIT_BACKLOG_MAX: usize = 4 * ENTRY_COMMANDS_MAX;
 const COMMIT_BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// Admits the handshake steps of all listeners of an instance.
+/// Decides when each handshake may read and process its next bytes. All listeners of an instance
+/// share one pacer.
 #[derive(Debug)]
 pub(super) struct HandshakePacer {
     state: Mutex<PacerState>,
@@ -82,11 +88,13 @@ pub(super) struct HandshakePacer {
 
 #[derive(Debug)]
 struct PacerState {
-    /// The steps that the current round still admits. It is 0 while any handshake waits.
+    /// How many more handshake steps may run immediately, without being queued. It is 0 while any
+    /// handshake is queued.
     free_steps: usize,
-    /// While this is set, a task runs [`HandshakePacer::run_rounds`].
+    /// Set while handshakes are being paced. A task runs [`HandshakePacer::run_rounds`] meanwhile.
     busy: Option<BusyPeriod>,
-    /// Whether the instance has been behind since [`HandshakePacer::take_was_behind`].
+    /// Whether, since the last [`HandshakePacer::take_was_behind`], pacing has lasted for
+    /// `BEHIND_AFTER` or longer, or an instance-wide limit has evicted a connection.
     was_behind: bool,
     /// The handshakes that clients have abandoned since [`HandshakePacer::take_abandoned`].
     abandoned: usize,
@@ -95,13 +103,15 @@ struct PacerState {
 #[derive(Debug)]
 struct BusyPeriod {
     began: Instant,
-    /// The total duration of the period's rounds, each limited to [`ROUND_COUNTED_MAX`].
+    /// How long handshakes have been paced without a break. Each yield to the runtime adds at most
+    /// [`ROUND_COUNTED_MAX`].
     length: Duration,
     round_steps: usize,
     idle_rounds: u32,
     /// Whether the queue has been full since it was last empty.
     was_full: bool,
-    /// Sending admits a step, and dropping the sender sheds the handshake.
+    /// The waiting handshakes. Sending lets a handshake proceed, and dropping the sender closes its
+    /// connection.
     queue: HandshakeQueue<oneshot::Sender<()>>,
 }
 
@@ -116,7 +126,8 @@ impl HandshakePacer {
         Self { state: Mutex::new(state), round_begun: Notify::new(), commands, metrics }
     }
 
-    /// Waits until a handshake may take its next step. Returns false if it was shed instead.
+    /// Waits until a handshake may take its next step, which is to read and process the bytes that
+    /// have arrived. Returns false if the handshake was dropped from a full queue instead.
     pub(super) async fn admit_step(self: &Arc<Self>, source: Source, steps_taken: u8) -> bool {
         let admitted = {
             let mut state = self.state();
@@ -146,7 +157,8 @@ impl HandshakePacer {
         admitted.await.is_ok()
     }
 
-    /// Runs rounds until the busy period ends.
+    /// Alternates between letting other tasks run and admitting a batch of queued handshakes, until
+    /// no more handshakes arrive.
     async fn run_rounds(self: Arc<Self>) {
         loop {
             let began = clock::now();
@@ -165,7 +177,8 @@ impl HandshakePacer {
         self.commands.upgrade().map_or(0, |queue| queue.max_capacity() - queue.capacity())
     }
 
-    /// Admits the steps of the next round. Returns false if the busy period has ended instead.
+    /// Admits the next batch of handshake steps, whose size depends on how long the previous round
+    /// took. Returns false, and stops the pacing, after `IDLE_ROUNDS` unused batches in a row.
     fn begin_round(&self, last_round: Duration) -> bool {
         let state = &mut *self.state();
         let busy = state.busy.as_mut().expect("only this function ends a busy period");
@@ -216,12 +229,13 @@ impl HandshakePacer {
         self.state().busy.as_ref().is_some_and(|busy| busy.was_full && !busy.queue.has_excess())
     }
 
-    /// Returns the number of handshakes that wait for a step.
+    /// Returns the number of handshakes that are queued for their turn.
     pub(super) fn waiting(&self) -> usize {
         self.state().busy.as_ref().map_or(0, |busy| busy.queue.len())
     }
 
-    /// Returns whether handshakes arrive faster than the instance completes them.
+    /// Returns whether handshakes have been paced without a break for at least `BEHIND_AFTER`,
+    /// which indicates that they arrive faster than the instance completes them.
     pub(super) fn is_behind(&self) -> bool {
         self.state().busy.as_ref().is_some_and(|busy| busy.length >= BEHIND_AFTER)
     }
@@ -232,7 +246,8 @@ impl HandshakePacer {
         self.state().was_behind = true;
     }
 
-    /// Returns whether the instance has been behind at any time since the last call.
+    /// Returns whether handshakes have overloaded the instance since the last call: either
+    /// `is_behind` was true, or `note_eviction` was called.
     pub(super) fn take_was_behind(&self) -> bool {
         std::mem::take(&mut self.state().was_behind)
     }
@@ -247,7 +262,7 @@ impl HandshakePacer {
         std::mem::take(&mut self.state().abandoned)
     }
 
-    /// Completes when the next round begins.
+    /// Completes when the pacer admits its next batch of handshakes.
     pub(super) fn next_round(&self) -> Notified<'_> {
         self.round_begun.notified()
     }

@@ -18,7 +18,8 @@ use crate::base::{
     limits::LOCAL_PLACES,
 };
 
-/// A quarter of the shortest time that a client waits for HELLO.
+/// The length of the time windows in which each source's new connections are counted. It is a
+/// quarter of the shortest time that a client waits for HELLO.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// A lower value is served earlier.
@@ -28,14 +29,15 @@ enum HandshakePriority {
     New { rank_in_source: usize, period: Reverse<u128> },
 }
 
-/// Handshakes that wait for their next step.
+/// A priority queue of handshakes that wait for their turn to read and process input.
 #[derive(Debug)]
 pub(in crate::server) struct HandshakeQueue<T> {
     /// By priority, and then by order of arrival.
     waiting: BTreeMap<(HandshakePriority, u64), T>,
     arrivals: u64,
     period: u128,
-    /// The arrivals of the current period. All sources of an IPv6 /48 count as a single source.
+    /// The number of new handshakes from each source in the current time window (`PERIOD`). All
+    /// sources of an IPv6 /48 count as a single source.
     arrivals_by_network: BTreeMap<Network, usize>,
 }
 
@@ -69,7 +71,7 @@ impl<T> HandshakeQueue<T> {
         self.push(HandshakePriority::New { rank_in_source, period: Reverse(period) }, handshake);
     }
 
-    /// Adds a handshake that has had its first step.
+    /// Adds a handshake that is already in progress. It is served before all new handshakes.
     pub(super) fn push_begun(&mut self, handshake: T) {
         self.push(HandshakePriority::Begun, handshake);
     }
@@ -84,13 +86,15 @@ impl<T> HandshakeQueue<T> {
         self.waiting.pop_first().map(|(_, handshake)| handshake)
     }
 
-    /// Returns whether any handshake is *excess*: not the first of its source in its period.
+    /// Returns whether any new handshake is *excess*: not the first from its source within its time
+    /// window (`PERIOD`). For a private address, the first `LOCAL_PLACES` are not excess.
     pub(super) fn has_excess(&self) -> bool {
         let last = self.waiting.last_key_value().map(|((priority, _), _)| *priority);
         matches!(last, Some(HandshakePriority::New { rank_in_source: 1.., .. }))
     }
 
-    /// Removes the excess handshake that would be served last.
+    /// Removes the handshake that would be served last, but only if it exceeds its source's share
+    /// of a time window.
     pub(super) fn pop_excess(&mut self) -> Option<T> {
         if !self.has_excess() {
             return None;

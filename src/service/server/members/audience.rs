@@ -27,8 +27,9 @@ use crate::base::{clock, ids::SessionId, limits::MEMBER_PUSH_INTERVAL, mutex};
 /// few milliseconds of work at most.
 pub(super) const FAN_OUT_BATCH: usize = 64;
 
-/// The pause after a round of pushes, for each full batch of subscribers. It is about the time that
-/// their writes take, so that a chain which changes constantly leaves half of its thread free.
+/// The pause after each pass over a chain's subscribers, per `FAN_OUT_BATCH` subscribers. It is
+/// about the time that their writes take, so that a chain which changes constantly leaves half of
+/// its thread free.
 const PAUSE_PER_BATCH: Duration = Duration::from_millis(1);
 
 /// The sessions that read one chain's list.
@@ -56,7 +57,7 @@ enum FanOut {
     #[default]
     Stopped,
     Running,
-    /// Running, with another round to do.
+    /// Running, and must pass over the subscribers once more.
     Requested,
 }
 
@@ -80,7 +81,8 @@ impl ListReader {
 }
 
 impl ListAudience {
-    /// Returns the state that pages share, for one more page or round of pushes.
+    /// Returns the chain's shared message cache and semaphore, and creates them if they are not in
+    /// use. It also trims the cache.
     pub(super) fn activity(&self) -> Arc<ListActivity> {
         let mut shared = mutex::lock(&self.activity);
         let activity = shared.upgrade().unwrap_or_else(|| {
@@ -93,7 +95,8 @@ impl ListAudience {
         activity
     }
 
-    /// Requests a round of pushes. Returns true if the caller must start [`Self::push_changes`].
+    /// Requests a pass over the subscribers that pushes the pending changes to them. Returns true
+    /// if the caller must start [`Self::push_changes`].
     pub(super) fn request_round(&self) -> bool {
         let previous = std::mem::replace(&mut *mutex::lock(&self.fan_out), FanOut::Requested);
         if previous == FanOut::Running {
@@ -102,10 +105,10 @@ impl ListAudience {
         previous == FanOut::Stopped
     }
 
-    /// Pushes pages until all idle subscribers are up to date. A busy subscriber requests another
-    /// round when it becomes idle.
+    /// Pushes pages until all idle subscribers are up to date. A subscriber whose session is
+    /// handling something else is skipped, and requests another pass when it becomes idle.
     pub(super) async fn push_changes(&self, source: &PageSource) {
-        // Keeps the cache from one round to the next.
+        // Keep the message cache alive between the passes over the subscribers.
         let _activity = self.activity();
         loop {
             *mutex::lock(&self.fan_out) = FanOut::Running;

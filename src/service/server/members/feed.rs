@@ -32,7 +32,7 @@ pub(super) struct ListFeed {
     pub(super) count: u64,
     /// The most recent items, oldest first.
     kept: VecDeque<FeedItem>,
-    /// Whether members have arrived since the generation last rose.
+    /// Whether members have joined for whom no push has been triggered yet.
     has_arrivals: bool,
     arrivals_due_at: Option<Instant>,
 }
@@ -54,7 +54,8 @@ impl ListFeed {
         self.has_arrivals = true;
     }
 
-    /// Raises the generation if arrivals are due. If they have to wait, returns until when.
+    /// Triggers a push of newly joined members, by raising `generation`. If the previous push of
+    /// arrivals was too recent, it returns the time at which to try again instead.
     pub(super) fn release_arrivals(&mut self, subscribers: usize, now: Instant) -> Option<Instant> {
         if !self.has_arrivals {
             return None;

@@ -218,7 +218,8 @@ impl Subscription {
                 return Poll::Ready(());
             }
             reader.idle_task = Some(context.waker().clone());
-            // A round may have skipped the session while it was busy.
+            // The chain's push task skips a session that is not idle, so ask it for any missed
+            // changes.
             if reader.cursor.needs_push(&mutex::lock(&self.audience.feed)) {
                 self.lists.request_round(&self.audience);
             }

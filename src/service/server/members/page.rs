@@ -29,8 +29,9 @@ use crate::{
     wire::members::{ListMessage, PageEnd, PageRefusal, PageRequest},
 };
 
-/// The interval and the burst of an instance's long pages. Reading a page blocks Raft from applying
-/// entries, so all readers together get only a small share of the time.
+/// The instance's rate limit (interval and burst) for pages of more than `MEMBER_SHORT_PAGE_MAX`
+/// members. Reading a page blocks Raft from applying entries, so all readers together get only a
+/// small share of the time.
 const LONG_PAGE_RATE: (Duration, u32) = (Duration::from_millis(10), 50);
 
 /// A page is read and written in chunks, and a chunk ends once it has reached this size. So a
@@ -80,7 +81,7 @@ pub(super) struct ListCursor {
     /// The client that asked for the list. The session may later sign in as a different client.
     client: Serial,
     request: PageRequest,
-    /// The generation of the feed when it was last read.
+    /// The value of the feed's change counter when this cursor last read the feed.
     generation: u64,
     /// The number of feed items that this cursor has processed.
     position: u64,
@@ -302,7 +303,8 @@ impl PageProgress {
         self.bytes.div_ceil(CHUNK_BYTES)
     }
 
-    /// Returns whether the page has been more work than the list of a small room.
+    /// Returns whether the page has reached `MEMBER_SHORT_PAGE_MAX` members, or has more bytes than
+    /// one chunk.
     pub(super) fn is_large(&self) -> bool {
         self.listed >= MEMBER_SHORT_PAGE_MAX || self.writes() > 1
     }
@@ -382,7 +384,8 @@ impl PageProgress {
         self.is_listed = true;
     }
 
-    /// Appends the next part of the state, if the chunk has room.
+    /// Appends the next part of the room's state, if a part is pending and the chunk is less than
+    /// half full.
     fn append_state(&mut self, lines: &mut LineCache, chunk: &mut Vec<u8>) {
         let Some((state, sent)) = self.state.as_mut().filter(|_| chunk.len() < CHUNK_BYTES / 2)
         else {

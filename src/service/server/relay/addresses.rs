@@ -16,7 +16,7 @@ const LISTED_MAX: usize = 4;
 pub(super) struct ListedAddresses {
     pub(super) udp: Vec<SocketAddr>,
     pub(super) tcp: Vec<SocketAddr>,
-    /// The STUN port of the built-in relay, 0 if it has none.
+    /// The STUN port of the built-in relay, 0 if it has none. `None` for an external relay.
     pub(super) port: Option<u16>,
 }
 

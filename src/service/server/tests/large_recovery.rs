@@ -32,7 +32,8 @@ const DOWNTIME: Duration = Duration::from_secs(2);
 const KERNEL_BACKLOG: usize = 4096;
 const WAITING_MAX: usize = 2048;
 
-/// The connections that the listener accepts in a round of the smallest size, which is one resume.
+/// The number of connections that the listener accepts for each client that resumes, when the pacer
+/// admits its smallest batch of handshakes.
 const ACCEPTS_PER_RESUME: usize = 32;
 
 /// The CPU time to accept a connection and close it unserved.

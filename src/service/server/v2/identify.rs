@@ -41,7 +41,8 @@ impl Session {
             return self.reject_with(error_reply(Code::BadMessage, Some("proof"), text)).await;
         }
         self.count_identify("proven");
-        // Until the cluster is upgraded, the client joins without its grace, as WELCOME tells it.
+        // Rules before version 11 cannot keep an absent member for the grace period that it asks
+        // for. The client then joins without that period, as WELCOME tells it.
         let grace_ms = if self.registration.rules() >= Rules::V11 { identify.grace_ms } else { 0 };
         held.keys = Some(BoundKeys {
             keys: identify.keys,
@@ -63,7 +64,9 @@ impl Session {
         self.release_if_complete(state).await
     }
 
-    /// Proposes the CONNECT that is held, unless more is to follow or its token bars it.
+    /// Proposes the held CONNECT once its promised IDENTIFY and ACCESS have arrived. Sends an error
+    /// instead if its access token is refused or needs newer rules, or if there is no room for the
+    /// session.
     pub(super) async fn release_if_complete(&mut self, state: &mut V2Session) -> Next {
         let Some(held) = state.held.take_if(|it| it.unproven.is_none() && !it.awaits_token())
         else {
@@ -76,7 +79,8 @@ impl Session {
             rules >= Rules::V12 && token.is_none() && request.token.is_some();
         let command = match (self.check_access(&request, token, rules), keys) {
             (Err(why), _) => {
-                // Tell a dismissed client so. After a token error it would wait for a new token.
+                // If the client was removed or replaced, tell it that instead. After a token error
+                // it would wait for a new token.
                 if let Some(notice) = self.read_replica(|it| it.dismissal_of(&request, keys))
                     && let Some((code, text)) = final_error_of(&notice)
                 {
@@ -132,8 +136,9 @@ impl Session {
         let verdict = match token {
             Some(token) => options.verify(&token.0).and_then(|it| it.of_node(&request.chain)),
             None if !options.requires_token => return Ok(None),
-            // The policy may have lost its token since, so the registry must learn that the client
-            // has nothing else. Older rules cannot express that.
+            // The chain's shared token may have been removed since the replica was read. So the
+            // registry must learn that the client has no other credential, which rules before
+            // version 12 cannot express.
             None if has_shared_token() == Some(true) => {
                 return Ok(resume_only.filter(|_| rules >= Rules::V12));
             }
@@ -149,7 +154,8 @@ impl Session {
         access
     }
 
-    /// The network may be at fault, so the client may retry.
+    /// Rejects a CONNECT whose promised IDENTIFY or ACCESS has not arrived in time. The network may
+    /// be at fault, so the error lets the client retry.
     pub(super) async fn reject_incomplete_connect(&self) -> Next {
         self.count_identify("overdue");
         let text = "no IDENTIFY or ACCESS has followed the CONNECT in time; connect again";

@@ -181,8 +181,8 @@ impl Session {
         if has_read_welcome {
             self.submit(Command::EndHandshake(session).into()).await;
         }
-        // Also after a LEAVE: a CONNECT may have been in flight, and would hold the session for
-        // ever.
+        // Report the disconnect even after a LEAVE: a CONNECT may have been in flight, and the
+        // registry would then keep the session for ever.
         self.submit(Command::Disconnect { session }.into()).await;
     }
 
@@ -200,7 +200,8 @@ impl Session {
 
     async fn next_event(&self, state: &mut V2Session) -> V2Event {
         let ping = self.server.options.borrow().ping;
-        // In this order, a pause that ends between the two calls leaves reading enabled.
+        // Compute the deadline first. If the rate limit's pause ends between the two calls, reading
+        // is then enabled, instead of staying off without a timer.
         let (deadline, may_read) = (state.deadline(ping), state.may_read());
         let mut phase = self.server.phase.clone();
         if *phase.borrow_and_update() >= Phase::Drained && !state.is_moved {
@@ -319,7 +320,8 @@ impl Session {
         }
     }
 
-    /// Handles one message, and then announces the client's capabilities if that is still due.
+    /// Handles one message. Then tells the registry that the client answers probes, if that
+    /// announcement is still due.
     async fn handle_message(
         &mut self,
         found: Result<Object, WireError>,
@@ -328,7 +330,8 @@ impl Session {
         match self.dispatch_message(found, state).await {
             Next::Continue => {
                 match state.prober.poll_announcement(self.session(), self.registration.rules()) {
-                    // Unlike other requests, it must not keep an abandoned CONNECT alive.
+                    // Do not use `after_connect` here: the announcement must not prevent the
+                    // cancellation of a CONNECT whose client disconnects.
                     Some(command) => self.submit_with_timeout(command.into()).await,
                     None => Next::Continue,
                 }
@@ -552,7 +555,8 @@ impl Session {
         self.send_message(&(&error).into()).await.and_close()
     }
 
-    /// Like [`Self::send_error`], for an error code that [`Code`] lacks.
+    /// Sends an ERROR that tells the client not to retry, and ends the session. Unlike
+    /// [`Self::send_error`], it takes an error code that [`Code`] lacks.
     async fn send_final_error(&self, code: &str, text: &str) -> Next {
         self.server.metrics.v2_errors.with_label_values(&[code]).inc();
         log::debug!(code, text, "sending an error");

@@ -9,8 +9,10 @@ use tokio::time::sleep;
 use crate::{base::runtime, registry::Command, server::session::Session};
 
 impl Session {
-    /// Reports the disconnect after the grace (rule 29). The report has no effect if the client has
-    /// resumed by then. A client that has died is reported by its neighbours meanwhile.
+    /// Reports the disconnect later: once the instance can answer requests, and the time for
+    /// reconnecting has then passed (12 s by default, chain rule 29). The report has no effect if
+    /// the client has resumed by then. A client that has died is reported by its neighbours
+    /// meanwhile.
     pub(super) fn disconnect_after_outage(&self) {
         self.server.metrics.v2_disconnects_deferred.inc();
         let policy = self.read_replica(|registry| Some(*registry.policy())).unwrap_or_default();

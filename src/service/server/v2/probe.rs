@@ -22,8 +22,9 @@ impl Prober {
         self.is_unannounced = capabilities.probe;
     }
 
-    /// Returns the announcement once the rules in force allow it. A session that is older than
-    /// those rules makes it with its first message after the upgrade.
+    /// Returns the command that tells the registry that the client answers probes, once per
+    /// CONNECT. The command needs rules version 3, so a session that began under older rules sends
+    /// it with its first message after the upgrade.
     pub(super) fn poll_announcement(
         &mut self,
         session: SessionId,

@@ -22,7 +22,8 @@ impl Session {
         ProgressCheck { due: clock::now() + CHECK_INTERVAL, commits }
     }
 
-    /// Sends WAIT if a check is due, and finds progress.
+    /// Sends WAIT if a check is due, and a proposal of this instance has been committed since the
+    /// previous check.
     pub(super) async fn report_progress(&self, state: &mut V2Session) -> Next {
         let Some(check) = state.progress.as_deref_mut().filter(|it| it.due <= clock::now()) else {
             return Next::Continue;

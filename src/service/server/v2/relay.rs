@@ -64,8 +64,9 @@ impl Session {
         self.send(&member_answer(other, grant)).await
     }
 
-    /// Sends a resuming client the shared grants of its links on these sides, before its CONNECT is
-    /// proposed: without a quorum there is no WELCOME, and no signal to pass a ticket on.
+    /// Sends a resuming client the relay credentials of its links on these sides, before its
+    /// CONNECT is proposed. Without a quorum there is no WELCOME, and no SIGNAL by which neighbours
+    /// could pass credentials to each other.
     pub(super) async fn send_resumed_grants(
         &self,
         request: &SignIn,

@@ -11,16 +11,18 @@ use crate::{
     },
 };
 
-/// The PINGs before a session may be moved. A client pings as soon as it has resumed, and must not
-/// be sent on again at once.
+/// A session may be moved to another instance from this PING on, counted since WELCOME. A client
+/// pings as soon as it has resumed, and must not be sent on again at once.
 const SETTLED_AFTER_PINGS: u8 = 2;
 
-/// A member needs its session and, if it is a page or cannot use UDP, a relay connection for each
-/// of its links. Reserving too much only makes newcomers wait for more of the recovery.
+/// The connections to reserve for each member that has yet to return after an outage. A member
+/// needs its session and, if it is a page or cannot use UDP, a relay connection for each of its
+/// links. Reserving too much only makes newcomers wait longer.
 const SLOTS_PER_AWAITED_MEMBER: usize = 4;
 
 impl Session {
-    /// Sends the client to another instance, and has the registry wait for it if it is a member.
+    /// Tells the client that this instance is full. If the client is a member without a session
+    /// that is returning after an outage, the registry is asked to wait longer for it.
     pub(super) async fn turn_away(&self, secret: SecretHash) -> Next {
         let next = self.send_error(full()).await;
         // Always `None` before rules version 9, whose leader would refuse the command.
@@ -32,7 +34,7 @@ impl Session {
 
     /// Returns how admission control is to treat a CONNECT, by this instance's replica.
     pub(super) fn applicant(&self, request: &SignIn) -> Applicant {
-        // The awaited members spread over all instances but, at worst, the one that has failed.
+        // Assume that one instance has failed, and that the returning members spread over the rest.
         let survivors = self.server.directory.borrow().others.len().max(1);
         let applicant = self.server.read_replica(|registry, now| {
             let Some(client) = registry.returning_client(&request.secret) else {
@@ -55,7 +57,8 @@ impl Session {
             return Next::Continue;
         }
         state.pings = state.pings.saturating_add(1);
-        // The other instances are probably behind too, and a move costs a handshake.
+        // Move no client while handshakes overload this instance: the other instances are probably
+        // overloaded too, and a move costs a handshake.
         if state.pings < SETTLED_AFTER_PINGS
             || self.server.handshakes.is_behind()
             || !self.registration.take_move()

@@ -38,15 +38,18 @@ pub(super) struct V2Session {
     /// The unanswered CONNECTs with their arrival times, oldest first. Dropping a claim cancels
     /// its CONNECT.
     pub(super) connects: VecDeque<(Claim, Instant)>,
-    /// Whether the client has sent CONNECT, so that the registry may know the session.
+    /// Whether a CONNECT has been submitted, so that the registry must be told when the session
+    /// ends. It is cleared when a LEAVE has been applied, or the instance stops the session.
     pub(super) is_known: bool,
     /// Whether the registry has accepted a CONNECT.
     pub(super) is_welcomed: bool,
-    /// Whether the client has sent anything since. It is silent while it waits for WELCOME.
+    /// Whether the client has sent a message since WELCOME. That shows that it has read WELCOME,
+    /// because a client sends nothing while it waits.
     pub(super) has_read_welcome: bool,
     /// Whether the client was sent MOVE because the instance is draining.
     pub(super) is_moved: bool,
-    /// Whether it was sent MOVE because the instance had no quorum, or has lost its slot.
+    /// Whether the client was sent MOVE because the instance had no quorum, or was evicted by a
+    /// connection limit.
     pub(super) is_sent_away: bool,
     /// Whether it was sent MOVE because other instances have fewer sessions.
     pub(super) is_rebalanced: bool,
@@ -121,7 +124,8 @@ impl V2Session {
         }
     }
 
-    /// Holds a CONNECT back. If it replaces an earlier CONNECT, it inherits that deadline.
+    /// Holds a CONNECT back until its IDENTIFY and ACCESS arrive. If it replaces an earlier
+    /// CONNECT, it inherits that deadline.
     pub(super) fn hold(
         &mut self,
         request: SignIn,
@@ -134,7 +138,8 @@ impl V2Session {
         self.held = Some(Box::new(held));
     }
 
-    /// Queues a command that, with the CONNECT before it, still applies if the client disconnects.
+    /// Wraps a command for the proposer's queue, so that a disconnect cancels neither the command
+    /// nor the latest unanswered CONNECT, on which it depends.
     pub(super) fn after_connect(&self, command: Command) -> Queued {
         match self.connects.back() {
             Some((claim, _)) => claim.behind(command),

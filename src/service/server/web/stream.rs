@@ -264,8 +264,8 @@ impl WebSocketState {
     }
 
     /// Writes at most one frame. Bytes that the socket does not accept are buffered, and further
-    /// writes block until they are sent. The last frame shares a packet with the close frame and
-    /// the FIN.
+    /// writes return `WouldBlock` until they are sent. The last frame shares a packet with the
+    /// close frame and the FIN.
     fn write(
         &mut self,
         bytes: &[u8],
