@@ -26,11 +26,12 @@ use crate::base::ids::{Endpoint, Socket, is_discard_only};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AddressPolicy {
-    /// A public source may announce only its own address, and an inside source may announce any
-    /// address. This is the default.
+    /// A public source may announce only its own address. A local source, such as a loopback or
+    /// private address, may announce any unicast address. This is the default.
     #[default]
     Auto,
-    /// Every source may announce any address; inside addresses still need an inside source.
+    /// Every source may announce any public unicast address. Only a local source may announce a
+    /// local address, such as a loopback or private address.
     Any,
     /// Every source may announce only its own address.
     SourceIp,
@@ -42,7 +43,7 @@ pub enum Forbidden {
     /// 255.255.255.255.
     #[error("broadcast address")]
     Broadcast,
-    /// An inside address from an outside source.
+    /// A public source has announced a local address, such as a loopback or private address.
     #[error("inside address from outside")]
     Inside,
     /// A multicast address.
@@ -54,7 +55,8 @@ pub enum Forbidden {
     /// Port 0.
     #[error("port 0")]
     Port,
-    /// 0.0.0.0/8, `::` or the discard-only prefix 100::/64, which holds the placeholders.
+    /// 0.0.0.0/8, `::` or the discard-only prefix 100::/64. The service uses that prefix for the
+    /// placeholders that replace unverified addresses.
     #[error("unspecified address")]
     Unspecified,
 }
@@ -245,7 +247,7 @@ mod tests {
         ("[2002::]:5", "address_unspecified", "address_unspecified"),
         ("[::224.0.0.1]:5", "address_multicast", "address_multicast"),
         ("[::2]:5", "address_unspecified", "address_unspecified"),
-        // Inside.
+        // Addresses that are only meaningful within a host or a private network.
         ("127.0.0.1:5", "address_inside", "ok"),
         ("127.255.255.254:5", "address_inside", "ok"),
         ("10.0.0.0:5", "address_inside", "ok"),

@@ -46,8 +46,8 @@ pub enum WireEvent {
 
 #[derive(Clone, Copy, Debug)]
 enum State {
-    /// Skipping an oversized message without buffering it. The probe is cleared once it has
-    /// reported.
+    /// Skipping an oversized message without buffering it. The probe searches the message for
+    /// `"v":2`, and is cleared once it has found that field.
     Oversized(Scanner, Option<VersionProbe>),
     /// Between messages. `junk` is set once an error has been reported, and suppresses further
     /// errors until the next message.
@@ -136,7 +136,8 @@ impl Decoder {
         None
     }
 
-    /// Skips to the next message. A run of junk is reported once.
+    /// Skips to the next `{`, and starts to collect that message. A run of other bytes than
+    /// whitespace before it is reported once, as junk.
     fn seek(&mut self, junk: bool, input: &mut &[u8]) -> Option<Result<Object, WireError>> {
         let wanted = |byte: &u8| *byte == b'{' || !(junk || byte.is_ascii_whitespace());
         let Some(at) = input.iter().position(wanted) else {
@@ -252,7 +253,9 @@ impl Decoder {
 
 /// The part of [`Decoder`] that the other crates use, but that is not public API.
 pub trait DecoderExt: Sized {
-    /// Like [`Self::next`], for a connection whose protocol is not known yet.
+    /// Consumes `input` up to the next message or error, for a connection whose protocol is not
+    /// known yet. Unlike [`Self::next`], it also reports when a too large or too deeply nested
+    /// message asks for protocol 2.
     fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent>;
 }
 

@@ -45,11 +45,12 @@ pub struct LinkDescription {
     /// This end's round trip to the service, in milliseconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub rtt: u32,
-    /// The round of direct checks that `opened` belongs to.
+    /// The number of the attempt at a direct path that `opened` belongs to. Each new attempt
+    /// repeats the connectivity checks.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub round: u32,
-    /// Present if this end is a web page. It describes this end of the current round's pipe, and is
-    /// empty if there is no pipe.
+    /// Present if this end is a web page. It describes this end of the WebRTC data channel for the
+    /// current attempt at a direct path, and is empty if there is no such channel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtc: Option<PipeEnd>,
     /// Whether this end has a grace period. If both ends do, the link is dormant while it is
@@ -71,7 +72,7 @@ pub struct RelayTicket {
     pub pass: String,
 }
 
-/// The address that the relay of a ticket has allocated.
+/// The address that a relay has allocated, with the id of the `RelayTicket` that was used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RelayedCandidate {
     pub id: u32,

@@ -25,8 +25,8 @@ impl MessageNumber {
     }
 }
 
-/// The number of messages in a log, including barriers. A message is identified by the log's length
-/// just after it was appended.
+/// The number of messages in a log, including the internal ordering messages (barriers). A message
+/// is identified by the log's length just after it was appended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLength(pub u64);
 
@@ -169,11 +169,12 @@ impl ControlStreamFrame {
     }
 }
 
-/// The most addressees in a barrier, which then fills one chunk.
+/// The most recipients in a barrier, which then fills one chunk. A barrier is a log entry that
+/// tells recipients to wait for addressed messages on another path.
 pub const BARRIER_ADDRESSEES_MAX: usize = CHUNK_BYTES / 16;
 
-/// Returns a barrier: for each member, the number of an addressed message that precedes the rest of
-/// the log.
+/// Encodes a barrier: a log entry that tells each listed member to wait for the addressed message
+/// with the given number, before it processes the rest of the log.
 pub fn encode_barrier(named: &[(MemberId, MessageNumber)]) -> Vec<u8> {
     named
         .iter()
@@ -187,12 +188,14 @@ pub fn encode_withdrawal(member: MemberId, number: MessageNumber) -> Vec<u8> {
     [encode_barrier(&[(member, number)]), vec![0]].concat()
 }
 
-/// Returns whether a message of kind `Barrier` is a withdrawal, which has an extra byte.
+/// Returns whether a message of kind `Barrier` is a withdrawal: the notice that an addressed
+/// message will never arrive. A withdrawal is marked by an extra byte.
 pub fn is_withdrawal(barrier: &[u8]) -> bool {
     barrier.len() == 17
 }
 
-/// Returns the message number that a barrier lists for a member.
+/// Returns the number of the addressed message that a barrier tells `member` to wait for, or that
+/// it withdraws.
 pub fn number_in_barrier(barrier: &[u8], member: MemberId) -> Option<MessageNumber> {
     let mut pairs = barrier.as_chunks::<16>().0.iter();
     let mut number = pairs.find_map(|pair| pair.strip_prefix(&member.0.to_be_bytes()))?;
@@ -204,11 +207,11 @@ pub const ENVELOPE_BYTES: usize = ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES + 16
 pub const ENVELOPE_HEAD_BYTES: usize = 1 + CERTIFICATE_BYTES + 32 + 8;
 pub const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
 
-/// The first byte of a split envelope, which continues in the log's next message.
+/// The first byte of an encrypted message (an envelope) that continues in the log's next message.
 const SPLIT: u8 = 1;
 
-/// The unencrypted start of an envelope. The ciphertext of a [`SealedHeader`] and the message
-/// follows.
+/// The unencrypted start of an envelope, which is an addressed message that is encrypted for its
+/// recipient. The ciphertext of a [`SealedHeader`] and the message follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnvelopeHead {
     pub sender: MemberCertificate,
@@ -233,15 +236,17 @@ impl EnvelopeHead {
     }
 }
 
-/// Returns a probe: the start of an envelope that is never continued. Its recipient sends a
-/// receipt, and delivers nothing. The log's next message must not be an envelope.
+/// Returns a probe, which tests whether the chain reaches a recipient. It is the start of an
+/// encrypted message (an envelope) that is never continued, so its recipient sends a receipt, and
+/// delivers nothing. The log's next message must not be an envelope.
 pub fn encode_probe() -> Vec<u8> {
     let mut probe = vec![0; ENVELOPE_BYTES];
     probe[0] = SPLIT;
     probe
 }
 
-/// Takes the start off an envelope that is too long for one message of a log.
+/// If an encrypted message is too long for one message of a log, removes its first `ENVELOPE_BYTES`
+/// and returns them, marked as continued. Otherwise returns `None`.
 pub fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
     (envelope.len() > RELIABLE_BYTES_MAX).then(|| {
         envelope[0] = SPLIT;

@@ -147,7 +147,8 @@ pub struct WelcomeIdentity {
     pub issuer: IssuerKey,
     pub certificate: MemberCertificate,
     pub is_strict: bool,
-    /// Whether the service has granted the grace that IDENTIFY asked for.
+    /// Whether the service has agreed to keep the client as a member while it is absent, for the
+    /// time that IDENTIFY asked for.
     pub has_grace: bool,
 }
 
@@ -248,7 +249,8 @@ impl MemberRequest {
         })
     }
 
-    /// Returns `None` for other messages, such as a SIGNAL for a neighbour.
+    /// Parses KEYS, PEERS, or a RELAY or SIGNAL that names a member. Returns `None` for other
+    /// messages, such as a SIGNAL for a neighbour.
     pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
         let node = || node_in(object).ok_or_else(|| bad("node", "must be an id such as \"n17\""));
         let has_node = object.get("node").is_some();

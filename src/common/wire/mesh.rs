@@ -153,7 +153,9 @@ pub struct FanOutFrame {
 }
 
 impl FanOutFrame {
-    /// Packs all entries of a batch. Returns `None` if they do not suit this frame.
+    /// Packs all entries of a signed batch. Returns `None` unless the entries cover the whole
+    /// batch, are all small broadcasts without a Lamport timestamp, and together fit into one
+    /// frame.
     pub fn pack(
         sender: MemberId,
         uptime: u64,

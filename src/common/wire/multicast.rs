@@ -115,7 +115,7 @@ pub struct MessageChunk {
     pub bytes: Arc<[u8]>,
 }
 
-/// Why the chunks of a hole are not sent.
+/// Why a range of a log (a hole) is sent without its chunks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HoleCause {
     /// The chunks are no longer kept.

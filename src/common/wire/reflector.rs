@@ -91,7 +91,7 @@ pub fn answer(payload: &[u8], source: Endpoint) -> Result<Reflection, Silence> {
 }
 
 /// Returns whether a payload looks like a reflector's reply: an `ip:port`, or STUN other than a
-/// request. IPv6 may lack brackets, as in the original implementation.
+/// valid Binding request. IPv6 may lack brackets, as in the original implementation.
 pub fn is_reflection(payload: &[u8]) -> bool {
     if stun::is_stun(payload) {
         return stun::BindingRequest::parse(payload).is_err();

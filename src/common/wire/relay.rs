@@ -12,7 +12,7 @@ use crate::base::ids::{MemberId, Part};
 pub struct GrantFields {
     pub udp: Vec<SocketAddr>,
     pub tcp: Vec<SocketAddr>,
-    /// The STUN port of the built-in relay, 0 if it has none.
+    /// The STUN port of the built-in relay, 0 if it has none. `None` for an external relay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
     pub user: String,

@@ -130,7 +130,7 @@ pub struct RoomRequest {
 }
 
 impl RoomRequest {
-    /// Returns `None` for other messages.
+    /// Parses SET_DATA, SET_STATE, REMOVE or CLOSE. Returns `None` for other messages.
     pub(super) fn parse(object: &Object) -> Result<Option<Self>, ErrorReply> {
         let number =
             |field| object.integer(field).ok_or_else(|| bad(field, "must be a whole number"));

@@ -55,7 +55,7 @@ pub(super) struct DeepProbe {
 }
 
 impl DeepProbe {
-    /// Continues `probe` after the bracket that has exceeded the limit.
+    /// Continues the search for `"v":2` after the bracket that has exceeded the depth limit.
     pub(super) fn new(probe: VersionProbe, error: WireError) -> Self {
         Self { error, probe, depth: MESSAGE_DEPTH_MAX + 1, is_in_string: false, is_escaped: false }
     }

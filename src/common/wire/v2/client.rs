@@ -60,7 +60,7 @@ impl Credentials {
 #[derive(Serialize)]
 #[serde(tag = "msg", rename_all = "UPPERCASE")]
 pub enum NodeRequest<'a> {
-    /// See [`Self::connect`].
+    /// Joins, resumes or changes sockets. See [`Self::connect`].
     Connect {
         head: SocketAddr,
         tail: SocketAddr,
@@ -255,7 +255,8 @@ pub enum ServerUpdate<'a> {
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
-    /// This instance is shutting down.
+    /// The client should move to another instance, because this instance is draining, has no
+    /// quorum, or has more than its share of the sessions.
     Move { servers: &'a [String], within: f64 },
     /// A neighbour has reported this node, which gets no new link until it responds.
     Probe,

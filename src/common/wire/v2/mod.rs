@@ -148,7 +148,8 @@ impl ClientMessage {
 }
 
 impl Connect {
-    /// With `has_ice`, a socket that the policy refuses becomes a placeholder instead of an error.
+    /// Parses and validates a CONNECT. With `has_ice`, a socket that the policy refuses is replaced
+    /// by an unroutable placeholder address, instead of causing an error.
     pub(super) fn parse(
         object: &Object,
         policy: AddressPolicy,
@@ -283,7 +284,8 @@ pub enum Code {
     BadAddress,
     /// The message is malformed.
     BadMessage,
-    /// No leader accepted the request in time.
+    /// The instance cannot serve the request now, for example because it is full or no leader
+    /// accepted the request in time. The client may retry.
     NotReady,
     /// The client has connected again, over another connection.
     TakenOver,
@@ -390,7 +392,8 @@ pub enum ServerMessage<'a> {
     Hello { v: u8, ping: u64, seen: IpAddr, servers: &'a [String], udp: &'a [String] },
     /// A repair id.
     Id { id: String },
-    /// This instance is shutting down.
+    /// Asks the client to move to another instance, because this instance is draining, has no
+    /// quorum, or has more than its share of the sessions.
     Move { servers: &'a [String], within: u64 },
     /// A side has no neighbour.
     None { part: &'a str, link: u64, why: &'a str },
