@@ -275,7 +275,8 @@ namespace EMNetChain {
 
         /// <summary>
         /// Ends the node as emnet_node_free does, in at most about 2 seconds. If other threads are
-        /// waiting in the node, they return, and the last of them ends it.
+        /// waiting in the node, they return, and the last of them ends it. Afterwards, the getters return
+        /// null or 0, and a method that starts a call does nothing: its call fails with Ended.
         /// </summary>
         public void Dispose() => handle.Dispose();
 
@@ -291,15 +292,23 @@ namespace EMNetChain {
         };
 
         TOut? Read<TIn, TOut>(TIn input, Function<NodeHandle, TIn, TOut> read) where TOut : struct {
-            var result = Invoke(handle, input, read, out var value);
-            if (result == EmnetResult.Again || result == EmnetResult.NoLink) return null;
-            Check(result);
-            return value;
+            try {
+                var result = Invoke(handle, input, read, out var value);
+                if (result == EmnetResult.Again || result == EmnetResult.NoLink) return null;
+                Check(result);
+                return value;
+            } catch (ObjectDisposedException) {
+                return null;
+            }
         }
 
         EmnetCall Start(Starter starter) {
-            Check(Invoke(handle, starter, (NodeHandle node, Starter start, out CallHandle call) => start(node, out call), out var started));
-            return new EmnetCall(started);
+            try {
+                Check(Invoke(handle, starter, (NodeHandle node, Starter start, out CallHandle call) => start(node, out call), out var started));
+                return new EmnetCall(started);
+            } catch (ObjectDisposedException) {
+                return new EmnetCall(null);
+            }
         }
 
         EmnetResult Send<T>(T to, ReadOnlySpan<byte> message, int timeoutMs, Sender<T> send) {
@@ -328,12 +337,14 @@ namespace EMNetChain {
     /// change of the room and leaving continue.
     /// </summary>
     public sealed class EmnetCall : IDisposable {
+        // Null if the node was disposed before the call could start.
         readonly CallHandle handle;
 
         internal EmnetCall(CallHandle handle) { this.handle = handle; }
 
         /// <summary>Returns false if the call is unfinished after the timeout, and throws if it has failed.</summary>
         public bool TryGetAnswer(out EmnetAnswer answer, int timeoutMs = 0) {
+            if (handle == null) throw new EmnetException(EmnetResult.Ended, "the node is disposed");
             answer = null;
             var result = EmnetResult.Again;
             for (var wait = new SlicedWait(timeoutMs); wait.Continues(result, out int sliceMs);)
@@ -348,7 +359,7 @@ namespace EMNetChain {
             return answer;
         }
 
-        public void Dispose() => handle.Dispose();
+        public void Dispose() => handle?.Dispose();
 
         static readonly Function<CallHandle, int, EmnetAnswer> CopyAnswer = (CallHandle call, int ms, out EmnetAnswer answer) => {
             // The answer belongs to the call, which no other thread may free during the copy.

@@ -92,6 +92,14 @@ static class Interface {
         Check(ada.Broadcast(Bytes("late")) == EmnetResult.Ended);
     }
 
+    static void ADisposedNodeHasEnded(EmnetNode node) {
+        node.Dispose();
+        Check(node.Id == null && !node.Host.HasValue && node.StateVersion == null);
+        Check(!node.GetLinkStats(1).HasValue && node.Rejected == 0);
+        foreach (var call in new[] { node.Leave(), node.Detach(), node.Flush(), node.SetData("late") })
+            Fails(EmnetResult.Ended, () => Finish(call));
+    }
+
     static void BadInputThrows(EmnetNode node) {
         Check(Fails(EmnetResult.TooLarge, () => node.BroadcastUnreliable(new byte[1181])).Message.Contains("1180"));
         Check(Fails(EmnetResult.Invalid, () => new EmnetOptions().Set((EmnetOption)9999, true)).Message.Contains(Emnet.Version));
@@ -132,6 +140,7 @@ static class Interface {
             BadInputThrows(ada);
             EverySendArrives(ada, zoe);
             TheHostRunsItsRoom(ada, zoe);
+            ADisposedNodeHasEnded(ada);
         }
         FramesMakeNoGarbageAndDisposeEndsReaders();
     }
