@@ -1,4 +1,4 @@
-// The game loop of game.c in C#. Enter leaves the game.
+// The game loop of game.c in C#. Ctrl-C or Enter leaves the game.
 //
 //   mcs Game.cs EMNetChain.cs && LD_LIBRARY_PATH=PACKAGE/lib mono Game.exe emnet://127.0.0.1/arena NAME
 using System;
@@ -9,6 +9,8 @@ using EMNetChain;
 static class Game {
     const int FrameMs = 33, LapFrames = 30, LeaveFrames = 15;
     const byte Position = (byte)'P', Lap = (byte)'L';
+
+    static volatile bool isQuitting;
 
     // Players get a translation of an event's code. Its text is for the log.
     static string Translate(string code) {
@@ -37,14 +39,17 @@ static class Game {
     }
 
     static int Play(EmnetNode node) {
-        var quit = Task.Run(() => Console.ReadLine());
+        // Cancel keeps the process alive, so that the frame loop can leave. Mono raises this event only
+        // in a terminal: with redirected input or output, Ctrl-C kills the process.
+        Console.CancelKeyPress += (sender, press) => { press.Cancel = true; isQuitting = true; };
+        Task.Run(() => { Console.ReadLine(); isQuitting = true; });
         for (int frame = 0, lapsSent = 0, framesLeaving = 0; framesLeaving <= LeaveFrames; frame++) {
             byte[] position = { Position, (byte)(frame % LapFrames) }, lap = { Lap, (byte)(lapsSent + 1) };
             node.BroadcastUnreliable(position);
             if (lapsSent < frame / LapFrames && node.Broadcast(lap) == EmnetResult.Ok) lapsSent++;
             // The frames go on while the node delivers its last messages. Without a network that takes
             // 15 seconds, so give up after half a second.
-            if (quit.IsCompleted && framesLeaving++ == 0) node.Leave().Dispose();
+            if (isQuitting && framesLeaving++ == 0) node.Leave().Dispose();
 
             while (node.TryNextEvent(out var e)) {
                 Show(node, e);
