@@ -130,7 +130,7 @@ enum emnet_event_kind
     //
     // - "NO_SERVICE": the service cannot be reached, because of DNS, the network or a certificate.
     // - "NOT_READY", "TOO_MANY": the service is starting, overloaded or full.
-    // - "CHAIN_FULL": the room is full. The node joins as soon as there is a place.
+    // - "CHAIN_FULL": the room is full. The node retries every 10 to 20 seconds.
     // - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": a returning node needs emnet_set_access_token().
     // - "BAD_ADDRESS": the service refuses this node's address, usually because UDP is blocked.
     // - "UNREACHABLE": a neighbour cannot be reached.
