@@ -8,7 +8,7 @@ use std::time::Instant as StdInstant;
 
 // A browser lacks the standard clocks, so the client's core takes its `Instant` from here.
 #[cfg(target_arch = "wasm32")]
-pub(crate) use web_time::{Instant, SystemTime};
+pub use web_time::{Instant, SystemTime};
 
 #[cfg(not(target_arch = "wasm32"))]
 pub use std::time::{Instant, SystemTime};
@@ -38,7 +38,7 @@ impl StdTimeline {
 
     #[cfg(target_arch = "wasm32")]
     #[expect(unsafe_code, reason = "no safe code can make a standard `Instant` in a browser")]
-    pub(crate) fn starting_at(start: Instant) -> Self {
+    pub fn starting_at(start: Instant) -> Self {
         // SAFETY: on this target the type wraps a `Duration`, and `transmute` checks the size.
         let zero: StdInstant = unsafe { std::mem::transmute(std::time::Duration::ZERO) };
         // Start a day after zero, because the library may subtract a duration from an instant.

@@ -44,7 +44,7 @@ impl ServiceManager {
 
     /// Fails: only Linux has systemd.
     #[cfg(not(target_os = "linux"))]
-    pub(crate) fn send(&self, _message: &str) -> io::Result<()> {
+    pub fn send(&self, _message: &str) -> io::Result<()> {
         let why = format!("{} needs Linux", self.socket.display());
         Err(io::Error::new(io::ErrorKind::Unsupported, why))
     }

@@ -19,6 +19,6 @@ pub fn enable_receive_offload(socket: &UdpSocket) -> bool {
 
 /// Returns false: only Linux coalesces datagrams reliably.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn enable_receive_offload(_: &UdpSocket) -> bool {
+pub fn enable_receive_offload(_: &UdpSocket) -> bool {
     false
 }
