@@ -26,7 +26,7 @@ use crate::base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT};
 ///
 /// # Messages
 ///
-/// A message is at most 1,200 bytes ([`LINK_MESSAGE_BYTES_MAX`](crate::limits)).
+/// A message is at most 1,200 bytes (`LINK_MESSAGE_BYTES_MAX`).
 ///
 /// | method | destination | delivery |
 /// |---|---|---|

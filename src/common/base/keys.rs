@@ -6,7 +6,7 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 
 /// The Ed25519 public key that identifies a node, written as 43 characters of base64url. With a
-/// [secret file](crate::client::ChainBuilder::secret_file) it outlasts restarts.
+/// secret file it outlasts restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberKey(pub(crate) [u8; 32]);
 

@@ -1,6 +1,6 @@
 //! The fixed limits of the service, each with the reason for its value. Configurable limits are
-//! keys of [`crate::config`]. Limits that replicas must agree on are replicated as
-//! [`crate::registry::Policy`].
+//! keys of `config`. Limits that replicas must agree on are replicated as
+//! `registry::Policy`.
 
 use std::time::Duration;
 
@@ -335,10 +335,10 @@ pub const VIEW_ITEMS_MAX: usize = 1000;
 /// IPv6, so no router fragments or drops it.
 pub const LINK_MESSAGE_BYTES_MAX: usize = 1200;
 
-/// The longest reliable message of a [`Node`](crate::client::Node), in bytes.
+/// The longest reliable message of a `Node`, in bytes.
 pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
 
-/// The longest unreliable message of a [`Node`](crate::client::Node), in bytes. With the ids of its
+/// The longest unreliable message of a `Node`, in bytes. With the ids of its
 /// sender and recipient, it fits into `LINK_MESSAGE_BYTES_MAX`.
 pub const UNRELIABLE_BYTES_MAX: usize = 1180;
 

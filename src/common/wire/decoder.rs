@@ -254,8 +254,8 @@ impl Decoder {
 /// The part of [`Decoder`] that the other crates use, but that is not public API.
 pub trait DecoderExt: Sized {
     /// Consumes `input` up to the next message or error, for a connection whose protocol is not
-    /// known yet. Unlike [`Self::next`], it also reports when a too large or too deeply nested
-    /// message asks for protocol 2.
+    /// known yet. Unlike [`Decoder::next`], it also reports when a too large or too deeply
+    /// nested message asks for protocol 2.
     fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent>;
 }
 

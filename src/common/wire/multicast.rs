@@ -123,7 +123,7 @@ pub enum HoleCause {
     Evicted,
     /// The chunks are older than the receiver wants.
     Omitted,
-    /// A fetch asked for the chunks, but no node on this side has ever had them.
+    /// A fetch asked for the chunks, but reached no node that had them. A later fetch may succeed.
     NotFound,
 }
 

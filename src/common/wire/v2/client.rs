@@ -231,7 +231,7 @@ impl<'a> OfferedRelay<'a> {
     }
 }
 
-/// A server message that a client acts on. Intervals are in seconds, from 0 to [`SECONDS_MAX`].
+/// A server message that a client acts on. Intervals are in seconds, from 0 to `SECONDS_MAX`.
 /// Strings are not sanitised.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ServerUpdate<'a> {

@@ -1,4 +1,4 @@
-//! Keeps a slow disk from blocking Raft while the log is compacted.
+//! Limits Raft's wait for a purge of the log, so that a slower purge finishes in the background.
 //!
 //! openraft's core task waits for a purge, and sends no heartbeats meanwhile. A purge takes several
 //! syncs, so on a slow disk every compaction would cost the leader its leadership.

@@ -48,8 +48,8 @@ pub trait ImageStore: Send + Sync + fmt::Debug {
 
 /// An image that is open for writing. Only the image writer uses it.
 pub trait OpenImage: Send {
-    /// Overwrites pages, and in the same batch writes the stamp of the resulting registry. An image
-    /// without a stamp counts as damaged.
+    /// Overwrites pages, and in the same batch the stamp, which summarises the whole image. `None`
+    /// leaves the stamp alone while a new image is filled. Without a stamp it counts as damaged.
     ///
     /// The caller stops at the first error.
     ///

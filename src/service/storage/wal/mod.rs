@@ -158,7 +158,7 @@ pub(super) struct Sizes {
     /// The maximum bytes of cached entries, and also of unsynced entries. The cache covers a few
     /// seconds of a busy cluster. A follower that lags further is served from the disk.
     pub(super) tail_bytes: usize,
-    /// The spacing of the in-memory index of frame offsets. By default it takes 16 KiB per 64 MiB.
+    /// The bytes of log between two indexed frames. By default the index takes 16 KiB per 64 MiB.
     pub(super) mark_bytes: u64,
     /// The maximum size of an entry, far above the size of any proposal.
     pub(super) entry_bytes: usize,
