@@ -12,6 +12,8 @@
 #[path = "mod.rs"]
 pub mod client;
 
+// For the bindings.
+pub use base::{clock, limits};
 // For the command line. They are exported here because all of `client` is public API.
 #[cfg(feature = "tools")]
 pub use client::{

@@ -2,7 +2,7 @@
 
 use std::ptr;
 
-use emnetchain::client::{DeliveryError, Member};
+use emnetchain_client::client::{DeliveryError, Member};
 
 use crate::{
     error::Failure,

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::client::{ChainBuilder, CloseMode, Node, NodeEvent, NodeSender};
+use emnetchain_client::client::{ChainBuilder, CloseMode, Node, NodeEvent, NodeSender};
 use tokio::sync::{SetOnce, mpsc};
 
 use crate::{

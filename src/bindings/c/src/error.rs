@@ -8,7 +8,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use emnetchain::client::{DeliveryError, JoinFailed, MembersError, RoomError, SendError};
+use emnetchain_client::client::{DeliveryError, JoinFailed, MembersError, RoomError, SendError};
 
 use self::emnet_result::*;
 

@@ -2,7 +2,7 @@
 
 use std::mem::MaybeUninit;
 
-use emnetchain::client::{
+use emnetchain_client::client::{
     DepartureReason, LinkPath, Loss, Member, MemberId, NodeEvent, Part, Status, Trouble,
 };
 

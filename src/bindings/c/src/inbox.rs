@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
-use emnetchain::client::{Host, Node, NodeEvent, Trouble};
+use emnetchain_client::client::{Host, Node, NodeEvent, Trouble};
 
 use crate::{
     error::{

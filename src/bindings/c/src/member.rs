@@ -1,6 +1,6 @@
 //! Members, their ids, and the two sides of a node, as C sees them.
 
-use emnetchain::client::{Member, MemberId, Part};
+use emnetchain_client::client::{Member, MemberId, Part};
 
 use crate::{error::Failure, text::emnet_text};
 

@@ -2,7 +2,7 @@
 
 use std::{ffi::c_char, mem::MaybeUninit, sync::Arc};
 
-use emnetchain::client::{CloseMode, NodeSender};
+use emnetchain_client::client::{CloseMode, NodeSender};
 use emnetchain_guest::ProcessLocal;
 use tokio::{runtime::Handle, sync::Semaphore};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ffi::c_char, mem::MaybeUninit, path::PathBuf, time::Duration};
 
-use emnetchain::{
+use emnetchain_client::{
     client::{ChainBuilder, CloseMode, GRACE_MAX, IpNetwork, Node, ServiceUrl},
     limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX},
 };

@@ -2,7 +2,7 @@
 
 use std::{ffi::c_void, mem::MaybeUninit};
 
-use emnetchain::{
+use emnetchain_client::{
     client::{NodeSender, SendError},
     limits,
 };

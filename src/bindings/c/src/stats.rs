@@ -2,7 +2,7 @@
 
 use std::{mem::MaybeUninit, ptr};
 
-use emnetchain::client::{MemberPath, NodeSender};
+use emnetchain_client::client::{MemberPath, NodeSender};
 
 use crate::{
     arguments::{cleared, required},

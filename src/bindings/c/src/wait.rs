@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_client::clock;
 
 /// A `timeout_ms` without a limit. Any negative number means the same.
 pub const EMNET_FOREVER: i32 = -1;

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io::Read as _, path::PathBuf};
 
-use emnetchain::{
+use emnetchain_client::{
     client::{
         Chain, ChainBuilder, CloseMode, IpNetwork, MemberId, NodeOptions, Part, Scheme, ServiceUrl,
     },

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use emnetchain::{
+use emnetchain_client::{
     client::{Chain, ChainSender, CloseMode, Event, Part, PeerInfo, Status},
     clock,
     limits::LINK_MESSAGE_BYTES_MAX,

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use emnetchain::client::{CloseMode, JoinFailed};
+use emnetchain_client::client::{CloseMode, JoinFailed};
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
 

@@ -2,7 +2,7 @@
 
 use std::error::Error as _;
 
-use emnetchain::client::{
+use emnetchain_client::client::{
     DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble,
 };
 use emnetchain_guest::with_last_panic;

@@ -1,6 +1,6 @@
 //! Turns the client's events into the data classes of `emnetchain._events`.
 
-use emnetchain::client::{
+use emnetchain_client::client::{
     DepartureReason, Event, Host, LinkInfo, LinkStats, Member, MemberId, Neighbour, NodeEvent,
     Part, PeerInfo, RoomState, Status, Trouble,
 };

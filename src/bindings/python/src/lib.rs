@@ -22,10 +22,10 @@ mod wakeup;
 
 #[pyo3::pymodule]
 mod _native {
-    use emnetchain::limits;
+    use emnetchain_client::limits;
 
     #[pymodule_export]
-    const GRACE_MAX: u64 = emnetchain::client::GRACE_MAX.as_secs();
+    const GRACE_MAX: u64 = emnetchain_client::client::GRACE_MAX.as_secs();
     #[pymodule_export]
     const MESSAGE_BYTES_MAX: usize = limits::LINK_MESSAGE_BYTES_MAX;
     #[pymodule_export]

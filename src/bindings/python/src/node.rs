@@ -9,11 +9,11 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::client::{
+use emnetchain_client::client::{
     ChainBuilder, CloseMode, DeliveryError, LinkInfo, LinkStats, MembersError, Node, NodeEvent,
     NodeSender, Part, PeerInfo, RoomError, SendError, Status, Trouble,
 };
-use emnetchain::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
+use emnetchain_client::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use emnetchain_guest::ProcessLocal;
 use pyo3::{exceptions::PyValueError, prelude::*};
 use tokio::sync::watch;

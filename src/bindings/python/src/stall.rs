@@ -1,6 +1,6 @@
 //! Explains why a call is still waiting, for when its caller gives up.
 
-use emnetchain::client::{Neighbour, Status};
+use emnetchain_client::client::{Neighbour, Status};
 
 use crate::errors::explain;
 
