@@ -233,7 +233,7 @@ impl Cluster {
         self.members().remove(&id).unwrap_or_default().raft_addr
     }
 
-    fn is_reached(&self, id: InstanceId) -> bool {
+    pub(super) fn is_reached(&self, id: InstanceId) -> bool {
         self.handshaker.peers().reach(id) == Reachability::Reached
     }
 

@@ -106,9 +106,11 @@ impl Cluster {
 
     /// Returns the leader that other members report to be working, unless it is this instance.
     pub(super) fn leader_of_others(&self) -> Option<InstanceId> {
-        let reports = self.connectivity().reports().into_values();
+        let mut reports = self.connectivity().reports();
+        // A report outlives its sender by over a second.
+        reports.retain(|id, _| self.is_reached(*id));
         // A leader without a quorum still reports itself.
-        let leaders = reports.filter(|it| it.serves > 0).filter_map(|it| it.leader);
+        let leaders = reports.values().filter(|it| it.serves > 0).filter_map(|it| it.leader);
         let (term, leader) = leaders.max()?;
         // Just after an election, the reports still name the former leader.
         let is_current = term >= self.raft.metrics().borrow_watched().current_term;

@@ -115,6 +115,23 @@ async fn unreachable_members_are_listed_with_the_cause_and_the_remedy() {
     assert!(three[1].backup().await.is_ok());
 }
 
+/// The last report of a peer may be newer than the last heartbeat, and so expire later.
+#[tokio::test(start_paused = true)]
+async fn the_last_reports_of_dead_peers_name_no_leader() {
+    for step in 0..10 {
+        runtime::follow_seed(24);
+        let wires = Wires::default();
+        let mut three = found(&wires, &[1, 2, 3]).await;
+        lead(&three, 1).await;
+        seconds(1.0 + 0.05 * f64::from(step)).await;
+        drop(three.remove(0).stop());
+        seconds(0.1).await;
+        drop(three.remove(0).stop());
+        until("it is not ready", || three[0].unready_reason().is_some()).await;
+        assert_says(&three[0].unready_reason().unwrap(), &["no majority"]);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_distinguishes_an_unreachable_leader_from_missing_heartbeats() {
     runtime::follow_seed(23);
