@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::{
+use emnetchain_client::{
     client::{ChainBuilder, Node, NodeEvent},
     clock,
 };
