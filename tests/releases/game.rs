@@ -1,5 +1,5 @@
-//! A node of a release plays in a small room of today's nodes. From 0.5.0 on it takes part in their
-//! mesh; an earlier node does not know the mesh.
+//! Nodes of a release play in a room of today's nodes. From 0.5.0 on they take part in a small room's
+//! mesh. An earlier node does not know the mesh, and 0.5.0 does not know a large room's trees.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -8,19 +8,19 @@ use crate::{
     support::{Service, build_example, process::Process},
 };
 
-/// Starts the players in order, and waits until their chain is whole. The player at the place
-/// `released` is of the version `old`.
+/// Starts the players in order, and waits until their chain is whole. The players at the places
+/// `released` are of the version `old`.
 fn players(
     service: &Service,
     count: usize,
-    (old, released): (Version, usize),
+    (old, released): (Version, &[usize]),
     has_links: bool,
 ) -> Vec<Process> {
     let old = old.prepared("target/debug/examples/player").unwrap();
     let new = build_example("player");
-    let url = format!("emnet://{}/game{released}", service.chain());
+    let url = format!("emnet://{}/game{count}-{}", service.chain(), released[0]);
     let players = Vec::from_iter((0..count).map(|place| {
-        let mut command = Command::new(if place == released { &old } else { &new });
+        let mut command = Command::new(if released.contains(&place) { &old } else { &new });
         command.arg(&url).arg(place.to_string()).arg(has_links.to_string());
         let player = Process::start(&format!("player {place}"), &mut command);
         player.expect("joined");
@@ -47,24 +47,30 @@ fn a_released_node_plays_in_any_position() {
 pub(crate) fn play_in_any_position(old: Version) {
     let (service, _dir) = Current.serve_alone();
     for released in 0..4 {
-        let players = players(&service, 4, (old, released), true);
-        players.iter().for_each(|player| player.type_line("20"));
-        for (place, player) in players.iter().enumerate() {
-            player.expect_times("flushed", if place == 0 { 2 } else { 1 });
-            for sender in (0..4).filter(|sender| *sender != place) {
-                player.expect(&format!(" reliable {sender} 19;"));
-                assert_eq!(frames(player, "reliable", sender), Vec::from_iter(0..20));
-                // A busy machine may drop a few. The mesh has formed by the second half.
-                let unreliable = frames(player, "unreliable", sender);
-                let distinct = BTreeSet::from_iter(&unreliable);
-                assert_eq!(distinct.len(), unreliable.len(), "{unreliable:?}");
-                assert!(
-                    unreliable.iter().filter(|frame| **frame >= 10).count() >= 5,
-                    "{unreliable:?}"
-                );
-            }
-            assert!(!player.output().contains("unverified") && !player.output().contains("gap"));
+        play(&players(&service, 4, (old, &[released]), true), &[0, 1, 2, 3]);
+    }
+    play(&players(&service, 17, (old, &[0, 7, 8, 16]), true), &[0, 3, 8]);
+    play(&players(&service, 17, (old, &[9]), true), &[0, 16]);
+}
+
+fn play(players: &[Process], senders: &[usize]) {
+    senders.iter().for_each(|sender| players[*sender].type_line("20"));
+    for &sender in senders {
+        players[sender].expect_times("flushed", if sender == 0 { 2 } else { 1 });
+        // Only today's nodes take a broadcast of this length ahead of the chain.
+        players[sender].type_line(&format!("{:5000}", format!("long {sender}")));
+    }
+    for (place, player) in players.iter().enumerate() {
+        for &sender in senders.iter().filter(|sender| **sender != place) {
+            player.expect(&format!("verified long {sender};"));
+            assert_eq!(frames(player, "reliable", sender), Vec::from_iter(0..20));
+            // A busy machine may drop a few. The mesh or the tree has formed by the second half.
+            let unreliable = frames(player, "unreliable", sender);
+            let distinct = BTreeSet::from_iter(&unreliable);
+            assert_eq!(distinct.len(), unreliable.len(), "{unreliable:?}");
+            assert!(unreliable.iter().filter(|frame| **frame >= 10).count() >= 5, "{unreliable:?}");
         }
+        assert!(!player.output().contains("unverified") && !player.output().contains("gap"));
     }
 }
 
@@ -78,7 +84,7 @@ fn a_backlog_takes_the_chain_to_a_released_node_and_through_it() {
 pub(crate) fn send_a_backlog_over_the_chain(old: Version) {
     let (service, _dir) = Current.serve_alone();
     for released in [1, 2] {
-        let players = players(&service, 3, (old, released), false);
+        let players = players(&service, 3, (old, &[released]), false);
         players[0].type_line("file");
         players[0].type_line("end");
         players[0].expect_times("flushed", 3);

@@ -73,6 +73,15 @@ pub(super) struct OpenLink {
     pub(super) has_direct_stream: bool,
 }
 
+/// How a link has coped with its recent traffic.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LinkLoad {
+    /// The bytes that the peer has acknowledged.
+    pub(super) delivered: u64,
+    /// Whether the path persistently queues or loses packets.
+    pub(super) is_congested: bool,
+}
+
 /// The ordered streams of end-to-end delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OutStream {
@@ -97,6 +106,9 @@ pub(super) trait FrameChannel {
 
     /// Returns the smoothed round-trip time, which includes the delay in queues.
     fn round_trip(&self) -> Duration;
+
+    /// Returns the link's load since the last call, unless the link has been idle.
+    fn take_load(&mut self, now: Instant) -> Option<LinkLoad>;
 }
 
 /// The links, as end-to-end delivery sees them.

@@ -10,6 +10,7 @@ use super::{
         NEIGHBOURS_BYTES_MAX, NeighbourReport, SHORT_PROGRESS_BYTES_MAX, put_report, take_report,
     },
     multicast::{CHUNK_BYTES, ControlFrame, take_counter},
+    tree::{TREE_FRAME_BYTES_MAX, TreeFrame},
 };
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};
 
@@ -126,6 +127,7 @@ pub enum ControlStreamFrame {
     /// The writer's uptime in milliseconds.
     Clock(u64),
     Neighbours(NeighbourReport),
+    Tree(TreeFrame),
 }
 
 impl ControlStreamFrame {
@@ -136,6 +138,7 @@ impl ControlStreamFrame {
             b'q' => Some(16),
             b'a' => Some(SHORT_PROGRESS_BYTES_MAX),
             b'n' => Some(NEIGHBOURS_BYTES_MAX),
+            b'y' | b'm' | b'g' | b'x' | b'h' => Some(TREE_FRAME_BYTES_MAX),
             _ => ControlFrame::length_max(kind),
         }
     }
@@ -143,6 +146,7 @@ impl ControlStreamFrame {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Chain(frame) => frame.encode(out),
+            Self::Tree(frame) => frame.encode(out),
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
             Self::Neighbours(report) => put_frame(out, b'n', |out| put_report(out, report)),
             Self::Hello(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
@@ -164,6 +168,7 @@ impl ControlStreamFrame {
             b't' => take_counter(body).map(Self::Clock),
             b'a' => ControlFrame::parse_short(body).map(Self::Chain),
             b'n' => take_report(body).map(Self::Neighbours),
+            b'y' | b'm' | b'g' | b'x' | b'h' => TreeFrame::parse(kind, body).map(Self::Tree),
             _ => ControlFrame::parse(kind, body).map(Self::Chain),
         }
     }

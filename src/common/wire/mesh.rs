@@ -25,7 +25,10 @@ use crate::base::{
 pub const SMALL_ROOM_MAX: usize = 16;
 
 /// The size in bytes of the longest message that may bypass the chain.
-pub const SMALL_MESSAGE_BYTES_MAX: usize = 4096;
+pub const SMALL_MESSAGE_BYTES_MAX: usize = CHUNK_BYTES;
+
+/// The same for a peer that takes no part in trees. It would close the link on a longer message.
+pub const OLDER_SMALL_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The most payload bytes in one [`FanOutFrame`].
 const FAN_OUT_PAYLOAD_MAX: usize = CHUNK_BYTES;
@@ -182,6 +185,10 @@ impl FanOutFrame {
         })
     }
 
+    pub(super) fn is_single(&self) -> bool {
+        self.messages.len() == 1
+    }
+
     /// Restores the batch and its entries, in the form in which they travel along the chain.
     pub fn unpack(&self, log: MessageLogId) -> (SignedBatch, Vec<EntryFrame>) {
         let start = LogOffset::of_message(self.first);
@@ -207,22 +214,24 @@ impl FanOutFrame {
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_frame(out, b'b', |out| {
-            out.put_slice(&self.signature);
-            let count = self.unserved.len() as u64;
-            for field in [self.sender.0, self.uptime, self.first, self.time, count] {
-                put_varint(out, field);
-            }
-            for member in &self.unserved {
-                put_varint(out, member.0);
-            }
-            for (age, chunk) in &self.messages {
-                let is_barrier = chunk.kind == MessageKind::Barrier;
-                put_varint(out, u64::from(*age) << 1 | u64::from(is_barrier));
-                put_varint(out, chunk.length as u64);
-                out.put_slice(&chunk.bytes);
-            }
-        });
+        put_frame(out, b'b', |out| self.encode_body(out));
+    }
+
+    pub(super) fn encode_body(&self, out: &mut Vec<u8>) {
+        out.put_slice(&self.signature);
+        let count = self.unserved.len() as u64;
+        for field in [self.sender.0, self.uptime, self.first, self.time, count] {
+            put_varint(out, field);
+        }
+        for member in &self.unserved {
+            put_varint(out, member.0);
+        }
+        for (age, chunk) in &self.messages {
+            let is_barrier = chunk.kind == MessageKind::Barrier;
+            put_varint(out, u64::from(*age) << 1 | u64::from(is_barrier));
+            put_varint(out, chunk.length as u64);
+            out.put_slice(&chunk.bytes);
+        }
     }
 
     pub(super) fn parse(body: &mut &[u8]) -> Option<Self> {

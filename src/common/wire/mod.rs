@@ -93,6 +93,8 @@ mod scanner;
 #[cfg(feature = "client")]
 pub mod signed;
 pub mod stun;
+#[cfg(feature = "client")]
+pub mod tree;
 pub mod v2;
 mod version;
 

@@ -15,7 +15,8 @@ use crate::{
     },
     client::core::{
         channel::{
-            FrameChannel, FrameLinks, LinkChannels, LinkDatagram, LinkId, OpenLink, OutStream,
+            FrameChannel, FrameLinks, LinkChannels, LinkDatagram, LinkId, LinkLoad, OpenLink,
+            OutStream,
         },
         queue::{ReliableMessage, SendQueue},
     },
@@ -48,6 +49,10 @@ impl FrameChannel for QuicTransport {
 
     fn round_trip(&self) -> Duration {
         Self::round_trip(self)
+    }
+
+    fn take_load(&mut self, now: Instant) -> Option<LinkLoad> {
+        Self::take_load(self, now)
     }
 }
 

@@ -124,6 +124,8 @@ pub(super) struct Links {
     members: MemberLinkSet,
     /// The number of links so far.
     opened: u64,
+    /// Counts the calls of [`Self::transmit`].
+    turns: usize,
     /// The key of the neighbour on each side that was given up without a word from it.
     unheard: Sides<Option<Secret>>,
     /// Whether the service has granted this node a grace, so that its links may be dormant.
@@ -158,6 +160,7 @@ impl Links {
             table: LinkTable::default(),
             members: MemberLinkSet::new(has_member_links, now),
             opened: 0,
+            turns: 0,
             unheard: Sides::default(),
             has_grace: false,
             is_chain_needed: false,
@@ -310,7 +313,13 @@ impl Links {
 
     /// Sends what is due on each link, and closes those that have ended or timed out.
     pub(super) fn transmit(&mut self, network: &NetworkView<'_>) {
-        for spec in self.table.specs() {
+        // An overloaded uplink drops the last packets of a burst. The links take turns to be first,
+        // so that the loss is shared, and shows as the uplink's fault instead of a few peers'.
+        let mut specs = self.table.specs();
+        self.turns = self.turns.wrapping_add(1);
+        let first = self.turns.checked_rem(specs.len()).unwrap_or(0);
+        specs.rotate_left(first);
+        for spec in specs {
             let is_idle = self.table.ice(spec.id).map(|link| link.is_idle());
             // A span costs more than the turn of an idle link.
             let _span = (is_idle != Some(true)).then(|| span(spec.id));

@@ -33,7 +33,8 @@
 //! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
 //!   that also carries small log entries, which then arrive *early*: before the chain's copy.
 //! - In a small room the links form a *mesh*, and a sender *fans out* each small broadcast: it
-//!   sends a copy straight to every member, which is then *served*.
+//!   sends a copy straight to every member, which is then *served*. In a large room, the nodes
+//!   forward it along its sender's *tree* of neighbour links and shortcuts.
 //! - A *broadcast* is for all members. An *addressed message* is for one *recipient*.
 //! - Each process appends its messages to its own *log*. An *entry* of a log is a *chunk* of a
 //!   message, or a *hole* that stands for chunks which are not available.

@@ -52,6 +52,8 @@ impl ReliableDelivery {
                 peers: Default::default(),
                 lookups: Default::default(),
                 mesh: Default::default(),
+                trees: Default::default(),
+                uplink: Default::default(),
             },
             sending: OutgoingMessages::default(),
             receiving: IncomingMessages::default(),
@@ -131,7 +133,7 @@ impl ReliableDelivery {
 
     /// Reads the entries and control frames of every link, and passes each to the part concerned.
     pub(super) fn receive(&mut self, links: &mut impl FrameLinks) {
-        self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        self.transport.update_links(links);
         for id in self.transport.peers.ids() {
             let Some(channel) = links.frames(id) else { continue };
             self.transport.receive_entries(id, channel);
@@ -155,6 +157,9 @@ impl ReliableDelivery {
                     (ControlStreamFrame::Neighbours(report), _) => {
                         self.transport.handle_report(id, report);
                     }
+                    (ControlStreamFrame::Tree(frame), _) => {
+                        self.transport.handle_tree_frame(id, frame);
+                    }
                     (ControlStreamFrame::Ack(ack), _) => {
                         self.sending.handle_ack(&mut self.transport, id, ack)
                     }
@@ -177,7 +182,7 @@ impl ReliableDelivery {
         if self.transport.peers.iter().next().is_some() {
             self.transport.sign_and_spread();
         }
-        self.transport.drive_mesh(links);
+        self.transport.drive_paths(links, self.clock.instant(self.transport.now()));
         let report = self.transport.own_report();
         self.sending.send_addressed(&mut self.transport, links);
         for id in self.transport.peers.ids() {
@@ -187,12 +192,16 @@ impl ReliableDelivery {
             };
             peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
             peer.send_report(channel, report, &self.transport.logs);
-            let LinkId::Neighbour(part) = id else { continue };
+            let now = self.transport.logs.now();
+            let LinkId::Neighbour(part) = id else {
+                peer.send_entries(channel, now, &mut || None);
+                continue;
+            };
             channel.send(OutStream::Control, &mut |out| {
                 let Some(frame) = self.transport.logs.poll_control(part, is_urgent) else {
                     return false;
                 };
-                if peer.report.is_some() {
+                if peer.report.is_some() || peer.has_trees {
                     frame.encode_short(out);
                 } else {
                     frame.encode(out);
@@ -203,11 +212,8 @@ impl ReliableDelivery {
                 self.transport.logs.forward_lazy_entries(part);
             }
             let round_trip = channel.round_trip();
-            channel.send(OutStream::Entries, &mut |out| {
-                peer.write_entry(out, self.transport.logs.now(), || {
-                    self.transport.logs.poll_entry(part, round_trip)
-                })
-            });
+            let logs = &mut self.transport.logs;
+            peer.send_entries(channel, now, &mut || logs.poll_entry(part, round_trip));
         }
         self.transport.check_awaited_senders();
     }
@@ -215,7 +221,7 @@ impl ReliableDelivery {
     /// Notes which links have ended in this turn, and schedules another turn immediately, in which
     /// their unacknowledged messages take a different path.
     pub(super) fn settle(&mut self, links: &mut impl FrameLinks) {
-        let has_changed = self.transport.peers.update(links.open_links(), &mut self.transport.logs);
+        let has_changed = self.transport.update_links(links);
         self.wake_at = has_changed.then(|| self.transport.now() + Duration::from_millis(1));
     }
 }

@@ -4,110 +4,11 @@
 use std::collections::BTreeSet;
 
 use super::{
+    game::{Workload, join, room, settle},
     member_links::{SECOND, line, network},
     testbed::Testbed,
     *,
 };
-
-const PAYLOAD_BYTES: usize = 100;
-
-/// What a plain UDP mesh sends for each message and recipient, with the IP header.
-const UDP_BYTES: usize = PAYLOAD_BYTES + 28;
-
-/// Every sender broadcasts at the same rate, each at its own moment of a frame.
-#[derive(Clone, Copy)]
-struct Workload<'a> {
-    senders: &'a [usize],
-    is_reliable: bool,
-    hertz: u32,
-    seconds: u32,
-}
-
-struct GameResult {
-    /// How many broadcasts each sender has sent.
-    sent: usize,
-    /// The sender, the recipient and the delay in milliseconds of each arrival.
-    arrivals: Vec<(usize, usize, u128)>,
-    /// Each node's upload, as a multiple of a sender's upload in a UDP mesh.
-    uploads: Vec<f64>,
-}
-
-impl<'a> Workload<'a> {
-    fn new(senders: &'a [usize], is_reliable: bool) -> Self {
-        Self { senders, is_reliable, hertz: 30, seconds: 1 }
-    }
-
-    /// Plays, and checks that every message that arrives is verified and is no duplicate.
-    fn play(self, area: &mut Testbed) -> GameResult {
-        area.events.clear();
-        area.uploads.fill(0);
-        let began = area.now;
-        let interval = SECOND / self.hertz / self.senders.len() as u32;
-        let sent = (self.hertz * self.seconds) as usize;
-        let mut log = Vec::new();
-        for sender in self.senders.repeat(sent) {
-            let mut bytes = log.len().to_be_bytes().to_vec();
-            bytes.resize(PAYLOAD_BYTES, 0);
-            log.push((sender, area.now));
-            if self.is_reliable {
-                area.give(sender, reliable(None, bytes, area.now));
-            } else {
-                area.give(sender, Input::Unreliable { to: None, bytes: &bytes });
-            }
-            area.pass_until(began + interval * log.len() as u32, |_| false);
-        }
-        let mesh_bytes = (sent * (area.nodes.len() - 1) * UDP_BYTES) as f64;
-        let uploads = Vec::from_iter(area.uploads.iter().map(|it| *it as f64 / mesh_bytes));
-        area.pass(SECOND);
-        let mut seen = BTreeSet::new();
-        let mut arrivals = Vec::new();
-        for (at, node, event) in &area.events {
-            assert!(!matches!(event, NodeEvent::Gap { .. }), "node {node}: {event:?}");
-            let NodeEvent::Message { bytes, key, .. } = event else { continue };
-            let index = usize::from_be_bytes(*bytes.first_chunk().unwrap());
-            assert!(key.is_some() && seen.insert((index, *node)), "node {node}: {event:?}");
-            let (sender, sent_at) = log[index];
-            arrivals.push((sender, *node, (*at - sent_at).as_millis()));
-        }
-        GameResult { sent, arrivals, uploads }
-    }
-}
-
-impl GameResult {
-    /// Checks that the recipients have got all broadcasts of the senders within some milliseconds.
-    #[track_caller]
-    fn assert_delivered(&self, senders: &[usize], recipients: &[usize], within: u128) {
-        for &from in senders {
-            for &to in recipients.iter().filter(|to| **to != from) {
-                let pair = self.arrivals.iter().filter(|it| (it.0, it.1) == (from, to));
-                let delays = Vec::from_iter(pair.map(|it| it.2));
-                assert_eq!(delays.len(), self.sent, "from {from} to {to}");
-                assert!(delays.iter().all(|it| *it <= within), "from {from} to {to}: {delays:?}");
-            }
-        }
-    }
-
-    #[track_caller]
-    fn assert_uploads(&self, nodes: &[usize], most: f64) {
-        assert!(nodes.iter().all(|node| self.uploads[*node] <= most), "{:.2?}", self.uploads);
-    }
-}
-
-/// Lets the links of a room settle, after a greeting from each member. Returns the members.
-fn settle(area: &mut Testbed) -> Vec<usize> {
-    let all = Vec::from_iter(0..area.nodes.len());
-    area.pass(SECOND);
-    Workload { hertz: 1, ..Workload::new(&all, true) }.play(area);
-    area.pass(2 * SECOND);
-    all
-}
-
-fn room(members: usize) -> (Testbed, Vec<usize>) {
-    let mut area = network();
-    area.grow(members);
-    let all = settle(&mut area);
-    (area, all)
-}
 
 #[test]
 #[ignore = "slow"]
@@ -132,7 +33,7 @@ fn sixteen_members_form_a_mesh_and_more_do_not() {
         game.assert_uploads(&all, most);
     }
     // The links of the mesh close when the room has outgrown it, although the sender continues.
-    area.grow(4);
+    (0..4).for_each(|_| join(&mut area));
     let all = settle(&mut area);
     let game = Workload { hertz: 1, seconds: 80, ..Workload::new(&[0], true) }.play(&mut area);
     game.assert_delivered(&[0], &all, 120);
@@ -145,7 +46,7 @@ fn a_narrow_uplink_keeps_up_also_while_a_member_joins() {
     for is_reliable in [false, true] {
         let (mut area, players) = room(7);
         area.internet.line_of(1).kilobits = Some(1000);
-        area.join(line(), |_| {});
+        join(&mut area);
         let game = Workload { seconds: 4, ..Workload::new(&players, is_reliable) }.play(&mut area);
         game.assert_delivered(&players, &players, 100);
         let all = Vec::from_iter(0..8);

@@ -6,6 +6,7 @@ mod delivery;
 mod encrypted;
 mod end_to_end;
 mod fuzz;
+mod game;
 mod grace;
 pub(super) mod histories;
 mod instance;
@@ -21,6 +22,8 @@ mod scripts;
 mod shortcuts;
 mod testbed;
 mod times;
+mod trees;
+mod uplinks;
 
 use std::{
     collections::{BTreeMap, VecDeque},

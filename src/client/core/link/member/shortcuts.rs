@@ -35,6 +35,10 @@ const NEIGHBOUR_PRECEDENCE: Duration = Duration::from_secs(6);
 /// The least time between two questions, which doubles with each round that had a failure.
 const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(1800)];
 
+/// The longest such time if the number of members is out of date. Failed shortcuts must not delay
+/// that answer, because the mesh depends on it.
+const COUNT_WAIT_MAX: Duration = Duration::from_secs(4);
+
 /// The time between questions without a cause: in a chain whose next change may begin or end the
 /// mesh, and in any other.
 const REFRESH_INTERVAL: [Duration; 2] = [Duration::from_secs(60), Duration::from_secs(600)];
@@ -154,7 +158,7 @@ impl ShortcutSearch {
     }
 
     fn is_near_mesh(&self) -> bool {
-        self.members <= 2 * MESH_MEMBERS_MAX
+        self.members <= 3 * MESH_MEMBERS_MAX
     }
 
     /// Returns how many shortcuts this node picks.
@@ -167,7 +171,12 @@ impl ShortcutSearch {
     }
 
     fn ask_soon(&mut self, now: Instant) {
-        let earliest = self.asked_at.map_or(now, |at| now.max(at + self.backoff()));
+        self.ask_after(self.backoff(), now);
+    }
+
+    /// Schedules a question for when `wait` has passed since the last question.
+    fn ask_after(&mut self, wait: Duration, now: Instant) {
+        let earliest = self.asked_at.map_or(now, |at| now.max(at + wait));
         self.ask_at = self.ask_at.map(|at| at.min(earliest));
     }
 }
@@ -187,7 +196,8 @@ impl Links {
     }
 
     pub(in crate::client::core::link) fn ask_for_peers_soon(&mut self) {
-        self.members.search.ask_soon(self.now);
+        let search = &mut self.members.search;
+        search.ask_after(search.backoff().min(COUNT_WAIT_MAX), self.now);
     }
 
     /// Returns whether the service is to be asked for random members now.

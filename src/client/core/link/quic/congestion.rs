@@ -16,8 +16,12 @@ use noq_proto::{
 use super::{
     floor::{PacketFate, RateFloor},
     light::{LightLoad, OvertakingCredit},
+    strain::StrainMeter,
 };
-use crate::base::{clock::Instant, mutex};
+use crate::{
+    base::{clock::Instant, mutex},
+    client::core::channel::LinkLoad,
+};
 
 /// The UDP payload that every IPv6 path carries: 1,280 bytes less the IP and UDP headers.
 pub(crate) const PACKET_BYTES_MAX: u16 = 1232;
@@ -78,6 +82,7 @@ struct ControllerState {
     inner: Box<dyn Controller>,
     light: LightLoad,
     overtaking: OvertakingCredit,
+    strain: StrainMeter,
     floor: RateFloor,
     /// The floor at the last transmission, in bytes per second.
     floor_rate: u64,
@@ -199,6 +204,7 @@ impl SharedController {
             inner: algorithm.build(now),
             light: LightLoad::default(),
             overtaking: OvertakingCredit::default(),
+            strain: StrainMeter::new(now),
             floor: RateFloor::new(floor_limit, now),
             floor_rate: 0,
             arrears: 0.0,
@@ -256,6 +262,7 @@ impl SharedController {
         let mut state = self.state();
         state.inner = state.algorithm.build(now);
         state.floor.restart(now);
+        state.strain = StrainMeter::new(now);
         state.min_round_trip = None;
         state.loss_share = 0.0;
         state.is_primed = false;
@@ -266,6 +273,10 @@ impl SharedController {
     /// Lets a closed connection send its CONNECTION_CLOSE at once: its owner may not wait.
     pub(super) fn stop_pacing(&self) {
         self.state().is_paced = false;
+    }
+
+    pub(super) fn take_load(&self, now: Instant) -> Option<LinkLoad> {
+        self.state().strain.take_load(now)
     }
 
     /// Returns the algorithm's own congestion window, without the floor.
@@ -324,6 +335,7 @@ impl Controller for SharedController {
             let fate = if is_queued { PacketFate::Queued } else { PacketFate::Prompt };
             state.record(fate, now);
             state.overtaking.handle_acknowledged(bytes);
+            state.strain.handle_acknowledged(bytes, sample.min(rtt.get()).max(min), now);
             // BBR takes the smoothed time at its first acknowledgement as the path's minimum. One
             // that is a guess, or from a shorter path, would keep its window too small for 10 s.
             state.is_primed = state.is_primed || rtt.get() >= min * 3 / 4;
@@ -372,6 +384,7 @@ impl Controller for SharedController {
         let mut state = self.state();
         if state.settle(packet, bytes.into()) {
             state.record(PacketFate::Lost, now);
+            state.strain.handle_lost(now);
             state.inner.on_packet_lost(bytes, packet, now);
         }
     }

@@ -5,6 +5,7 @@
 //! - `endpoint`: the library's configuration, and the creation of connections.
 //! - `streams`: reliable messages and their acknowledgements.
 //! - `unreliable`: the queue of unreliable messages.
+//! - `strain`: whether the path is congested, for the choice of a broadcast's path.
 //! - `loss`: the loss rate that programs can read.
 //! - `congestion`, `floor`: the congestion controller, and the rate that unreliable messages keep.
 //! - `light`: the exceptions from congestion control for light traffic.
@@ -17,6 +18,7 @@ mod floor;
 mod identity;
 mod light;
 mod loss;
+mod strain;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -42,7 +44,10 @@ use self::{
 };
 use crate::{
     base::clock::Instant,
-    client::core::{channel::OutStream, queue::ReliableMessage},
+    client::core::{
+        channel::{LinkLoad, OutStream},
+        queue::ReliableMessage,
+    },
     wire::frames::encode_unreliable,
 };
 
@@ -369,6 +374,10 @@ impl QuicTransport {
             return 0.0;
         };
         self.loss.sample(stats.sent_packets, stats.lost_packets, now)
+    }
+
+    pub(in crate::client::core) fn take_load(&mut self, now: Instant) -> Option<LinkLoad> {
+        self.established()?.0.controller.take_load(now)
     }
 
     /// Returns the congestion window in bytes, without the floor, or 0 if there is no connection.

@@ -10,6 +10,7 @@ use crate::{
     fuzz::TestRng,
     wire::{
         entry_stream::EntryStreamFrame,
+        mesh::FanOutFrame,
         multicast::{EntryFrame, LogOffset, MessageKind},
     },
 };
@@ -51,6 +52,21 @@ impl Forger {
             }
             (_, EntryStreamFrame::FanOut(frame)) => {
                 frame.sender = MemberId::from_raw(frame.sender.number() ^ 1)
+            }
+            (2, EntryStreamFrame::Short { .. }) => {
+                let mut bytes = frame.to_vec();
+                *bytes.last_mut().unwrap() ^= 1;
+                if EntryStreamFrame::parse(bytes[0], &bytes[5..]).is_some() {
+                    return vec![bytes];
+                }
+            }
+            (_, EntryStreamFrame::Short { log, frame, .. }) => {
+                let (batch, mut entries) = frame.unpack(*log);
+                alter(&mut entries[0], chance);
+                let mut frames = vec![Vec::new(); 2];
+                batch.encode(&mut frames[0]);
+                entries[0].encode(&mut frames[1]);
+                return frames;
             }
             (_, EntryStreamFrame::Clock(uptime)) => *uptime = chance.between(0, *uptime),
             (2, EntryStreamFrame::Batch(batch)) => batch.time += 1,
@@ -160,12 +176,18 @@ fn a_newcomer_does_not_believe_the_replay_of_an_earlier_process() {
         world.settle();
         let (before, seen) = (world.ledger.deliveries, world.nodes[1].forger.take().unwrap().seen);
         // It claims to have written them just now.
-        let mut clock = Vec::new();
-        EntryStreamFrame::Clock(1 << 40).encode(&mut clock);
-        world.inject(
-            3,
-            seen.into_iter().map(|it| if it[0] == b't' { clock.clone() } else { it }).collect(),
-        );
+        let renewed = seen.iter().map(|bytes| {
+            let mut frame = EntryStreamFrame::parse(bytes[0], &bytes[5..]).unwrap();
+            if let EntryStreamFrame::Clock(uptime)
+            | EntryStreamFrame::Short { frame: FanOutFrame { uptime, .. }, .. } = &mut frame
+            {
+                *uptime = 1 << 40;
+            }
+            let mut out = Vec::new();
+            frame.encode(&mut out);
+            out
+        });
+        world.inject(3, renewed.collect());
         world.pass(SECOND);
         let replayed = if is_strict { 0 } else { 5 };
         assert_eq!((world.ledger.deliveries, world.ledger.unverified), (before, replayed));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::{
     base::{clock::Instant, ids::MemberId},
-    client::core::channel::{FrameChannel, FrameLinks, LinkId, OpenLink, OutStream},
+    client::core::channel::{FrameChannel, FrameLinks, LinkId, LinkLoad, OpenLink, OutStream},
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
         entry_stream::EntryStreamFrame,
@@ -102,6 +102,10 @@ impl FrameChannel for SimLink {
 
     fn round_trip(&self) -> Duration {
         Duration::from_millis(100)
+    }
+
+    fn take_load(&mut self, _: Instant) -> Option<LinkLoad> {
+        None
     }
 }
 

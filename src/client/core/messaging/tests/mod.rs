@@ -42,6 +42,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
     world.loss = world.chance.between(0, 10);
     world.ledger.is_timed = is_benign;
     world.has_member_links = !seed.is_multiple_of(7);
+    world.is_large_room = seed % 4 >= 2;
     let has_answers = seed % 10 != 1;
     let join = |world: &mut World| {
         let is_older = seed % 10 == 3 && world.chance.between(0, 1) == 0;
@@ -55,6 +56,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
     };
     // Most chains are short.
     let length = if world.chance.between(0, 1) == 0 { 2 } else { world.chance.between(1, 6) };
+    let length = if world.is_large_room { length + 2 } else { length };
     (0..length).for_each(|_| join(&mut world));
     let fault_ticks = world.chance.between(2, 10) * SECOND;
     for _ in 0..TRAFFIC_TICKS {
@@ -76,6 +78,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
         // Further links come and go at any moment.
         match (world.chance.between(0, 2 * SECOND), world.link_ids(node).last()) {
             (0 | 1, _) => world.link_members(node, other, true),
+            (3..8, _) if world.is_large_room => world.link_members(node, other, true),
             (2, Some(id @ LinkId::Member(_))) if world.nodes[node].life == Life::Running => {
                 world.break_link(node, *id)
             }

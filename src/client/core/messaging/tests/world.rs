@@ -32,7 +32,7 @@ use crate::{
         event::LinkPath,
     },
     fuzz::TestRng,
-    wire::{multicast::EntryFrame, presence::PresenceReply},
+    wire::{entry_stream::EntryStreamFrame, multicast::EntryFrame, presence::PresenceReply},
 };
 
 pub(super) const TICK: Duration = Duration::from_millis(50);
@@ -113,6 +113,8 @@ pub(super) struct World {
     /// Whether nodes join in strict mode, and whether further links can come up.
     pub(super) is_strict: bool,
     pub(super) has_member_links: bool,
+    /// Whether the service says that the room is too large for a mesh, so that broadcasts take trees.
+    pub(super) is_large_room: bool,
     /// No link works until then, although the service does.
     relay_down_until: u64,
     /// The percentage of frames that are retransmitted late.
@@ -136,6 +138,7 @@ impl World {
             service: SimService::default(),
             is_strict: false,
             has_member_links: true,
+            is_large_room: false,
             relay_down_until: 0,
             loss: 0,
             links: 0,
@@ -410,7 +413,8 @@ impl World {
                 self.break_link(node, id);
             }
         }
-        self.nodes[node].links.room_size = self.has_member_links.then_some(self.nodes.len());
+        let size = if self.is_large_room { usize::MAX } else { self.nodes.len() };
+        self.nodes[node].links.room_size = self.has_member_links.then_some(size);
         self.nodes[node].links.is_hopeful = self.has_member_links && self.service.is_up();
         for peer in std::mem::take(&mut self.nodes[node].links.wanted) {
             let is_linked = self.nodes[node].links.ends.values().any(|end| end.peer == peer);
@@ -541,6 +545,13 @@ impl World {
         }
         if frame[0] == b'c' && !has_older {
             self.check_is_wanted(node, id, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
+        }
+        if frame[0] == b's'
+            && stream == OutStream::Entries
+            && let Some(EntryStreamFrame::Short { log, frame, .. }) =
+                EntryStreamFrame::parse(b's', &frame[5..])
+        {
+            self.check_is_wanted(node, id, &frame.unpack(log).1[0]);
         }
         self.nodes[peer].forger.iter_mut().for_each(|forger| forger.overhear(&frame));
         match stream {

@@ -1,6 +1,6 @@
 //! The mesh of a small room, in which a sender *fans out* each small broadcast: it sends one copy
-//! straight to every member, and no member forwards it. `proto-docs/protocol/mesh.md` has the
-//! design.
+//! straight to every member, and no member forwards it. A sender whose uplink cannot carry so many
+//! copies serves members at even distances along the chain, which takes the broadcast to the rest.
 //!
 //! A node that takes part tells all its peers who its two neighbours are. From these reports a
 //! sender learns which members exist, without asking the service, and so which members its own
@@ -12,16 +12,16 @@
 //! gets them. A report that is stale or false cannot lose a reliable message, because the chain
 //! still brings each entry to every member that does not say that it has the entry.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{sync::Arc, time::Duration};
 
 use super::{
     super::{
         clock::{LinkClock, LocalTime},
         logs::SideMode,
-        timing::REPAIR_TIME,
+        timing::{REPAIR_TIME, TRANSIT_TIME},
         trust::BatchProof,
     },
-    MessageTransport,
+    BroadcastCopy, MessageTransport, copy_of,
 };
 use crate::{
     base::ids::{MemberId, Part, PartExt as _, Sides},
@@ -43,65 +43,110 @@ pub(crate) struct MeshState {
     broadcast_at: Option<LocalTime>,
     /// Whether the node must request, or keep in use, a link to every member.
     are_links_due: bool,
+    /// Since when the chain's length has contradicted the service's count, and when to ask again.
+    doubt: Option<[LocalTime; 2]>,
 }
 
-/// A peer to which a broadcast is fanned out.
+/// A member that takes part in the mesh, and has a link to this node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ServedPeer {
+pub(crate) struct MeshPeer {
     pub(crate) link: LinkId,
-    pub(crate) member: MemberId,
+    member: MemberId,
+    log: MessageLogId,
     neighbours: Sides<ReportedNeighbour>,
+    is_served: bool,
 }
 
-/// Where a broadcast must enter the chain, in order to reach the unserved members on one side.
+/// A run of unserved members, which get a broadcast along the chain.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ChainStart {
-    /// At the sender, because its own neighbour is unserved.
-    Here,
-    /// At the peer of this link, which is the last of an unbroken run of served members.
-    At(LinkId),
+pub(crate) struct ChainRun {
+    pub(crate) part: Part,
+    /// The link to the served member before the run, or `None` if the run begins at this node.
+    pub(crate) start: Option<LinkId>,
+    /// How many members follow the run's first member.
+    pub(crate) hops: u16,
 }
 
-/// The members that get one broadcast straight from this node.
+/// The paths of one broadcast in a small room.
 #[derive(Debug, Default)]
 pub(crate) struct FanOutPlan {
-    served: BTreeMap<MessageLogId, ServedPeer>,
-    unserved: Vec<MemberId>,
-    /// This node's neighbours, or `None` if it does not fan out.
-    own: NeighbourReport,
+    /// The peers along the chain's tail side, then along its head side, and then all others.
+    peers: Vec<MeshPeer>,
+    /// For each side, how many of `peers` follow each other there, and whether the chain ends then.
+    sides: Sides<(usize, bool)>,
+    /// The known members that are not among `peers`.
+    strangers: Vec<MemberId>,
 }
 
 impl FanOutPlan {
-    pub(crate) fn served(&self) -> impl Iterator<Item = &ServedPeer> {
-        self.served.values()
+    pub(crate) fn served(&self) -> impl Iterator<Item = &MeshPeer> {
+        self.peers.iter().filter(|peer| peer.is_served)
     }
 
-    /// Follows the reports along one side of the chain. Returns `None` if all members there are
-    /// served.
-    pub(crate) fn chain_start(&self, part: Part) -> Option<ChainStart> {
-        let mut start = ChainStart::Here;
-        let Some(mut neighbours) = self.own else { return Some(start) };
-        // The walk is bounded, because stale reports can describe a ring.
-        for _ in 0..SMALL_ROOM_MAX {
-            let next = match neighbours[part] {
-                ReportedNeighbour::Nobody => return None,
-                ReportedNeighbour::Process(_, log) => self.served.get(&log),
-                ReportedNeighbour::Legacy | ReportedNeighbour::Unidentified => None,
-            };
-            let Some(next) = next else { break };
-            start = ChainStart::At(next.link);
-            neighbours = next.neighbours;
+    /// Returns the members whose path this plan decides, and that no tree needs to reach.
+    pub(crate) fn members(&self) -> Vec<MemberId> {
+        self.peers.iter().map(|peer| peer.member).collect()
+    }
+
+    pub(crate) fn has_strangers(&self) -> bool {
+        !self.strangers.is_empty()
+    }
+
+    /// Orders the peers by following their reports outwards from this node's `own` neighbours.
+    fn sort(&mut self, own: Sides<ReportedNeighbour>) {
+        let mut sorted = 0;
+        for part in Part::BOTH {
+            let (first, mut next) = (sorted, own[part]);
+            while let ReportedNeighbour::Process(_, log) = next
+                && let Some(at) = self.peers[sorted..].iter().position(|peer| peer.log == log)
+            {
+                self.peers.swap(sorted, sorted + at);
+                next = self.peers[sorted].neighbours[part];
+                sorted += 1;
+            }
+            self.sides[part] = (sorted - first, next == ReportedNeighbour::Nobody);
         }
-        Some(start)
     }
 
-    /// Returns whether any known member is left to the chain or to the shortcuts.
-    pub(crate) fn is_partial(&self) -> bool {
-        !self.unserved.is_empty() || Part::BOTH.iter().any(|it| self.chain_start(*it).is_some())
+    /// Leaves about `copies` of the peers served, at even distances. The neighbours stay served,
+    /// because the chain would carry a copy to them anyway.
+    fn thin_out(&mut self, copies: usize) {
+        let (count, tail) = (self.peers.len(), self.sides[Part::Tail].0);
+        for (at, peer) in self.peers.iter_mut().enumerate() {
+            let distance = at.checked_sub(tail).unwrap_or(at);
+            peer.is_served &= distance * copies % count < copies.max(usize::from(distance == 0));
+        }
+    }
+
+    /// Returns the runs of unserved members. A side's last run has no limit, because it may have
+    /// members that this node does not know yet.
+    pub(crate) fn runs(&self) -> Vec<ChainRun> {
+        let mut runs = Vec::new();
+        let mut peers = self.peers.iter();
+        for part in Part::BOTH {
+            let (count, is_whole) = self.sides[part];
+            let (mut start, mut length) = (None, 0_u16);
+            for peer in peers.by_ref().take(count) {
+                if peer.is_served {
+                    runs.extend(length.checked_sub(1).map(|hops| ChainRun { part, start, hops }));
+                    (start, length) = (Some(peer.link), 0);
+                } else {
+                    length += 1;
+                }
+            }
+            if length > 0 || !is_whole {
+                runs.push(ChainRun { part, start, hops: u16::MAX });
+            }
+        }
+        runs
     }
 }
 
 impl MessageTransport {
+    pub(super) fn is_small_room(&self) -> bool {
+        self.mesh.is_small_room
+    }
+
     /// Returns the report that this node's peers should have.
     pub(crate) fn own_report(&self) -> NeighbourReport {
         let neighbour = |part: Part| match (self.peers.get(part.into()), self.logs.mode(part)) {
@@ -135,9 +180,12 @@ impl MessageTransport {
     ///
     /// Links that exist are requested too. A link that is in use detects a failure within seconds,
     /// whereas an idle link would swallow unreliable broadcasts for over half a minute.
-    pub(crate) fn drive_mesh(&mut self, links: &mut impl FrameLinks) {
+    pub(super) fn drive_mesh(&mut self, links: &mut impl FrameLinks) {
         let size = links.room_size();
         self.mesh.is_small_room = size.is_some_and(|size| size <= SMALL_ROOM_MAX);
+        if size.is_some() && self.is_count_due() {
+            links.refresh_room_size();
+        }
         if !self.mesh.is_small_room || !std::mem::take(&mut self.mesh.are_links_due) {
             return;
         }
@@ -146,10 +194,30 @@ impl MessageTransport {
             links.refresh_room_size();
         }
         if self.may_fan_out(others.len()) {
-            for member in others.into_values() {
+            for (_, member) in others {
                 links.want(member);
             }
         }
+    }
+
+    /// Returns whether to ask the service for the room's size, because the chain's length says that
+    /// the room has become small or large.
+    ///
+    /// The length alone cannot decide that, since a broken chain looks short. The service counts an
+    /// absent member until it leaves, so the question is repeated, at growing intervals.
+    fn is_count_due(&mut self) -> bool {
+        let now = self.now();
+        let is_small = self.count_chain().map(|length| length <= SMALL_ROOM_MAX);
+        if is_small != Some(!self.mesh.is_small_room) {
+            self.mesh.doubt = None;
+            return false;
+        }
+        let [since, ask_at] = self.mesh.doubt.get_or_insert([now; 2]);
+        let is_due = *ask_at <= now;
+        if is_due {
+            *ask_at = now + TRANSIT_TIME.max(Duration::from_millis(now.millis_since(*since) / 3));
+        }
+        is_due
     }
 
     /// Returns the neighbours of this node and of all its peers in the mesh.
@@ -159,14 +227,18 @@ impl MessageTransport {
     }
 
     /// Returns the other processes that are linked to this node, or are named in a report.
-    fn known_processes(&self) -> BTreeMap<MessageLogId, MemberId> {
+    fn known_processes(&self) -> Vec<(MessageLogId, MemberId)> {
         let linked = self.peers.iter().flat_map(|peer| &peer.certificate);
-        let mut known = BTreeMap::from_iter(linked.map(|it| (it.log, it.member)));
-        for neighbour in self.reported_neighbours() {
-            if let ReportedNeighbour::Process(member, log) = neighbour
+        let linked = linked.map(|it| ReportedNeighbour::Process(it.member, it.log));
+        let mut known = Vec::<(MessageLogId, MemberId)>::new();
+        for process in linked.chain(self.reported_neighbours()) {
+            // One process more than a small room has is enough to show that the room is large.
+            if let ReportedNeighbour::Process(member, log) = process
                 && Some(member) != self.logs.id()
+                && known.len() < SMALL_ROOM_MAX
+                && known.iter().all(|it| it.0 != log)
             {
-                known.insert(log, member);
+                known.push((log, member));
             }
         }
         known
@@ -183,52 +255,62 @@ impl MessageTransport {
             && self.reported_neighbours().all(|it| it != ReportedNeighbour::Legacy)
     }
 
-    /// Chooses a link to each peer of the mesh that can take another broadcast now.
-    pub(crate) fn plan_fan_out(&mut self) -> FanOutPlan {
-        if !self.mesh.is_small_room {
-            return FanOutPlan::default();
-        }
+    /// Chooses the members that get the last offered broadcast straight from this node. Returns
+    /// `None` if the room has no mesh.
+    pub(crate) fn plan_fan_out(&mut self, copy: BroadcastCopy) -> Option<FanOutPlan> {
+        let own = self.own_report()?;
         let mut others = self.known_processes();
         if !self.may_fan_out(others.len()) {
-            return FanOutPlan::default();
+            return None;
         }
         let now = self.now();
+        let mut plan = FanOutPlan::default();
         // A neighbour may have a member link too. The first direct link to a process is used.
-        let mut peers = Vec::from_iter(self.peers.iter_mut());
-        peers.sort_by_key(|peer| peer.link.path != LinkPath::Direct);
-        let mut served = BTreeMap::new();
-        for peer in peers {
-            if let Some(neighbours) = peer.report
-                && let Some(log) = peer.certificate.as_ref().map(|it| it.log)
-                && peer.has_early_budget(now)
-                && let Some(member) = others.remove(&log)
-            {
-                served.insert(log, ServedPeer { link: peer.link.id, member, neighbours });
+        for is_direct in [true, false] {
+            for peer in self.peers.iter_mut() {
+                if (peer.link.path == LinkPath::Direct) == is_direct
+                    && let Some(neighbours) = peer.report
+                    && let Some(log) = peer.certificate.as_ref().map(|it| it.log)
+                    && let Some(at) = others.iter().position(|it| it.0 == log)
+                {
+                    let (link, member) = (peer.link.id, others.swap_remove(at).1);
+                    let is_served = peer.takes(copy, now);
+                    plan.peers.push(MeshPeer { link, member, log, neighbours, is_served });
+                }
             }
         }
-        FanOutPlan { served, unserved: others.into_values().collect(), own: self.own_report() }
+        plan.strangers = others.into_iter().map(|(_, member)| member).collect();
+        plan.sort(own);
+        plan.thin_out(self.uplink.allow(plan.peers.len()));
+        Some(plan)
     }
 
-    /// Fans out a batch of this node's log, if it suits that. Returns the members that were served.
+    /// Fans out a batch of this node's log, if it suits that. Returns the members that no tree needs
+    /// to reach.
     pub(super) fn fan_out(&mut self, entries: &[EntryFrame], proof: &BatchProof) -> Vec<MemberId> {
-        let uptime = self.now().millis_since(LocalTime::START);
-        let plan = self.plan_fan_out();
-        if plan.served.is_empty() {
+        let longest = entries.iter().map(copy_of).max_by_key(|copy| copy.length);
+        let Some(plan) = longest.and_then(|copy| self.plan_fan_out(copy)) else {
             return Vec::new();
+        };
+        // Without room for a single copy, the stream is a transfer, which the chain carries best.
+        if self.uplink.allow(1) == 0 {
+            return plan.members();
         }
+        let uptime = self.now().millis_since(LocalTime::START);
         let frame = FanOutFrame::pack(proof.signer.member, uptime, &proof.batch, entries);
         let Some(mut frame) = frame else { return Vec::new() };
-        frame.unserved.clone_from(&plan.unserved);
+        let unserved = plan.peers.iter().filter(|peer| !peer.is_served).map(|peer| peer.member);
+        frame.unserved = unserved.chain(plan.strangers.iter().copied()).collect();
         let mut bytes = Vec::new();
         frame.encode(&mut bytes);
         for served in plan.served() {
             if let Some(peer) = self.peers.get_mut(served.link) {
-                peer.queue_early(&bytes);
+                peer.queue_fan_out(&bytes);
             }
         }
-        let sides = self.served_sides(&plan.unserved);
+        let sides = self.served_sides(&frame.unserved);
         self.logs.note_fanned_out(proof.batch.log, proof.batch.span.clone(), sides);
-        plan.served().map(|peer| peer.member).collect()
+        plan.members()
     }
 
     /// Returns for each side whether the neighbour there gets a batch straight from its sender.
@@ -262,8 +344,8 @@ impl MessageTransport {
         }
     }
 
-    /// Returns whether a log's sender is a peer in the mesh. Such a sender has served every member
-    /// that it could, so flooding the chain's copy of its message would only add duplicates.
+    /// Returns whether a log's sender is a peer in the mesh. Such a sender has chosen a path to
+    /// every member, so a tree would only add duplicates of the chain's copy.
     pub(crate) fn is_mesh_peer(&self, log: MessageLogId) -> bool {
         let mut peers = self.peers.iter().filter(|peer| peer.report.is_some());
         self.mesh.is_small_room

@@ -1,23 +1,39 @@
 //! The state that all end-to-end messages need in order to travel: the logs, the keys and the
-//! links. This module verifies and dates the entries that arrive, and *floods* small new entries:
-//! it sends them over the shortcuts, so that they arrive sooner than along the chain. In a
-//! small room, the [`mesh`] takes the place of flooding.
+//! links. This module verifies and dates the entries that arrive, and spreads small new entries
+//! ahead of the chain. `proto-docs/protocol/mesh.md` has the design.
+//!
+//! | module | decides |
+//! |---|---|
+//! | [`uplink`] | how many copies of a broadcast this node sends itself |
+//! | [`mesh`] | in a small room, which members get those copies from the sender |
+//! | [`tree`] | otherwise, on which links a node passes a broadcast on |
 //!
 //! # Invariants
 //!
 //! A forwarded entry that contradicts its signature never reaches the logs. An entry that the mesh
-//! brings straight from its sender is verified by the link. Only signed entries are flooded,
-//! and only when this node first sees them, so flooding ends. The chain makes sure that every
-//! member gets every entry, so a flooded copy may be dropped at any point without loss.
+//! brings straight from its sender is verified by the link. Only signed entries are passed along a
+//! tree, and only when this node first sees them, so forwarding ends. The chain makes sure that
+//! every member gets every entry, so any other copy may be dropped at any point without loss.
 
 mod lookup;
 mod mesh;
 mod peers;
+mod tree;
+mod uplink;
 
 use std::sync::Arc;
 
-use self::{lookup::KeyLookups, mesh::MeshState, peers::PeerStates};
-pub(super) use self::{lookup::Keying, mesh::ChainStart, peers::InboundMessage};
+use self::{
+    lookup::KeyLookups,
+    mesh::MeshState,
+    peers::PeerStates,
+    tree::BroadcastTrees,
+    uplink::{UplinkBudget, UplinkSample},
+};
+pub(super) use self::{
+    lookup::Keying,
+    peers::{BroadcastCopy, InboundMessage},
+};
 use super::{
     clock::{LinkClock, LocalTime},
     logs::ChainLogs,
@@ -25,12 +41,19 @@ use super::{
     trust::{BatchProof, CheckedFrame, Keyring},
 };
 use crate::{
-    base::ids::MemberId,
-    client::core::channel::{FrameChannel, LinkId},
-    wire::{entry_stream::EntryStreamFrame, mesh::SMALL_MESSAGE_BYTES_MAX, multicast::EntryFrame},
+    base::{
+        clock::Instant,
+        ids::{MemberId, Part, Sides},
+    },
+    client::core::channel::{FrameChannel, FrameLinks, LinkId},
+    wire::{
+        entry_stream::EntryStreamFrame,
+        mesh::{FanOutFrame, SMALL_MESSAGE_BYTES_MAX},
+        multicast::EntryFrame,
+    },
 };
 
-/// Returns whether an entry is worth sending over shortcuts: it must be small and recent. An older
+/// Returns whether an entry is worth sending ahead of the chain: it must be small and recent. An older
 /// entry is part of a backlog, for which lower latency no longer matters.
 fn is_urgent(frame: &EntryFrame) -> bool {
     let is_small =
@@ -45,9 +68,40 @@ pub(super) struct MessageTransport {
     pub(super) peers: PeerStates,
     pub(super) lookups: KeyLookups,
     pub(super) mesh: MeshState,
+    pub(super) trees: BroadcastTrees,
+    pub(super) uplink: UplinkBudget,
 }
 
 impl MessageTransport {
+    /// Follows the links that are open, and returns whether any has changed.
+    pub(super) fn update_links(&mut self, links: &impl FrameLinks) -> bool {
+        let has_changed = self.peers.update(links.open_links(), &mut self.logs);
+        if has_changed {
+            self.repair_trees();
+        }
+        has_changed
+    }
+
+    /// Keeps up to date what the choice of a broadcast's path depends on.
+    pub(super) fn drive_paths(&mut self, links: &mut impl FrameLinks, instant: Instant) {
+        self.drive_mesh(links);
+        self.report_beyond();
+        let now = self.now();
+        if !self.uplink.is_sample_due(now) {
+            return;
+        }
+        let mut sample = UplinkSample::default();
+        for peer in self.peers.iter() {
+            sample.has_backlog |= peer.has_backlog;
+            if let Some(load) = links.frames(peer.link.id).and_then(|it| it.take_load(instant)) {
+                sample.active += 1;
+                sample.congested += usize::from(load.is_congested || peer.has_backlog);
+                sample.delivered += load.delivered;
+            }
+        }
+        self.uplink.handle_sample(sample, now);
+    }
+
     /// Reads, verifies and dates the entries that have arrived on a link, and passes them to the
     /// logs.
     pub(super) fn receive_entries(&mut self, id: LinkId, channel: &mut dyn FrameChannel) {
@@ -61,7 +115,9 @@ impl MessageTransport {
                 self.handle_fan_out(id, frame);
                 continue;
             }
-            if let EntryStreamFrame::Clock(uptime) = frame {
+            if let EntryStreamFrame::Clock(uptime)
+            | EntryStreamFrame::Short { frame: FanOutFrame { uptime, .. }, .. } = frame
+            {
                 peer.written_at = Some(LinkClock::read(&mut peer.clock, uptime, now));
             }
             let checked = peer.reader.read(frame, &mut self.keyring);
@@ -73,26 +129,18 @@ impl MessageTransport {
             let signed = proof.as_ref().and_then(|it| self.keyring.proven_date(it.batch.time));
             frame.age = self.logs.age_of(signed.map_or(date, |signed| signed.min(date)));
             match (proof, served, id) {
-                (Some(proof), Some(mut served), _) => {
-                    // A shortcut's copy is ignored if it may be a replay, or if its date is
-                    // unreliable after a pause. Nothing is lost, because the chain brings the entry
-                    // too.
+                (Some(proof), Some(served), _) => {
+                    // An early copy is ignored if it may be a replay, or if its date is unreliable
+                    // after a pause. Nothing is lost, because the chain brings the entry too.
                     let is_fresh = self.keyring.is_fresh(proof.batch.time)
                         && !peer.may_misdate(self.logs.resumed_at(), now);
-                    if is_fresh && is_urgent(&frame) && self.logs.handle_early(&frame, &proof, None)
-                    {
-                        served.extend(peer.member().into_iter().chain([proof.signer.member]));
-                        self.flood(&frame, &proof, served, false);
+                    if is_fresh && is_urgent(&frame) {
+                        self.handle_early(id, &frame, &proof, served);
                     }
                 }
                 (proof, None, LinkId::Neighbour(part)) => {
-                    let may_flood = is_urgent(&frame)
-                        && self.peers.has_shortcuts()
-                        && !self.is_mesh_peer(frame.log);
-                    if let Some(it) =
-                        proof.as_ref().filter(|_| may_flood && self.logs.is_news(&frame))
-                    {
-                        self.flood(&frame, it, vec![it.signer.member], true);
+                    if let Some(proof) = proof.as_ref().filter(|_| is_urgent(&frame)) {
+                        self.spread_from_chain(part, &frame, proof);
                     }
                     self.logs.handle_entry(part, (frame, proof));
                 }
@@ -105,8 +153,59 @@ impl MessageTransport {
         self.logs.now()
     }
 
+    /// Returns whether the chain takes part in an entry's tree, so that it carries the entry only to
+    /// the neighbours that have not pruned this node.
+    ///
+    /// Otherwise the chain carries the entry away from its sender, and the tree only brings early
+    /// copies. Older nodes expect that. An addressed entry must not travel towards its sender
+    /// either: marked as received, it could overtake its receipt, which would then stop as old news.
+    fn is_chain_pruned(&self, frame: &EntryFrame) -> bool {
+        frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none())
+            && self.count_chain().is_some()
+            && !self.is_mesh_peer(frame.log)
+    }
+
+    /// Takes a verified entry that has bypassed the chain, and passes it on if it is new.
+    fn handle_early(
+        &mut self,
+        id: LinkId,
+        frame: &EntryFrame,
+        proof: &Arc<BatchProof>,
+        mut served: Vec<MemberId>,
+    ) {
+        if !self.logs.is_news(frame) {
+            return self.note_duplicate(frame.log, id);
+        }
+        let lazy = self.is_chain_pruned(frame).then(|| self.pruned_sides(frame.log));
+        if self.logs.handle_early(frame, proof, lazy) {
+            self.note_first_copy(frame.log, id);
+            served.extend(self.peers.get(id).and_then(|peer| peer.member()));
+            self.forward(frame, proof, served, lazy.is_some());
+        }
+    }
+
+    /// Passes a verified entry that the chain has brought on along its sender's tree, if it is new.
+    fn spread_from_chain(&mut self, part: Part, frame: &EntryFrame, proof: &Arc<BatchProof>) {
+        // A peer in the mesh has chosen the paths of its entries itself.
+        if self.is_mesh_peer(frame.log) {
+            return;
+        }
+        let is_pruned = self.is_chain_pruned(frame);
+        if self.logs.is_news(frame) {
+            // If the tree has failed here, it has probably failed the next neighbour too.
+            if self.note_first_copy(frame.log, part.into()) && is_pruned {
+                let mut lazy = self.pruned_sides(frame.log);
+                lazy[part] = false;
+                self.logs.note_fanned_out(frame.log, frame.span.clone(), lazy);
+            }
+            self.forward(frame, proof, Vec::new(), true);
+        } else if is_pruned {
+            self.note_duplicate(frame.log, part.into());
+        }
+    }
+
     /// Signs the new entries of this node's log, and sends the small entries ahead of the chain: to
-    /// the peers of the mesh, and over the shortcuts to any other members.
+    /// the peers of the mesh, and along this node's tree to any other members.
     pub(super) fn sign_and_spread(&mut self) {
         loop {
             let Some(entries) = self.logs.sign_next_batch(&self.keyring) else { return };
@@ -124,33 +223,42 @@ impl MessageTransport {
                 self.note_broadcast();
             }
             let Some(proof) = batch_proof else { continue };
-            let served = self.fan_out(&urgent, &proof);
-            if self.peers.has_shortcuts() {
-                for frame in &urgent {
-                    self.flood(frame, &proof, served.clone(), true);
+            self.uplink.offer(urgent.iter().map(|it| copy_of(it).length).sum(), self.now());
+            let fanned_out = self.fan_out(&urgent, &proof);
+            for frame in &urgent {
+                if !self.is_small_room() && self.is_chain_pruned(frame) {
+                    let lazy = self.pruned_sides(frame.log);
+                    self.logs.note_fanned_out(frame.log, frame.span.clone(), lazy);
                 }
+                self.forward(frame, &proof, fanned_out.clone(), true);
             }
         }
     }
 
-    /// Sends an entry ahead of the chain to the linked members that are not in `served`, the list
-    /// of members that have been sent it already.
-    fn flood(
+    /// Sends an entry along its sender's tree, except to the members in `served`. If `is_in_log`,
+    /// the neighbours get it from the log.
+    fn forward(
         &mut self,
         frame: &EntryFrame,
         proof: &Arc<BatchProof>,
         mut served: Vec<MemberId>,
-        is_on_chain: bool,
+        is_in_log: bool,
     ) {
-        let now = self.now();
-        let chosen = self.peers.choose_shortcuts(&mut served, is_on_chain, now);
-        if chosen.is_empty() {
+        if is_in_log && !self.peers.has_shortcuts() {
             return;
         }
-        let frame = EntryStreamFrame::Early(frame.clone(), served);
-        for id in chosen {
-            let Some(peer) = self.peers.get_mut(id) else { continue };
-            peer.write_early(&frame, proof, now);
+        served.push(proof.signer.member);
+        let now = self.now();
+        let by_chain = Sides([is_in_log; 2]);
+        for id in self.choose_branches(frame.log, copy_of(frame), &mut served, by_chain) {
+            let served = self.served_list(id, &served);
+            if let Some(peer) = self.peers.get_mut(id) {
+                peer.write_early(frame.clone(), proof, served, now);
+            }
         }
     }
+}
+
+fn copy_of(frame: &EntryFrame) -> BroadcastCopy {
+    BroadcastCopy { length: frame.chunk.as_ref().map_or(0, |it| it.length), is_reliable: true }
 }

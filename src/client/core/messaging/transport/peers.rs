@@ -29,18 +29,25 @@ use crate::{
         certificate::MemberCertificate,
         direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
         entry_stream::EntryStreamFrame,
-        mesh::NeighbourReport,
-        multicast::MessageLogId,
+        mesh::{FanOutFrame, NeighbourReport, OLDER_SMALL_MESSAGE_BYTES_MAX},
+        multicast::{EntryFrame, MessageLogId},
+        tree::TreeFrame,
     },
 };
 
-/// The rate limit for messages sent ahead of the chain, in bytes per second per link. The burst is
-/// twice this.
-const SHORTCUT_BYTES: u64 = 32 * 1024;
-
 /// The rate limit for reading frames that need verification from a member link, in frames per
-/// second. A peer that keeps to [`SHORTCUT_BYTES`] never reaches it.
+/// second.
 const READ_FRAMES: u64 = 2048;
+
+/// The rate limit for writing such frames. It stays clear of the peer's limit, at which they would
+/// wait.
+const WRITE_FRAMES: u64 = READ_FRAMES * 3 / 4;
+
+/// A link takes no further early entry while this many bytes of them wait for room in its stream.
+const EARLY_BYTES_MAX: usize = 64 * 1024;
+
+/// The same for the frames about trees.
+const TREE_BYTES_MAX: usize = 16 * 1024;
 
 /// The most senders for which a link remembers when their certificate was last sent in a datagram.
 const INTRODUCED_MAX: usize = 1024;
@@ -64,6 +71,14 @@ impl<const RATE: u64> RateBudget<RATE> {
     fn spend(&mut self, amount: usize) {
         self.spent += 1000 * amount as u64;
     }
+}
+
+/// The facts about a broadcast that decide which links can take a copy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BroadcastCopy {
+    /// The bytes of the payload.
+    pub(crate) length: usize,
+    pub(crate) is_reliable: bool,
 }
 
 /// The addressed message that is being read from a link, or that waits there to be delivered.
@@ -95,6 +110,7 @@ pub(crate) struct InboundStream {
 #[derive(Debug)]
 pub(crate) struct PeerState {
     pub(crate) link: OpenLink,
+    pub(super) opened_at: LocalTime,
     /// The certificate that the peer has presented. It is kept even if it cannot be verified,
     /// because this node may learn the issuer's key later.
     presented: Option<MemberCertificate>,
@@ -106,6 +122,14 @@ pub(crate) struct PeerState {
     pub(crate) report: NeighbourReport,
     /// The report that this node has last sent to the peer.
     sent_report: NeighbourReport,
+    /// Whether the peer takes part in trees. It then also reads short entries, and delivers the
+    /// datagrams that it is asked to pass on.
+    pub(crate) has_trees: bool,
+    /// The number of nodes beyond a neighbour, if they all take part in trees.
+    pub(super) beyond: Option<u8>,
+    sent_beyond: Option<TreeFrame>,
+    /// Encoded frames about trees that wait for the control stream.
+    tree_frames: Vec<u8>,
     pub(crate) reader: ProofReader,
     writer: ProofWriter,
     /// The estimate of the peer's clock. `None` until it sends one, which older releases never do.
@@ -118,11 +142,13 @@ pub(crate) struct PeerState {
     /// Encoded early entries that wait for room on the entry stream. They are sent before any other
     /// entry, because `writer` assumes that the peer gets their signatures first.
     early: Vec<u8>,
+    /// Whether the entry stream was full when entries were last written.
+    pub(super) has_backlog: bool,
     pub(crate) inbound: InboundStream,
     /// `Some` while an acknowledgement of addressed messages is pending. It holds the number of
     /// messages that were lost since the previous acknowledgement.
     ack: Option<u64>,
-    send_budget: RateBudget<SHORTCUT_BYTES>,
+    send_budget: RateBudget<WRITE_FRAMES>,
     read_budget: RateBudget<READ_FRAMES>,
     /// For each sender's log, when its certificate was first and last attached to an unreliable
     /// broadcast on this link.
@@ -130,9 +156,15 @@ pub(crate) struct PeerState {
 }
 
 impl PeerState {
-    fn new(link: OpenLink) -> Self {
+    fn new(link: OpenLink, now: LocalTime) -> Self {
         Self {
             link,
+            opened_at: now,
+            has_trees: false,
+            beyond: None,
+            sent_beyond: None,
+            tree_frames: Vec::new(),
+            has_backlog: false,
             presented: None,
             certificate: None,
             own: None,
@@ -173,9 +205,11 @@ impl PeerState {
         self.read_budget.spend(matches!(self.link.id, LinkId::Member(_)).into());
     }
 
-    /// Returns whether the link's buffer and rate limit allow another message ahead of the chain.
-    pub(super) fn has_early_budget(&mut self, now: LocalTime) -> bool {
-        self.early.len() < 2 * SHORTCUT_BYTES as usize && self.send_budget.has_room(now)
+    /// Returns whether the link can take a copy of a broadcast ahead of the chain.
+    pub(super) fn takes(&mut self, copy: BroadcastCopy, now: LocalTime) -> bool {
+        (self.has_trees || copy.length <= OLDER_SMALL_MESSAGE_BYTES_MAX)
+            && (!copy.is_reliable || self.early.len() < EARLY_BYTES_MAX)
+            && self.send_budget.has_room(now)
     }
 
     /// Returns whether the peer's entries may look far newer than they are, after a pause.
@@ -183,8 +217,35 @@ impl PeerState {
         self.clock.is_some_and(|clock| clock.may_lag(resumed_at, now))
     }
 
-    pub(crate) fn count_early(&mut self, bytes: usize) {
-        self.send_budget.spend(bytes);
+    /// Counts frames that the peer will count against its limit for reading.
+    pub(crate) fn count_written(&mut self, frames: usize) {
+        self.send_budget.spend(if matches!(self.link.id, LinkId::Member(_)) { frames } else { 0 });
+    }
+
+    /// Returns whether the link is of a kind that trees are made of.
+    pub(super) fn is_tree_link(&self) -> bool {
+        matches!(self.link.id, LinkId::Neighbour(_)) || self.link.is_shortcut
+    }
+
+    /// Queues a frame for a peer that takes part in trees, and returns whether it has. GRAFT is
+    /// never refused, and needs no limit because each follows a PRUNE.
+    pub(super) fn queue_tree_frame(&mut self, frame: TreeFrame) -> bool {
+        let has_room =
+            self.tree_frames.len() < TREE_BYTES_MAX || matches!(frame, TreeFrame::Graft(_));
+        if self.has_trees && has_room {
+            frame.encode(&mut self.tree_frames);
+        }
+        self.has_trees && has_room
+    }
+
+    /// Queues a BEYOND frame if the count has changed. If `may_wait`, only the first is queued.
+    pub(super) fn report_beyond(&mut self, count: Option<u8>, may_wait: bool) {
+        let frame = TreeFrame::Beyond(count);
+        let is_due = self.sent_beyond.is_none_or(|sent| sent != frame && !may_wait);
+        if is_due && self.certificate.is_some() && self.tree_frames.len() < TREE_BYTES_MAX {
+            frame.encode(&mut self.tree_frames);
+            self.sent_beyond = Some(frame);
+        }
     }
 
     /// Returns whether a sender's next unreliable broadcast on this link must carry its
@@ -208,7 +269,7 @@ impl PeerState {
     }
 
     /// Sends the frames that are pending in this link's own state: this node's clock and
-    /// certificate, the acknowledgement of addressed messages, and early entries.
+    /// certificate, the frames about trees, and the acknowledgement of addressed messages.
     pub(crate) fn send_own_frames(
         &mut self,
         channel: &mut dyn FrameChannel,
@@ -217,20 +278,18 @@ impl PeerState {
     ) {
         let is_presented =
             self.own.as_ref() == own || own.is_none() || !self.link.has_direct_stream;
-        if !is_presented || self.ack.is_some() {
+        if !is_presented || self.ack.is_some() || !self.tree_frames.is_empty() {
             channel.send(OutStream::Control, &mut |out| {
                 if let Some(own) = own.filter(|own| self.own.as_ref() != Some(own)) {
                     ControlStreamFrame::Clock(now.millis_since(LocalTime::START)).encode(out);
                     ControlStreamFrame::Hello((**own).clone()).encode(out);
                     self.own = Some(Arc::clone(own));
                 }
+                out.append(&mut self.tree_frames);
                 let Some(lost) = self.ack.take() else { return false };
                 ControlStreamFrame::Ack(DirectAck { next: self.inbound.next, lost }).encode(out);
                 true
             });
-        }
-        if !self.early.is_empty() {
-            channel.send(OutStream::Entries, &mut |out| self.write_entry(out, now, || None));
         }
     }
 
@@ -253,45 +312,84 @@ impl PeerState {
         }
     }
 
-    /// Appends the buffered early entries to `out`, or else the entry that `next` returns, preceded
-    /// by any signature and clock frame that it needs. Returns whether anything was appended.
-    pub(crate) fn write_entry(
+    /// Writes the buffered early entries, and then the entries that `next` returns, as far as the
+    /// stream has room.
+    pub(crate) fn send_entries(
         &mut self,
-        out: &mut Vec<u8>,
+        channel: &mut dyn FrameChannel,
         now: LocalTime,
-        next: impl FnOnce() -> Option<ProvenEntry>,
-    ) -> bool {
-        if !self.early.is_empty() {
-            out.append(&mut self.early);
-            return true;
+        next: &mut dyn FnMut() -> Option<ProvenEntry>,
+    ) {
+        self.has_backlog = matches!(self.link.id, LinkId::Neighbour(_)) || !self.early.is_empty();
+        if !self.has_backlog {
+            return;
         }
-        let Some((frame, proof)) = next() else { return false };
-        let has_payload = frame.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
-        if let Some(proof) = proof.filter(|_| has_payload && self.link.has_direct_stream) {
-            self.writer.write(&proof, out);
-        }
-        self.tell_time(now, out);
-        frame.encode(out);
-        true
+        channel.send(OutStream::Entries, &mut |out| {
+            if !self.early.is_empty() {
+                out.append(&mut self.early);
+            } else if let Some((frame, proof)) = next() {
+                self.write_entry(frame, proof.as_ref(), None, now, out);
+            } else {
+                self.has_backlog = false;
+            }
+            self.has_backlog
+        });
     }
 
-    pub(crate) fn write_early(
+    /// Queues an entry that bypasses the chain, with the members that have been sent it too.
+    pub(super) fn write_early(
         &mut self,
-        frame: &EntryStreamFrame,
+        frame: EntryFrame,
         proof: &Arc<BatchProof>,
+        served: Vec<MemberId>,
         now: LocalTime,
     ) {
-        let mut out = Vec::new();
-        self.writer.write(proof, &mut out);
-        self.tell_time(now, &mut out);
-        frame.encode(&mut out);
-        self.queue_early(&out);
+        let mut out = std::mem::take(&mut self.early);
+        let frames = self.write_entry(frame, Some(proof), Some(served), now, &mut out);
+        self.count_written(frames);
+        self.early = out;
     }
 
-    /// Queues encoded frames that bypass the chain, and charges them to the link's rate limit.
-    pub(super) fn queue_early(&mut self, frames: &[u8]) {
-        self.send_budget.spend(frames.len());
-        self.early.extend_from_slice(frames);
+    /// Queues an encoded FAN-OUT frame.
+    pub(super) fn queue_fan_out(&mut self, frame: &[u8]) {
+        self.count_written(1);
+        self.early.extend_from_slice(frame);
+    }
+
+    /// Appends an entry to `out`, with any certificate, signature and clock frame that it needs. It
+    /// is an early entry if `served` is set. Returns about how many frames that has taken.
+    fn write_entry(
+        &mut self,
+        frame: EntryFrame,
+        proof: Option<&Arc<BatchProof>>,
+        served: Option<Vec<MemberId>>,
+        now: LocalTime,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        let has_payload = frame.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
+        if let Some(proof) = proof.filter(|_| has_payload && self.link.has_direct_stream) {
+            let uptime = now.millis_since(LocalTime::START);
+            let entries = std::slice::from_ref(&frame);
+            if self.has_trees
+                && !frame.is_fetched
+                && served.as_ref().is_none_or(Vec::is_empty)
+                && let Some(short) =
+                    FanOutFrame::pack(proof.signer.member, uptime, &proof.batch, entries)
+            {
+                self.writer.write_certificate(proof, out);
+                self.told_at = Some(now);
+                let is_early = served.is_some();
+                EntryStreamFrame::Short { log: frame.log, is_early, frame: short }.encode(out);
+                return 1;
+            }
+            self.writer.write(proof, out);
+        }
+        self.tell_time(now, out);
+        match served {
+            Some(served) => EntryStreamFrame::Early(frame, served).encode(out),
+            None => frame.encode(out),
+        }
+        3
     }
 
     fn tell_time(&mut self, now: LocalTime, out: &mut Vec<u8>) {
@@ -323,7 +421,7 @@ impl PeerStates {
         let mut old = std::mem::take(&mut self.links);
         for link in open {
             let known = old.remove(&link.id).filter(|peer| peer.link.serial == link.serial);
-            let peer = known.unwrap_or_else(|| PeerState::new(link));
+            let peer = known.unwrap_or_else(|| PeerState::new(link, logs.now()));
             self.links.insert(link.id, PeerState { link, ..peer });
         }
         self.has_new_paths = true;
@@ -384,38 +482,6 @@ impl PeerStates {
         });
         links.sort_by_key(|link| link.is_none_or(|link| link.path != LinkPath::Direct));
         links.into_iter().flatten()
-    }
-
-    /// Chooses the links on which to send a message ahead of the chain. `served` lists the members
-    /// that have been sent it; they are skipped, and the chosen members are added. If
-    /// `is_on_chain`, the neighbours are added without being chosen, because the chain serves them.
-    /// Relayed links are never chosen, so that duplicates do not use up the relay's quota.
-    pub(crate) fn choose_shortcuts(
-        &mut self,
-        served: &mut Vec<MemberId>,
-        is_on_chain: bool,
-        now: LocalTime,
-    ) -> Vec<LinkId> {
-        let known = std::mem::take(served);
-        let mut chosen = Vec::new();
-        for (id, peer) in &mut self.links {
-            let is_neighbour = matches!(id, LinkId::Neighbour(_));
-            let Some(member) = peer.member().filter(|_| is_neighbour || peer.link.is_shortcut)
-            else {
-                continue;
-            };
-            if known.contains(&member) || served.contains(&member) {
-                continue;
-            }
-            if is_neighbour && is_on_chain {
-                served.push(member);
-            } else if peer.link.path == LinkPath::Direct && peer.has_early_budget(now) {
-                served.push(member);
-                chosen.push(*id);
-            }
-        }
-        served.extend(known);
-        chosen
     }
 
     pub(crate) fn has_shortcuts(&self) -> bool {

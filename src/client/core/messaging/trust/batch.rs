@@ -59,14 +59,17 @@ impl ProofWriter {
     /// Appends the certificate and the signature that the peer needs to verify a chunk, unless it
     /// has been sent them already.
     pub(crate) fn write(&mut self, proof: &Arc<BatchProof>, out: &mut Vec<u8>) {
-        let sent = self.0.get(&proof.batch.log);
-        if sent.is_some_and(|sent| Arc::ptr_eq(sent, proof)) {
-            return;
+        if self.0.get(&proof.batch.log).is_none_or(|sent| !Arc::ptr_eq(sent, proof)) {
+            self.write_certificate(proof, out);
+            proof.batch.encode(out);
         }
-        if sent.is_none_or(|sent| sent.signer != proof.signer) {
+    }
+
+    /// Like [`Self::write`], for a chunk whose own frame has the signature.
+    pub(crate) fn write_certificate(&mut self, proof: &Arc<BatchProof>, out: &mut Vec<u8>) {
+        if self.0.get(&proof.batch.log).is_none_or(|sent| sent.signer != proof.signer) {
             EntryStreamFrame::Certificate((*proof.signer).clone()).encode(out);
         }
-        proof.batch.encode(out);
         introduce(&mut self.0, proof.batch.log, Arc::clone(proof));
     }
 }
@@ -108,6 +111,11 @@ impl ProofReader {
             EntryStreamFrame::Entry(frame) => (frame, None),
             EntryStreamFrame::Early(frame, served) => (frame, Some(served)),
             EntryStreamFrame::Clock(_) | EntryStreamFrame::FanOut(_) => return None,
+            EntryStreamFrame::Short { log, is_early, frame } => {
+                let (batch, mut entries) = frame.unpack(log);
+                self.read(EntryStreamFrame::Batch(batch), keyring);
+                (entries.pop()?, is_early.then(Vec::new))
+            }
             EntryStreamFrame::Certificate(certificate) => {
                 let log = certificate.log;
                 let proofs = LogProofs { signer: keyring.accept(certificate), batch: None };

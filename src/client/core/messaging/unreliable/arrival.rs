@@ -1,11 +1,11 @@
 //! Verifies, delivers and forwards the unreliable messages that arrive.
 
-use std::{borrow::Cow, collections::VecDeque};
+use std::{borrow::Cow, collections::VecDeque, sync::Arc};
 
 use super::{super::trust::DatagramVerdict, UnreliableTurn};
 use crate::{
     base::{
-        ids::{MemberId, Part},
+        ids::{MemberId, Part, Sides},
         keys::MemberKey,
     },
     client::{
@@ -13,6 +13,7 @@ use crate::{
         node_event::NodeEvent,
     },
     wire::{
+        certificate::MemberCertificate,
         frames::parse_unreliable,
         mesh::MeshDatagram,
         multicast::MessageKind,
@@ -106,12 +107,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let Some(sender) = peer.certificate.clone() else { return };
         match datagram {
             MeshDatagram::Direct { number, bytes } => {
-                if self.transport.keyring.accept_direct_datagram(&sender, number, now)
-                    && self.is_first_early_copy(sender.member, bytes)
-                {
-                    let part = self.transport.logs.side_of_link(id, sender.member);
-                    self.deliver(sender.member, Some(sender.keys.signing), bytes, true, Some(part));
-                }
+                self.accept_direct(id, &sender, number, bytes)
             }
             // The rate is limited here, because the neighbour will verify each signature.
             MeshDatagram::Onward(part, piece) if peer.may_be_read(now) => {
@@ -120,10 +116,27 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                 if let Some(signed) =
                     SignedDatagram::parse(&message).filter(|it| it.log == sender.log)
                 {
+                    self.accept_direct(id, &sender, signed.number, signed.bytes);
                     self.route_signed(part, &sender, &signed, piece.hops_left);
                 }
             }
             MeshDatagram::Onward(..) => {}
+        }
+    }
+
+    fn accept_direct(
+        &mut self,
+        id: LinkId,
+        sender: &Arc<MemberCertificate>,
+        number: u64,
+        bytes: &[u8],
+    ) {
+        let now = self.transport.now();
+        if self.transport.keyring.accept_direct_datagram(sender, number, now)
+            && self.is_first_early_copy(sender.member, bytes)
+        {
+            let part = self.transport.logs.side_of_link(id, sender.member);
+            self.deliver(sender.member, Some(sender.keys.signing), bytes, true, Some(part));
         }
     }
 
@@ -181,8 +194,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     }
 
     /// Verifies, delivers and forwards a signed broadcast. The copy that comes along the chain is
-    /// forwarded even if a shortcut has delivered the message already, because the nodes beyond may
-    /// have no shortcut.
+    /// forwarded even if a tree has delivered the message already, because the sender has started
+    /// that copy for nodes that depend on it.
     fn handle_signed(&mut self, id: LinkId, part: Part, datagram: RoutedDatagram<'_>) {
         let from = datagram.from;
         let now = self.transport.now();
@@ -206,11 +219,16 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                     if !is_on_chain || !self.transport.is_mesh_peer(signer.log) {
                         let mut served = signed.served.clone().unwrap_or_default();
                         served.extend(neighbour.map(|neighbour| neighbour.member));
-                        self.flood_signed(&signer, signed.clone(), served, is_on_chain);
+                        self.transport.note_first_copy(signer.log, id);
+                        let by_chain = Sides([is_on_chain; 2]);
+                        self.forward_signed(&signer, signed.clone(), served, by_chain);
                     }
                     signer
                 }
-                DatagramVerdict::Repeated(signer) => signer,
+                DatagramVerdict::Repeated(signer) if is_on_chain => signer,
+                DatagramVerdict::Repeated(_) => {
+                    return self.transport.note_duplicate(signed.log, id);
+                }
                 DatagramVerdict::Unverified if is_on_chain => {
                     let kind = MessageKind::Plain;
                     let bytes = signed.bytes;

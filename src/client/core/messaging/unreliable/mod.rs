@@ -1,7 +1,7 @@
 //! Sends unreliable messages, which are neither acknowledged, retransmitted nor ordered.
 //!
 //! In a small room a broadcast goes straight to each member. For all members that it does not reach
-//! in this way, it is signed, and travels both along the chain and over the shortcuts. An addressed
+//! in this way, it is signed, and travels along the chain or along its sender's tree. An addressed
 //! message uses a link to its recipient, or else travels sealed along the chain. There each node
 //! forwards it until it reaches the recipient or an end, so only the sender has to choose a side.
 //!
@@ -18,12 +18,12 @@ use self::arrival::DatagramInbox;
 use super::{
     logs::SideMode,
     timing::{ANSWER_WAIT, TRANSIT_TIME},
-    transport::{ChainStart, Keying, MessageTransport},
+    transport::{BroadcastCopy, Keying, MessageTransport},
 };
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part, PartExt as _},
+        ids::{MemberId, Part, PartExt as _, Sides},
     },
     client::{
         core::channel::{LinkChannels, LinkId},
@@ -70,6 +70,10 @@ impl UnreliableState {
         self.cut = self.cut.wrapping_add(1);
         DatagramPiece::cut(self.cut, message)
     }
+}
+
+fn unreliable_copy(bytes: &[u8]) -> BroadcastCopy {
+    BroadcastCopy { length: bytes.len(), is_reliable: false }
 }
 
 /// Borrows all that is needed to send and receive unreliable messages, for one operation.
@@ -157,31 +161,48 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         };
         let number = self.transport.keyring.next_datagram_number();
         self.transport.note_broadcast();
-        let plan = self.transport.plan_fan_out();
+        self.transport.uplink.offer(bytes.len(), now);
+        let Some(plan) = self.transport.plan_fan_out(unreliable_copy(bytes)) else {
+            let signed = self.transport.keyring.sign_datagram(number, bytes, now);
+            return signed.into_iter().for_each(|signed| self.start_tree(&signer, signed));
+        };
+        let runs = plan.runs();
         let direct = Bytes::from(MeshDatagram::Direct { number, bytes }.encode());
         for served in plan.served() {
-            self.send_encoded(served.link, direct.clone());
-            if let Some(peer) = self.transport.peers.get_mut(served.link) {
-                peer.count_early(direct.len());
+            // A peer that takes part in trees also delivers the copy that it is to pass on.
+            let has_copy = runs.iter().any(|run| run.start == Some(served.link))
+                && self.transport.peers.get(served.link).is_some_and(|peer| peer.has_trees);
+            if !has_copy {
+                self.send_encoded(served.link, direct.clone());
             }
         }
-        if !plan.is_partial() {
+        if runs.is_empty() && !plan.has_strangers() {
             return;
         }
         let Some(signed) = self.transport.keyring.sign_datagram(number, bytes, now) else { return };
-        for part in Part::BOTH {
-            match plan.chain_start(part) {
-                Some(ChainStart::Here) => self.route_signed(part, &signer, &signed, u16::MAX),
-                Some(ChainStart::At(link)) => {
-                    for bytes in &self.state.cut(&signed.encode()) {
-                        let piece = RoutedDatagram { kind: MessageKind::Signed, bytes, ..plain };
-                        self.send_encoded(link, MeshDatagram::Onward(part, piece).encode().into());
-                    }
-                }
-                None => {}
+        for run in runs {
+            let Some(link) = run.start else {
+                self.route_signed(run.part, &signer, &signed, run.hops);
+                continue;
+            };
+            for bytes in &self.state.cut(&signed.encode()) {
+                let kind = MessageKind::Signed;
+                let piece = RoutedDatagram { kind, hops_left: run.hops, bytes, ..plain };
+                self.send_encoded(link, MeshDatagram::Onward(run.part, piece).encode().into());
+                self.count_written(link);
             }
         }
-        self.flood_signed(&signer, signed, plan.served().map(|peer| peer.member).collect(), true);
+        self.forward_signed(&signer, signed, plan.members(), Sides([true; 2]));
+    }
+
+    /// Sends this node's broadcast along its tree. On a side with an older node, which depends on
+    /// that copy, it also takes the chain.
+    fn start_tree(&mut self, signer: &MemberCertificate, signed: SignedDatagram<'_>) {
+        let by_chain = Sides(Part::BOTH.map(|part| self.transport.count_side(part).is_none()));
+        for part in Part::BOTH.into_iter().filter(|part| by_chain[*part]) {
+            self.route_signed(part, signer, &signed, u16::MAX);
+        }
+        self.forward_signed(signer, signed, Vec::new(), by_chain);
     }
 
     /// Passes a signed broadcast along the chain. An older neighbour gets it without the signature.
@@ -202,34 +223,37 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         }
     }
 
-    /// Passes a signed broadcast on over the shortcuts.
-    fn flood_signed(
+    /// Passes a signed broadcast on along its sender's tree, except to the members in `served`, and
+    /// to the neighbours that the chain's copy reaches.
+    fn forward_signed(
         &mut self,
         signer: &MemberCertificate,
         signed: SignedDatagram<'_>,
         mut served: Vec<MemberId>,
-        is_on_chain: bool,
+        by_chain: Sides<bool>,
     ) {
         served.push(signer.member);
-        let now = self.transport.now();
-        let chosen = self.transport.peers.choose_shortcuts(&mut served, is_on_chain, now);
-        let signed = SignedDatagram { served: Some(served), ..signed };
-        for id in chosen {
-            let length = self.send_signed(id, signer, signed.clone(), 0);
-            if let Some(peer) = self.transport.peers.get_mut(id) {
-                peer.count_early(length);
-            }
+        self.transport.announce(signer.log, signed.number);
+        let copy = unreliable_copy(signed.bytes);
+        for id in self.transport.choose_branches(signer.log, copy, &mut served, by_chain) {
+            let served = Some(self.transport.served_list(id, &served));
+            self.send_signed(id, signer, SignedDatagram { served, ..signed.clone() }, 0);
+            self.count_written(id);
         }
     }
 
-    /// Sends a signed broadcast on one link, and returns its encoded length in bytes.
+    fn count_written(&mut self, id: LinkId) {
+        self.transport.peers.get_mut(id).into_iter().for_each(|peer| peer.count_written(1));
+    }
+
+    /// Sends a signed broadcast on one link.
     fn send_signed(
         &mut self,
         id: LinkId,
         signer: &MemberCertificate,
         signed: SignedDatagram<'_>,
         hops_left: u16,
-    ) -> usize {
+    ) {
         let now = self.transport.now();
         let peer = self.transport.peers.get_mut(id);
         let is_due = peer.is_some_and(|it| it.take_certificate_turn(signed.log, now));
@@ -240,7 +264,6 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             let kind = MessageKind::Signed;
             self.send_datagram(id, RoutedDatagram { from, to: None, kind, hops_left, bytes });
         }
-        message.len()
     }
 
     fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {

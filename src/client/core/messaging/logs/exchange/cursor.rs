@@ -27,8 +27,8 @@ pub(super) struct NeighbourCursor {
     /// The range that the neighbour has requested with a fetch, and has not been sent yet.
     pub(super) asked: Option<Wanted>,
     pub(super) lazy: LazyEntries,
-    /// Whether the log has grown by entries that were fanned out. The neighbour must be told even
-    /// if nothing new is acknowledged, or it would send this node its own copies of them.
+    /// Whether the next report is to be sent even if it acknowledges nothing new, because the
+    /// neighbour would otherwise send this node its own copies of entries that bypassed the chain.
     pub(super) is_report_owed: bool,
     /// The last progress report sent, so that only changes are sent. Its `have` is left at zero,
     /// because a longer log alone is usually no reason for a new report.

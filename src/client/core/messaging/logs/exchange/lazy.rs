@@ -1,5 +1,5 @@
-//! Lazy forwarding. In a small room a neighbour gets most entries straight from their sender, so
-//! this node sends it such an entry only if the neighbour does not report having it in time.
+//! Lazy forwarding. A neighbour gets most small entries straight from their sender, or along a tree.
+//! This node sends it such an entry only if the neighbour does not report having it in time.
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
@@ -10,7 +10,10 @@ use crate::wire::multicast::LogOffset;
 /// covers the batching of its reports, and a retransmission on its link to the sender.
 const REPORT_WAIT: Duration = Duration::from_millis(200);
 
-/// The latest unbroken run of a log's entries that their sender has also sent to the neighbour.
+/// How long this node's own report may wait for another frame to share its packet.
+pub(super) const REPORT_DELAY: Duration = Duration::from_millis(80);
+
+/// The latest unbroken run of a log's entries that the neighbour also gets by another path.
 #[derive(Debug, Default)]
 pub(super) struct LazyEntries {
     /// Consecutive ranges of the log, each with the time at which this node got it.

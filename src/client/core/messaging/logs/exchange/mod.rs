@@ -27,7 +27,7 @@ use std::{
 use self::{
     cursor::NeighbourCursor,
     fetch::{Fetches, Wanted},
-    lazy::LazyEntries,
+    lazy::{LazyEntries, REPORT_DELAY},
 };
 use super::{
     LocalTime,
@@ -98,6 +98,10 @@ pub(super) struct NeighbourExchange {
     /// The logs that remain in the batch of acknowledgements that is being sent.
     batch: BTreeSet<MessageLogId>,
     next_batch_at: Option<LocalTime>,
+    /// The logs that have grown by entries which bypassed the chain, and when the neighbour must be
+    /// told at the latest. Until then, the news waits to share a packet with an acknowledgement.
+    unreported: BTreeSet<MessageLogId>,
+    report_by: LocalTime,
 }
 
 impl NeighbourExchange {
@@ -122,6 +126,8 @@ impl NeighbourExchange {
             changed: BTreeSet::new(),
             batch: BTreeSet::new(),
             next_batch_at: None,
+            unreported: BTreeSet::new(),
+            report_by: LocalTime::START,
         }
     }
 
@@ -129,8 +135,9 @@ impl NeighbourExchange {
         self.mode
     }
 
-    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 2] {
-        [self.next_batch_at.filter(|_| !self.changed.is_empty()), self.retry_at]
+    pub(super) fn deadlines(&self) -> [Option<LocalTime>; 3] {
+        let report_by = (!self.unreported.is_empty()).then_some(self.report_by);
+        [self.next_batch_at.filter(|_| !self.changed.is_empty()), self.retry_at, report_by]
     }
 
     /// Returns whether the neighbour has exactly as much of a log as this node has, and its side
@@ -192,6 +199,7 @@ impl NeighbourExchange {
                 self.asked.remove(id);
                 self.changed.remove(&id);
                 self.batch.remove(&id);
+                self.unreported.remove(&id);
             }
         }
     }
@@ -228,11 +236,15 @@ impl NeighbourExchange {
         self.retry_at = Some(self.retry_at.map_or(time, |at| at.min(time)));
     }
 
-    /// Notes that the sender of a log has sent its newest entries straight to the neighbour.
+    /// Notes that the neighbour gets the newest entries of a log by another path than the chain.
     pub(super) fn note_served(&mut self, id: MessageLogId, span: Range<LogOffset>, now: LocalTime) {
-        let cursor = self.cursor(id);
-        cursor.lazy.push(span, now);
-        cursor.is_report_owed = true;
+        self.cursor(id).lazy.push(span, now);
+        if self.unreported.is_empty() {
+            self.report_by = now + REPORT_DELAY;
+        }
+        if self.mode.is_linked() {
+            self.unreported.insert(id);
+        }
     }
 
     /// Stops waiting for the neighbour's reports, because this node is closing. If a sender has
@@ -391,16 +403,30 @@ impl NeighbourExchange {
         if self.batch.is_empty() && is_due {
             std::mem::swap(&mut self.batch, &mut self.changed);
         }
+        if is_urgent || self.report_by <= view.now {
+            self.batch_unreported();
+        }
         while let Some(&id) = self.batch.first() {
             if let Some(log) = store.get(id)
                 && let Some(frame) = self.poll_control_of(id, log, view)
             {
+                if matches!(frame, ControlFrame::Progress(..)) {
+                    self.unreported.remove(&id);
+                }
+                self.batch_unreported();
                 self.next_batch_at = Some(view.now + ack_interval(store, view));
                 return Some(frame);
             }
             self.batch.pop_first();
         }
         None
+    }
+
+    fn batch_unreported(&mut self) {
+        while let Some(id) = self.unreported.pop_first() {
+            self.cursor(id).is_report_owed = true;
+            self.batch.insert(id);
+        }
     }
 
     /// Returns the next control frame about one log: receipts first, the acknowledgement last.
