@@ -10,6 +10,7 @@ use std::{
 use crate::{
     base::web_url::WebSocketUrl,
     client::{
+        compact::sort_short,
         core::{network::PageNetwork, service::ADDRESSES_MAX},
         url::{HostPort, Scheme, ServiceUrl},
     },
@@ -101,12 +102,13 @@ impl InstanceDirectory {
 
     /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
     pub(super) fn candidates(&self, tried: &[SocketAddr]) -> Vec<WebSocketUrl> {
-        let mut urls = distinct(self.given.iter().chain(&self.advertised));
-        urls.sort_by_cached_key(|url| {
-            let last_tried = tried.iter().position(|at| *at == address_of(url));
-            (last_tried, !self.given.contains(url), getrandom::u32().ok())
-        });
-        urls
+        let urls = distinct(self.given.iter().chain(&self.advertised));
+        let mut urls = Vec::from_iter(urls.into_iter().map(|url| {
+            let last_tried = tried.iter().position(|at| *at == address_of(&url));
+            ((last_tried, !self.given.contains(&url), getrandom::u32().ok()), url)
+        }));
+        sort_short(&mut urls, |(rank, _)| *rank);
+        urls.into_iter().map(|(_, url)| url).collect()
     }
 
     pub(super) fn url_of(&self, address: SocketAddr) -> Option<&WebSocketUrl> {

@@ -112,6 +112,7 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::{
+        compact::collect_map,
         event::{MemberPath, Trouble},
         link_stats::LinkStats,
         node_event::NodeEvent,
@@ -243,7 +244,7 @@ impl Messaging {
             let (round_trip, loss) = links.measure(peers.links_to(member).next()?.id)?;
             Some((member, LinkStats { path, round_trip, loss, queued_bytes: 0 }))
         });
-        Some(stats.collect())
+        Some(collect_map(stats))
     }
 
     /// Returns the number of frames that were dropped for a wrong signature or seal.

@@ -22,6 +22,7 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::{
+        compact::{collect_map, sort_short},
         core::channel::{FrameChannel, LinkId, OpenLink, OutStream},
         event::{LinkPath, MemberPath},
     },
@@ -480,7 +481,7 @@ impl PeerStates {
             let peer = self.links.get(&id).filter(|peer| peer.member() == Some(member));
             peer.map(|peer| peer.link).filter(|link| link.has_direct_stream)
         });
-        links.sort_by_key(|link| link.is_none_or(|link| link.path != LinkPath::Direct));
+        sort_short(&mut links, |link| link.is_none_or(|link| link.path != LinkPath::Direct));
         links.into_iter().flatten()
     }
 
@@ -497,6 +498,6 @@ impl PeerStates {
             let is_direct = self.links_to(member).next()?.path == LinkPath::Direct;
             Some((member, if is_direct { MemberPath::Direct } else { MemberPath::Relayed }))
         });
-        Some(paths.collect())
+        Some(collect_map(paths))
     }
 }

@@ -35,6 +35,7 @@ use crate::{
         ids::{MemberId, Part, PartExt as _},
         limits::ALONE_LINGER,
     },
+    client::compact::collect_map,
     wire::{
         certificate::MemberCertificate,
         multicast::{
@@ -77,7 +78,7 @@ impl MessageStore {
     pub(super) fn new(own: MessageLogId) -> Self {
         Self {
             own,
-            logs: BTreeMap::from([(own, SenderLog::default())]),
+            logs: collect_map([(own, SenderLog::default())]),
             history: VecDeque::new(),
             history_bytes: 0,
             unstable_bytes: 0,
