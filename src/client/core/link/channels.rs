@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{
     LinkProtocol, Links,
+    ice::DataLoad,
     quic::{LinkStreams, QuicTransport},
 };
 use crate::{
@@ -81,7 +82,7 @@ impl FrameLinks for Links {
     }
 
     fn want(&mut self, member: MemberId) -> bool {
-        self.rouse_neighbour_links();
+        self.chain_load = self.chain_load.max(DataLoad::Light);
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
         let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));
         let is_encrypted = neighbour.map(|link| matches!(link.protocol, LinkProtocol::Ice(_)));
@@ -154,8 +155,8 @@ impl LinkChannels for Links {
     }
 
     fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)> {
-        let transport = self.table.ice(id)?.open_transport()?;
-        Some((transport.round_trip(), transport.sample_loss(self.now)))
+        let link = self.table.ice(id)?;
+        Some((link.round_trip()?, link.open_transport()?.sample_loss(self.now)))
     }
 
     fn acknowledge(&mut self, id: LinkId, has_accepted: bool) {

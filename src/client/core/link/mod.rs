@@ -24,7 +24,7 @@ use tracing::span::EnteredSpan;
 
 use self::{
     datagram::{auth::NodeKey, state::PeerLink},
-    ice::IceLink,
+    ice::{DataLoad, IceLink},
     member::MemberLinkSet,
     quic::{IdentityKey, TransportOptions},
     spec::LinkSpec,
@@ -128,8 +128,10 @@ pub(super) struct Links {
     unheard: Sides<Option<Secret>>,
     /// Whether the service has granted this node a grace, so that its links may be dormant.
     has_grace: bool,
-    /// Whether the neighbour links are to be roused at the end of this turn.
-    is_chain_needed: bool,
+    /// The most data that any link has had in this turn, to which the neighbour links react at its
+    /// end. A message on any link may come to depend on the chain, and a failure that is found only
+    /// then would delay the message a second time.
+    chain_load: DataLoad,
     key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
@@ -160,7 +162,7 @@ impl Links {
             opened: 0,
             unheard: Sides::default(),
             has_grace: false,
-            is_chain_needed: false,
+            chain_load: DataLoad::None,
             key,
             identity: IdentityKey::new(keys.seed),
             options,
@@ -245,10 +247,9 @@ impl Links {
         self.has_grace = has_grace;
     }
 
-    /// Has dormant neighbour links check their peers. A message on any link may come to depend on
-    /// the chain, and a failure that is found only then would delay the message a second time.
+    /// Has dormant neighbour links check their peers, as they do beside a busy link.
     pub(super) fn rouse_neighbour_links(&mut self) {
-        self.is_chain_needed = true;
+        self.chain_load = DataLoad::Busy;
     }
 
     /// Returns whether the node has a grace, and no neighbour link that is awake.
@@ -325,9 +326,12 @@ impl Links {
 
     /// Gives the links that were roused during this turn another turn, at their new pace.
     fn run_roused_links(&mut self, network: &NetworkView<'_>) {
-        if std::mem::take(&mut self.is_chain_needed) {
-            for part in Part::BOTH {
-                self.table.ice(part.into()).into_iter().for_each(|link| link.rouse(self.now));
+        let load = std::mem::replace(&mut self.chain_load, DataLoad::None);
+        for part in Part::BOTH {
+            match (self.table.ice(part.into()), load) {
+                (Some(link), DataLoad::Light) => link.watch(self.now),
+                (Some(link), DataLoad::Busy) => link.rouse(self.now),
+                (None, _) | (_, DataLoad::None) => {}
             }
         }
         let roused = self.table.ice_links().filter(|(_, link)| link.is_roused(self.now));

@@ -47,6 +47,11 @@ impl RoundTripEstimate {
         self.requests.is_empty()
     }
 
+    /// Returns when the oldest unanswered request was sent.
+    pub(super) fn waiting_since(&self) -> Option<Instant> {
+        self.requests.front().copied()
+    }
+
     pub(super) fn get(&self) -> Duration {
         self.estimate
     }

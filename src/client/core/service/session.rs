@@ -247,10 +247,11 @@ impl ServiceClient {
     }
 
     /// Notes whether the node's links are dormant. Such a node saves data, so it pings no more
-    /// often than the service demands, even if it watches the members.
+    /// often than the service demands, even if it watches the members. A link may wake because the
+    /// node is offline, so a ping is then sent at once.
     pub(crate) fn set_dormant(&mut self, is_dormant: bool) {
         if std::mem::replace(&mut self.session.is_dormant, is_dormant) && !is_dormant {
-            self.session.ping_at = self.session.ping_at.min(self.now + self.ping_interval());
+            self.session.ping_at = self.now;
         }
     }
 
@@ -443,7 +444,7 @@ impl ServiceClient {
                 // The repair depends on this connection, so check it now.
                 self.session.ping_at = now;
                 if self.is_isolated() {
-                    let by = now + self.session.round_trip.timeout(ISOLATED_PONG_TIMEOUT);
+                    let by = self.isolated_pong_deadline();
                     self.session.pong_by = Some(self.session.pong_by.map_or(by, |at| at.min(by)));
                 }
             }
@@ -454,6 +455,15 @@ impl ServiceClient {
             self.session.round_trip.handle_request(now);
             self.send_request(NodeRequest::Ping.encode());
         }
+    }
+
+    /// Returns until when an isolated node waits for PONG. A dormant link takes long to time out,
+    /// so a node with a grace counts from the ping that it sent when the link woke.
+    fn isolated_pong_deadline(&self) -> Instant {
+        let round_trip = &self.session.round_trip;
+        let since = round_trip.waiting_since().filter(|_| self.has_grace()).unwrap_or(self.now);
+        let earliest = self.now + round_trip.timeout(ISOLATED_PONG_TIMEOUT / 6);
+        earliest.max(since + round_trip.timeout(ISOLATED_PONG_TIMEOUT))
     }
 
     /// Returns whether a side's link can reach the service. Until the session has delivered the

@@ -9,16 +9,20 @@ use crate::client::GRACE_MAX;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn with_grace(_: usize, join: &mut JoinSettings) {
+pub(super) fn with_grace(_: usize, join: &mut JoinSettings) {
     join.grace = GRACE_MAX;
 }
 
-fn testbed(has_direct_path: bool) -> Testbed {
+pub(super) fn testbed(has_direct_path: bool) -> Testbed {
     Testbed::new(has_direct_path, "emnet://a.test")
 }
 
 /// Returns a room of watching members that has been idle for ten seconds. Node 0 is the host.
-fn room(mut area: Testbed, size: usize, adjust: impl Fn(usize, &mut JoinSettings)) -> Testbed {
+pub(super) fn room(
+    mut area: Testbed,
+    size: usize,
+    adjust: impl Fn(usize, &mut JoinSettings),
+) -> Testbed {
     for node in 0..size {
         area.join(AccessLine::new(20, true), |settings| {
             settings.join.watches_members = true;
@@ -44,7 +48,12 @@ fn news(area: &Testbed, node: usize) -> Vec<NodeEvent> {
 }
 
 /// Sends a message, and returns how long it takes to reach `reader`.
-fn latency(area: &mut Testbed, sender: usize, to: Option<MemberId>, reader: usize) -> Duration {
+pub(super) fn latency(
+    area: &mut Testbed,
+    sender: usize,
+    to: Option<MemberId>,
+    reader: usize,
+) -> Duration {
     let text = format!("{sender} at {}", area.internet.now).into_bytes();
     area.give(sender, reliable(to, text.clone(), area.now));
     let is_it = |it: &NodeEvent| matches!(it, NodeEvent::Message { bytes, .. } if *bytes == text);
@@ -117,7 +126,7 @@ fn an_idle_room_uses_little_data_and_delivers_at_once_after_ten_minutes() {
             let time = latency(&mut area, sender, to, reader);
             assert!(time < SECOND, "{time:?}");
         }
-        // A broadcast opens relayed links to the other members, which close after a minute.
+        // A broadcast opens relayed links to the other members, which then become dormant too.
         area.pass(60 * SECOND);
         let minutes = [(); 9].map(|()| daily_megabytes(&mut area, 60 * SECOND));
         let again = minutes.iter().sum::<f64>() / 9.0;

@@ -17,8 +17,11 @@ mod original;
 mod outage;
 mod pages;
 mod paths;
+mod rare_messages;
+mod round_trips;
 mod scripts;
 mod shortcuts;
+mod standby;
 mod testbed;
 mod times;
 

@@ -34,6 +34,9 @@ impl AccessLine {
     }
 }
 
+/// Sees each action with its time and node, may change it, and returns whether it takes effect.
+type Middlebox = Box<dyn FnMut(Instant, usize, &mut Action) -> bool>;
+
 pub(super) struct Testbed {
     pub(super) now: Instant,
     origin: Instant,
@@ -44,6 +47,7 @@ pub(super) struct Testbed {
     pub(super) stopped: Vec<usize>,
     /// Requests that contain this text never reach the service.
     pub(super) ignored: Option<&'static str>,
+    pub(super) middlebox: Middlebox,
     /// When a node has sent a datagram to another, and whereto.
     pub(super) direct_sends: Vec<(Instant, SocketAddr)>,
     /// All requests to the service, with their times and nodes.
@@ -119,6 +123,7 @@ impl Testbed {
             lines: Vec::new(),
             stopped: Vec::new(),
             ignored: None,
+            middlebox: Box::new(|_, _, _| true),
             direct_sends: Vec::new(),
             requests: Vec::new(),
             events: Vec::new(),
@@ -244,6 +249,9 @@ impl Testbed {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no test inspects the other actions")]
     fn execute(&mut self, node: usize, mut action: Action) {
         self.uploads[node] += bytes_sent(&action);
+        if !(self.middlebox)(self.now, node, &mut action) {
+            return;
+        }
         match &mut action {
             Action::Connect { request, .. } => {
                 let is_join = request.contains("CONNECT");

@@ -60,8 +60,9 @@ pub(super) struct Checks {
     /// The agent's time, from its first use.
     timeline: Option<StdTimeline>,
     addresses: Vec<RemoteAddress>,
-    /// The agent does not compare a response's source with the request's destination.
-    requests: VecDeque<(TransId, SocketAddr)>,
+    /// The unanswered checks, with their destinations and times. The agent does not compare a
+    /// response's source with the request's destination.
+    requests: VecDeque<(TransId, SocketAddr, Instant)>,
     nominated: Option<SocketAddr>,
     /// `None` if the agent has work to do now.
     due_at: Option<Instant>,
@@ -75,8 +76,8 @@ pub(crate) enum CheckOutcome {
     Rejected,
     /// An authentic request, which may be a replay.
     Request,
-    /// The first response to one of our checks: the neighbour is alive.
-    Answer,
+    /// The first response to one of our checks: the neighbour is alive. Holds the round trip.
+    Answer(Duration),
 }
 
 /// Tells STUN from QUIC by the first byte (RFC 9443).
@@ -148,7 +149,7 @@ impl Checks {
     pub(super) fn is_addressee(&self, message: &StunMessage<'_>) -> bool {
         match message.split_username().filter(|_| message.is_binding_request()) {
             Some((ufrag, _)) => ufrag == self.agent.local_credentials().ufrag,
-            None => self.requests.iter().any(|(id, _)| *id == message.trans_id()),
+            None => self.requests.iter().any(|(id, ..)| *id == message.trans_id()),
         }
     }
 
@@ -166,7 +167,8 @@ impl Checks {
     ) -> CheckOutcome {
         let Ok(message) = StunMessage::parse(bytes) else { return CheckOutcome::Rejected };
         let is_request = message.is_binding_request();
-        let awaited = self.requests.iter().position(|it| *it == (message.trans_id(), source));
+        let awaited =
+            self.requests.iter().position(|it| (it.0, it.1) == (message.trans_id(), source));
         let is_expected = match is_request {
             true => self.knows(source) || self.addresses.len() < ADDRESSES_MAX,
             false => message.is_successful_binding_response() && awaited.is_some(),
@@ -182,9 +184,10 @@ impl Checks {
             self.addresses.push(RemoteAddress { address: source, answered_at: None });
         }
         let Some(awaited) = awaited.filter(|_| !is_request) else { return CheckOutcome::Request };
+        let sent_at = self.requests[awaited].2;
         self.requests.remove(awaited);
         self.note_answer(source, now);
-        CheckOutcome::Answer
+        CheckOutcome::Answer(now.saturating_duration_since(sent_at))
     }
 
     /// Passes the checks and responses that are due to `send`.
@@ -213,7 +216,7 @@ impl Checks {
                 if self.requests.len() == REQUESTS_MAX {
                     self.requests.pop_front();
                 }
-                self.requests.push_back((message.trans_id(), transmit.destination));
+                self.requests.push_back((message.trans_id(), transmit.destination, now));
                 self.checked_at = Some(now);
             }
             send(transmit.destination, transmit.contents.into());

@@ -1,5 +1,8 @@
 //! Detects a neighbour that has gone, or that never came. It counts intervals of silence instead of
 //! seconds, so that a machine that has slept first gives the neighbour a chance to answer.
+//!
+//! A dormant link has a long quiet time, which ends with a heartbeat. While a message depends on
+//! such a link, it *watches* its peer: it has the timeouts of an active link, still without checks.
 
 use std::time::Duration;
 
@@ -63,8 +66,13 @@ pub(super) struct Liveness {
     is_dormant: bool,
     /// Whether a dormant link has sent a heartbeat since the last sign of life.
     awaits_heartbeat: bool,
-    /// Whether the link has left dormancy since the last sign of life.
+    /// Whether the link has left dormancy, or has begun to watch, since the last sign of life.
     is_roused: bool,
+    /// The first sign of life from this time on ends the watch.
+    watch_until: Instant,
+    /// The intervals that were spent waiting for a watching link's heartbeat. They count towards
+    /// the timeout.
+    waited: u32,
     /// Whether the relay is known not to be the cause of the current silence.
     is_peer_blamed: bool,
     /// How long a peer may be silent while the link connects, if it repeats its description, and
@@ -84,6 +92,8 @@ impl Liveness {
             is_dormant: false,
             awaits_heartbeat: false,
             is_roused: false,
+            watch_until: now,
+            waited: 0,
             is_peer_blamed: false,
             patience: None,
             heard_in: 0,
@@ -109,19 +119,40 @@ impl Liveness {
             CheckPace::Idle => IDLE_QUIET_TIME,
             CheckPace::Dormant => heartbeat,
         };
-        if self.is_counting() {
+        if self.is_counting() || self.waited > 0 {
             return;
         }
-        self.is_roused |= was_dormant;
-        self.due_at = if self.is_dormant {
-            now.max(self.alive_at + heartbeat)
+        if self.is_dormant {
+            self.due_at = now.max(self.alive_at + self.current_quiet_time());
         } else if was_dormant {
-            // The far side of a gap may begin to check only when this side has reported the
-            // failure. So each side gets half of the usual 2 s: no quiet time, and four intervals.
-            now.max(self.alive_at + INTERVAL)
+            self.shorten_timeout(now);
         } else {
-            now + self.quiet_time
-        };
+            self.due_at = now + self.quiet_time;
+        }
+    }
+
+    /// The far side of a gap may begin to check only when this side has reported the failure. So
+    /// each side gets half of the usual 2 s: no quiet time, and four intervals.
+    fn shorten_timeout(&mut self, now: Instant) {
+        self.is_roused = true;
+        self.awaits_heartbeat = false;
+        self.due_at = now.max(self.alive_at + INTERVAL);
+    }
+
+    /// Watches the peer until the first sign of life after `until`.
+    pub(super) fn watch(&mut self, until: Instant, now: Instant) {
+        if self.is_dormant && !self.is_watching() && !self.is_counting() {
+            self.shorten_timeout(now);
+        }
+        self.watch_until = self.watch_until.max(until);
+    }
+
+    fn is_watching(&self) -> bool {
+        self.is_roused || self.alive_at < self.watch_until
+    }
+
+    fn current_quiet_time(&self) -> Duration {
+        if self.is_dormant && self.is_watching() { QUIET_TIME } else { self.quiet_time }
     }
 
     pub(super) fn is_counting(&self) -> bool {
@@ -129,12 +160,13 @@ impl Liveness {
     }
 
     pub(super) fn mark_alive(&mut self, now: Instant) {
-        let quiet = if now < self.suspect_until { INTERVAL } else { self.quiet_time };
         self.intervals = 0;
+        self.waited = 0;
         self.alive_at = now;
         self.awaits_heartbeat = false;
         self.is_roused = false;
         self.is_peer_blamed = false;
+        let quiet = if now < self.suspect_until { INTERVAL } else { self.current_quiet_time() };
         self.due_at = now + quiet;
     }
 
@@ -146,12 +178,18 @@ impl Liveness {
 
     pub(super) fn suspect(&mut self, now: Instant) {
         self.suspect_until = now + SUSPICION_LASTS;
-        if self.intervals == 0 {
+        if self.intervals == 0 && self.waited == 0 {
             self.due_at = now;
         }
     }
 
-    pub(super) fn handle_timeout(&mut self, stage: LinkStage, now: Instant) -> LinkSilence {
+    /// `measured` is the path's current round trip, which may exceed the lowest in `stage`.
+    pub(super) fn handle_timeout(
+        &mut self,
+        stage: LinkStage,
+        measured: Duration,
+        now: Instant,
+    ) -> LinkSilence {
         if now < self.due_at {
             return LinkSilence::Brief;
         }
@@ -159,7 +197,13 @@ impl Liveness {
             && self.is_dormant
             && !std::mem::replace(&mut self.awaits_heartbeat, true)
         {
-            self.due_at = now + on_path(time, 2, INTERVAL);
+            let mut wait = on_path(time.max(measured.min(INTERVAL)), 2, INTERVAL);
+            if self.is_watching() {
+                // That leaves the checks at least half of the timeout.
+                self.waited = if wait > INTERVAL { 2 } else { 1 };
+                wait = INTERVAL * self.waited;
+            }
+            self.due_at = now + wait;
             return LinkSilence::Heartbeat;
         }
         let timeout = match stage {
@@ -181,10 +225,10 @@ impl Liveness {
         }
         self.intervals += 1;
         self.due_at = now + INTERVAL;
-        match self.intervals {
+        match self.intervals + self.waited {
             intervals if intervals > limit => LinkSilence::Expired,
             intervals if intervals > limit - REPORT_AHEAD => LinkSilence::Long,
-            1 => LinkSilence::Begun,
+            _ if self.intervals == 1 => LinkSilence::Begun,
             _ => LinkSilence::Growing,
         }
     }

@@ -7,13 +7,14 @@
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
 //! - [`dormancy`]: when an unused link sends no checks at all.
 //! - [`retry`]: when a relayed link looks for a direct path again.
-//! - [`timing`]: the timeouts that follow the round trip.
+//! - [`meter`]: measures the round trip, and [`timing`] has the timeouts that follow it.
 //! - [`scope`]: the addresses that may be disclosed and tried.
 
 mod checks;
 mod direct;
 mod dormancy;
 mod liveness;
+mod meter;
 mod pace;
 mod path;
 mod pipe;
@@ -34,7 +35,9 @@ use self::{
     relays::OfferContext,
     scope::{AddressScope, LocalNetwork},
 };
-pub(super) use self::{checks::is_stun, scope::UNKNOWN_ADDRESS, state::IceLink};
+pub(super) use self::{
+    checks::is_stun, dormancy::DataLoad, scope::UNKNOWN_ADDRESS, state::IceLink,
+};
 use super::{
     LinkEvent, LinkProtocol, Links,
     quic::{QuicTransport, TransportEnd},
@@ -233,6 +236,8 @@ impl Links {
     pub(super) fn transmit_ice(&mut self, id: LinkId) {
         let now = self.now;
         let Some(link) = self.table.ice(id) else { return };
+        // Incoming data begins a watch first, so that its packet counts as the sign of life.
+        let mut load = if link.has_dormant_input() { link.poll_data(now) } else { DataLoad::None };
         let silence = link.poll_silence(now);
         let is_neighbour = matches!(id, LinkId::Neighbour(_));
         if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
@@ -241,10 +246,14 @@ impl Links {
         let earlier_actions = self.actions.len();
         link.transmit(now, &mut self.actions);
         // QUIC acknowledges data that arrives, so a link that sends nothing has carried none.
-        if self.actions.len() > earlier_actions && link.poll_data(now) {
-            link.rouse(now);
-            self.is_chain_needed = true;
+        if self.actions.len() > earlier_actions {
+            let sent = link.poll_data(now);
+            if sent != DataLoad::None {
+                link.skip_pings(now);
+            }
+            load = load.max(sent);
         }
+        self.chain_load = self.chain_load.max(load);
         let (cause, loss) = match link.transport.as_ref().and_then(QuicTransport::end) {
             Some(&TransportEnd::Closed { ack }) => return self.end(id, Loss::Left, None, ack),
             Some(TransportEnd::Failed(why)) => {

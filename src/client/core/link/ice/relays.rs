@@ -69,6 +69,8 @@ pub(super) struct Relays {
     for_peer: Option<RelayTicket>,
     /// The last ticket from the neighbour, which its descriptions repeat.
     from_peer: Option<RelayTicket>,
+    /// The id of the ticket whose relay is the instance of the current session.
+    pub(super) at_own_instance: Option<u32>,
     /// Why no relay works.
     pub(super) obstacle: Option<String>,
     /// Whether this end may ask for a relay. It uses the peer's ticket in any case.
@@ -92,6 +94,7 @@ impl Relays {
             ask_at: may_ask.then_some(now + delay),
             for_peer: None,
             from_peer: None,
+            at_own_instance: None,
             obstacle: None,
             may_ask,
             is_released: false,
@@ -116,6 +119,7 @@ impl Relays {
 
     /// The previous instance may be draining or dead, and its relay with it.
     pub(super) fn handle_new_session(&mut self, now: Instant) {
+        self.at_own_instance = None;
         self.ask_at = (self.may_ask && !self.is_released).then_some(now);
     }
 
@@ -157,6 +161,7 @@ impl Relays {
         if *is_welcomed {
             self.ask_at = None;
             self.for_peer = Some(for_peer);
+            self.at_own_instance = own.builtin.then_some(id);
             self.retire(TicketSource::Own, now);
         }
         let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);

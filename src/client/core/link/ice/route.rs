@@ -147,23 +147,23 @@ impl RelayRoute {
         self.attempt.as_ref().is_some_and(|it| it.channel == channel)
     }
 
-    /// Processes bytes from the channel, and passes QUIC packets to `packet`. Returns whether the
-    /// neighbour has answered a check.
+    /// Processes bytes from the channel, and passes QUIC packets to `packet`. Returns the round
+    /// trip of a check that the neighbour has answered.
     pub(super) fn handle_bytes(
         &mut self,
         bytes: &[u8],
         now: Instant,
         mut packet: impl FnMut(&[u8]),
-    ) -> bool {
-        let Some(attempt) = &mut self.attempt else { return false };
-        let mut is_answered = false;
+    ) -> Option<Duration> {
+        let attempt = self.attempt.as_mut()?;
+        let mut round_trip = None;
         attempt.allocation.handle_bytes(bytes, now, |payload| {
             let (Some(checks), Some(peer)) = (&mut self.checks, self.peer) else { return };
             if !is_stun(payload) {
                 return packet(payload);
             }
             match checks.handle_stun(peer, payload, now) {
-                CheckOutcome::Answer => is_answered = true,
+                CheckOutcome::Answer(time) => round_trip = Some(time),
                 // The relay dropped our earlier checks, because the neighbour was not ready.
                 CheckOutcome::Request if !self.has_request => {
                     self.has_request = true;
@@ -174,7 +174,7 @@ impl RelayRoute {
                 CheckOutcome::Request | CheckOutcome::Rejected => {}
             }
         });
-        if is_answered {
+        if round_trip.is_some() {
             // After a failure, start with the address that has just worked.
             let working = self.attempts.saturating_sub(1) % self.servers.len();
             self.servers.rotate_left(working);
@@ -189,7 +189,7 @@ impl RelayRoute {
             // The neighbour may still be allocating.
             attempt.deadline = None;
         }
-        is_answered
+        round_trip
     }
 
     pub(super) fn handle_closed(&mut self, why: &str) {

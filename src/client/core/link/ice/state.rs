@@ -7,8 +7,9 @@ use is::{IceCreds, stun::StunMessage};
 
 use super::{
     checks::{CheckOutcome, is_stun},
-    dormancy::Dormancy,
+    dormancy::{DataLoad, Dormancy},
     liveness::{LinkSilence, LinkStage, Liveness},
+    meter::RoundTripMedian,
     pace::CheckPace,
     path::{Paths, SelectedPath},
     scope::{AddressScope, LocalNetwork},
@@ -84,6 +85,7 @@ pub(crate) struct IceLink {
     heard_at: Option<Instant>,
     /// QUIC's lowest estimate. The current one counts a pause of either process as a round trip.
     least_round_trip: Option<Duration>,
+    meter: RoundTripMedian,
 }
 
 impl IceLink {
@@ -108,19 +110,26 @@ impl IceLink {
             resend_at: None,
             resends: 0,
             active_until: spec.member().map(|_| now),
-            dormancy: Dormancy::new(spec.member().is_none(), now),
+            dormancy: Dormancy::new(spec, now),
             peer_path: None,
             has_input: false,
             heard_at: None,
             least_round_trip: None,
+            meter: RoundTripMedian::new(now),
         }
     }
 
-    /// Keeps a member link active for a while. Returns whether it was idle.
-    pub(crate) fn wake(&mut self, now: Instant) -> bool {
+    /// Keeps the link active for a while.
+    pub(crate) fn wake(&mut self, now: Instant) {
         self.active_until = self.active_until.map(|_| now + ACTIVE_FOR);
         self.rouse(now);
-        self.is_idle()
+    }
+
+    /// Has the link notice a failure quickly, because a message may depend on it. A member link is
+    /// then active for a while, unless it may be dormant.
+    pub(crate) fn watch(&mut self, now: Instant) {
+        self.active_until = self.active_until.map(|_| now + ACTIVE_FOR);
+        self.liveness.watch(self.dormancy.note_message(now), now);
     }
 
     /// Keeps the link from being dormant for a while.
@@ -132,15 +141,44 @@ impl IceLink {
         self.paths.pace == CheckPace::Dormant
     }
 
-    /// Returns whether the link is still dormant, although it has a reason to check its peer.
-    pub(crate) fn is_roused(&self, now: Instant) -> bool {
-        self.is_dormant() && self.due_pace(now) != CheckPace::Dormant
+    /// Returns whether both ends have a grace.
+    pub(crate) fn allows_dormancy(&self) -> bool {
+        self.paths.allows_dormancy()
     }
 
-    /// Returns whether a link of a node with a grace has carried data since the last call.
-    pub(super) fn poll_data(&mut self, now: Instant) -> bool {
+    /// Returns whether the link is dormant, and has a check or a heartbeat to send now.
+    pub(crate) fn is_roused(&self, now: Instant) -> bool {
+        self.is_dormant()
+            && (self.due_pace(now) != CheckPace::Dormant || self.liveness.poll_timeout() <= now)
+    }
+
+    /// Returns the data that a link of a node with a grace has carried since the last call, and
+    /// watches the peer if there was any.
+    pub(super) fn poll_data(&mut self, now: Instant) -> DataLoad {
         let transport = self.transport.as_mut().filter(|_| self.paths.has_grace);
-        transport.is_some_and(|it| self.dormancy.count_data(it.data_frames(), now))
+        let Some(frames) = transport.map(QuicTransport::data_frames) else { return DataLoad::None };
+        let load = self.dormancy.count_data(frames, self.path == Some(LinkPath::Relayed), now);
+        if load != DataLoad::None {
+            self.liveness.watch(self.dormancy.note_message(now), now);
+        }
+        if load == DataLoad::Busy {
+            self.rouse(now);
+        }
+        load
+    }
+
+    /// Returns whether the link is dormant, and something has arrived since its last turn.
+    pub(super) fn has_dormant_input(&self) -> bool {
+        self.has_input && self.is_dormant()
+    }
+
+    /// The data that a dormant link has just sent will be acknowledged. So it stands for a
+    /// heartbeat that is due, and for the meter's ping.
+    pub(super) fn skip_pings(&mut self, now: Instant) {
+        if self.is_dormant() {
+            self.meter.data_frames = Some(self.dormancy.data_frames);
+            self.advance_liveness(now);
+        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -216,7 +254,7 @@ impl IceLink {
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.path.and(self.transport.as_ref()).map(QuicTransport::round_trip)
+        self.path.map(|_| self.meter.get())
     }
 
     /// Returns whether the link is up without using the NAT mapping of the announced address.
@@ -229,9 +267,11 @@ impl IceLink {
         self.liveness.suspect(now);
     }
 
-    /// The instance answers, so its relay is not the reason for a silence.
+    /// The session's instance answers, so its relay is not the reason for a silence. That says
+    /// nothing about a link that another instance or an external server relays.
     pub(crate) fn blame_peer(&mut self) {
-        if self.path == Some(LinkPath::Relayed) {
+        let own = self.paths.relays.at_own_instance.map(SelectedPath::Relayed);
+        if self.path == Some(LinkPath::Relayed) && self.paths.selected == own {
             self.liveness.blame_peer();
         }
     }
@@ -284,8 +324,8 @@ impl IceLink {
         };
         self.has_input = true;
         if is_stun(bytes) {
-            if checks.handle_stun(from, bytes, now) == CheckOutcome::Answer {
-                self.mark_alive(now);
+            if let CheckOutcome::Answer(round_trip) = checks.handle_stun(from, bytes, now) {
+                self.handle_answer(SelectedPath::Direct(from), round_trip, now);
                 return true;
             }
         } else if let Some(transport) = self.transport.as_mut().filter(|_| checks.knows(from)) {
@@ -293,6 +333,13 @@ impl IceLink {
             self.note_path_in_use(SelectedPath::Direct(from), now);
         }
         false
+    }
+
+    fn handle_answer(&mut self, path: SelectedPath, round_trip: Duration, now: Instant) {
+        self.mark_alive(now);
+        if self.paths.selected.is_none_or(|selected| selected == path) {
+            self.meter.record(round_trip, now);
+        }
     }
 
     /// A peer that sends on another path may have found that the selected one has failed.
@@ -310,7 +357,7 @@ impl IceLink {
         };
         let path = SelectedPath::Relayed(route.ticket.id);
         let mut has_packet = false;
-        let is_answered = route.handle_bytes(bytes, now, |packet| {
+        let answer = route.handle_bytes(bytes, now, |packet| {
             has_packet = true;
             self.transport.iter_mut().for_each(|it| it.handle_packet(packet, now));
         });
@@ -318,8 +365,8 @@ impl IceLink {
         if has_packet {
             self.note_path_in_use(path, now);
         }
-        if is_answered {
-            self.mark_alive(now);
+        if let Some(round_trip) = answer {
+            self.handle_answer(path, round_trip, now);
         }
     }
 
@@ -395,15 +442,39 @@ impl IceLink {
         }
     }
 
+    /// Updates the estimates of the round trip, after a packet has arrived.
+    fn measure_round_trip(&mut self, now: Instant) {
+        let is_idle = self.is_idle();
+        let Some(transport) = self.transport.as_mut().filter(|it| it.is_established()) else {
+            return;
+        };
+        let smoothed = transport.round_trip();
+        self.least_round_trip = Some(self.least_round_trip.map_or(smoothed, |it| it.min(smoothed)));
+        self.meter.follow_transport(smoothed, is_idle, now);
+        if is_idle && self.meter.poll_ping(|| transport.data_frames(), now) {
+            transport.ping();
+        }
+    }
+
     /// Advances the failure detector, and probes a quiet neighbour.
     pub(super) fn poll_silence(&mut self, now: Instant) -> LinkSilence {
-        if std::mem::take(&mut self.has_input)
-            && self.transport.as_mut().is_some_and(QuicTransport::poll_activity)
-        {
-            self.mark_alive(now);
-            self.heard_at = Some(now);
+        if std::mem::take(&mut self.has_input) {
+            if self.transport.as_mut().is_some_and(QuicTransport::poll_activity) {
+                self.mark_alive(now);
+                self.heard_at = Some(now);
+            }
+            self.measure_round_trip(now);
         }
-        self.least_round_trip = self.round_trip().into_iter().chain(self.least_round_trip).min();
+        let silence = self.advance_liveness(now);
+        if let Some(transport) = self.path.and(self.transport.as_mut())
+            && silence != LinkSilence::Brief
+        {
+            transport.ping();
+        }
+        silence
+    }
+
+    fn advance_liveness(&mut self, now: Instant) -> LinkSilence {
         if now < self.liveness.poll_timeout() {
             return LinkSilence::Brief;
         }
@@ -417,13 +488,7 @@ impl IceLink {
             None if has_relay => LinkStage::ConnectingByRelay(self.paths.round_trips()),
             None => LinkStage::Connecting(self.paths.round_trips()),
         };
-        let silence = self.liveness.handle_timeout(stage, now);
-        if let Some(transport) = self.path.and(self.transport.as_mut())
-            && silence != LinkSilence::Brief
-        {
-            transport.ping();
-        }
-        silence
+        self.liveness.handle_timeout(stage, self.meter.get(), now)
     }
 
     /// Sends the transport's packets, if a path has the neighbour's consent.

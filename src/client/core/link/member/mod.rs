@@ -47,6 +47,10 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A link that is no shortcut is closed after this time without a message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The same between two nodes with a grace. Their link is dormant meanwhile, and its heartbeats
+/// cost less in this time than opening it again would.
+const DORMANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
 /// A link that has carried a message within this time does not make room for another.
 const IN_USE_FOR: Duration = Duration::from_secs(5);
 
@@ -135,7 +139,8 @@ impl Links {
         if let Some((state, link)) = self.table.member(member) {
             state.wanted_at = Some(now);
             link.allow_relay(now);
-            if link.wake(now) {
+            link.watch(now);
+            if link.is_idle() {
                 members.queue.insert(member, now);
             }
             return is_first && link.path().is_none();
@@ -216,7 +221,8 @@ impl Links {
     pub(super) fn drive_members(&mut self, network: &NetworkView<'_>) {
         let now = self.now;
         let idle = self.table.members().filter(|(_, state, link)| {
-            !state.shortcut.is_agreed() && now >= state.used_at(link) + IDLE_TIMEOUT
+            let timeout = if link.allows_dormancy() { DORMANT_TIMEOUT } else { IDLE_TIMEOUT };
+            !state.shortcut.is_agreed() && now >= state.used_at(link) + timeout
         });
         for member in Vec::from_iter(idle.map(|(member, ..)| member)) {
             self.drop_member(member, "it is idle");

@@ -35,6 +35,10 @@ use crate::base::{
 /// Interval between ChannelBind requests. They also refresh the permission, which lasts 300 s.
 const REBIND_INTERVAL: Duration = Duration::from_secs(120);
 
+/// A ChannelBind is also sent after this much silence. Otherwise a NAT would forget an unused
+/// allocation after 30 s, and a reverse proxy would close its connection after 60 s.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(25);
+
 /// A longer lifetime is treated as this one.
 const LIFETIME_MAX: Duration = Duration::from_secs(3600);
 
@@ -78,6 +82,8 @@ pub(crate) struct Allocation {
     partial: Vec<u8>,
     transmits: VecDeque<Vec<u8>>,
     deadline: Option<Instant>,
+    /// When anything last arrived from the server.
+    heard_at: Instant,
 }
 
 impl Allocation {
@@ -100,6 +106,7 @@ impl Allocation {
             partial: Vec::new(),
             transmits: VecDeque::new(),
             deadline: None,
+            heard_at: now,
         };
         allocation.requests.start(TurnRequest::Allocate, now);
         allocation.drive(now);
@@ -112,6 +119,7 @@ impl Allocation {
         if self.failure().is_some() {
             return;
         }
+        self.heard_at = now;
         if self.transport == RelayTransport::Udp {
             return self.handle_message(bytes, now, &mut data);
         }
@@ -280,10 +288,11 @@ impl Allocation {
                 self.requests.start(TurnRequest::Refresh, now);
             }
             if let Some(PeerChannel { peer, number, bind_at, .. }) = &mut self.channel {
-                if bind_at.take_if(|at| *at <= now).is_some() {
+                let keepalive_at = self.heard_at + KEEPALIVE_INTERVAL;
+                if bind_at.take_if(|at| keepalive_at.min(*at) <= now).is_some() {
                     self.requests.start(TurnRequest::Bind { channel: *number, peer: *peer }, now);
                 }
-                deadlines[0] = *bind_at;
+                deadlines[0] = bind_at.map(|at| at.min(keepalive_at));
             }
             deadlines[1] = *refresh_at;
             deadlines[2] = Some(*expires_at);
