@@ -18,7 +18,8 @@ use super::{
     driver::{
         NodeDriver, SuspendSource,
         commands::NodeShared,
-        events::{EventQueue, EventSink, QUEUE_BYTES, ReaderSignals},
+        events::{EventQueue, EventSink},
+        node_queue::{QUEUE_BYTES, ReaderSignals},
         intake::CommandIntake,
         members::MemberQueries,
         trouble::TroubleWarning,
@@ -308,7 +309,8 @@ impl ChainBuilder {
 
     /// Sets the size of the event queue. Once this many bytes are unread, the members that send to
     /// this node have to wait. An empty queue accepts a message of any size. The default is 32 MiB,
-    /// which holds two messages of the maximum size.
+    /// which holds two messages of the maximum size. Unreliable messages do not count: the newest
+    /// 1 MiB of them are kept in addition.
     pub fn event_queue_bytes(self, event_queue_bytes: usize) -> Self {
         Self { event_queue_bytes, ..self }
     }

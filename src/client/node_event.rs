@@ -29,6 +29,9 @@ pub enum NodeEvent {
         bytes: Vec<u8>,
         /// Whether it was sent to all members.
         is_broadcast: bool,
+        /// Whether it was sent reliably. If not, it may be out of order, and other unreliable
+        /// messages may be missing without a [`Self::Gap`].
+        is_reliable: bool,
         /// The side on which the message arrived. If it came by a link that bypasses the chain,
         /// this is the side on which its sender probably is. It is `None` if this node sent the
         /// message to itself.

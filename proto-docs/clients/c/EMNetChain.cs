@@ -385,7 +385,7 @@ namespace EMNetChain {
         /// <summary>The member that has joined or changed, or null.</summary>
         public readonly EmnetMember Member;
         public readonly EmnetSide Side;
-        public readonly bool IsBroadcast, IsFinal, IsRelayed, IsEncrypted;
+        public readonly bool IsBroadcast, IsFinal, IsRelayed, IsEncrypted, IsReliable;
 
         internal EmnetEvent(IntPtr pointer) {
             var raw = Marshal.PtrToStructure<emnet_event>(pointer);
@@ -405,6 +405,7 @@ namespace EMNetChain {
             IsFinal = raw.is_final != 0;
             IsRelayed = raw.is_relayed != 0;
             IsEncrypted = raw.is_encrypted != 0;
+            IsReliable = raw.is_reliable != 0;
         }
     }
 
@@ -610,6 +611,7 @@ namespace EMNetChain {
             public byte is_final;
             public byte is_relayed;
             public byte is_encrypted;
+            public byte is_reliable;
         }
 
         [StructLayout(LayoutKind.Sequential)]

@@ -82,8 +82,8 @@ impl Printer {
                 &format!("* {part} lost its neighbour: {why}"),
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
-            NodeEvent::Message { from, key, bytes, is_broadcast, .. } => {
-                self.print_message(*from, *key, bytes, *is_broadcast)
+            NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
+                self.print_message(*from, *key, bytes, *is_broadcast, *is_reliable)
             }
             NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));
@@ -157,6 +157,7 @@ impl Printer {
         key: Option<MemberKey>,
         bytes: &[u8],
         is_broadcast: bool,
+        is_reliable: bool,
     ) -> Result<(), EarlyExit> {
         let (text, from) = (String::from_utf8_lossy(bytes), from.map(|id| id.to_string()));
         // A tab cannot overwrite or reorder what a terminal has shown.
@@ -176,7 +177,14 @@ impl Printer {
         let verified = key.is_some();
         self.print(
             &shown,
-            &json!({"event": event, "text": text, "from": from, "verified": verified, "key": key}),
+            &json!({
+                "event": event,
+                "text": text,
+                "from": from,
+                "verified": verified,
+                "key": key,
+                "reliable": is_reliable,
+            }),
         )
     }
 

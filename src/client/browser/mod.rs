@@ -23,7 +23,7 @@ use super::{
     ChainBuilder, JoinFailed, Node,
     driver::{
         SuspendSource,
-        events::{NodeEventReceiver, ReaderSignals},
+        node_queue::{NodeEventReceiver, ReaderSignals},
     },
 };
 use crate::base::clock;

@@ -28,6 +28,7 @@ impl ChainReader {
             events: sender,
             has_backpressure: Arc::clone(&has_backpressure),
             pace: ReaderPace::default(),
+            is_behind: false,
         };
         (Box::new(sink), Self { events, has_backpressure })
     }
@@ -38,6 +39,8 @@ struct ChainSink {
     events: broadcast::Sender<Event>,
     has_backpressure: Arc<AtomicBool>,
     pace: ReaderPace,
+    /// Whether the queue was full under backpressure at the start of this turn.
+    is_behind: bool,
 }
 
 impl EventSink for ChainSink {
@@ -50,6 +53,7 @@ impl EventSink for ChainSink {
         } else {
             room.events = self.pace.room(self.events.len(), now);
         }
+        self.is_behind = room.is_behind;
         ReaderSpace { is_stalled: is_overdue && room.is_full(), ..room }
     }
 
@@ -63,7 +67,13 @@ impl EventSink for ChainSink {
         self.pace.poll_timeout()
     }
 
-    fn emit(&mut self, event: NodeEvent, _is_stalled: bool) {
+    fn emit(&mut self, event: NodeEvent, is_stalled: bool) {
+        // In this queue, an unreliable message could push out a reliable message.
+        if (self.is_behind || is_stalled)
+            && matches!(event, NodeEvent::Message { is_reliable: false, .. })
+        {
+            return;
+        }
         if let Some(event) = event.into_chain_event() {
             // An application that only sends has no receiver.
             let _ = self.events.send(event);

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::{oneshot, watch};
 
-use super::{budget::SendBudget, events::ReaderSignals, members::DepartureLog};
+use super::{budget::SendBudget, members::DepartureLog, node_queue::ReaderSignals};
 use crate::{
     base::{
         ids::{MemberId, Part, Sides},

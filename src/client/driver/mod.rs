@@ -6,6 +6,7 @@ pub(super) mod commands;
 pub(super) mod events;
 pub(super) mod intake;
 pub(super) mod members;
+pub(super) mod node_queue;
 pub(super) mod trouble;
 
 use std::{

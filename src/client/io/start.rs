@@ -19,7 +19,7 @@ use crate::{
         ServiceUrl,
         builder::CloseHandle,
         chain::ChainReader,
-        driver::events::{EventSink, NodeEventReceiver, ReaderSignals},
+        driver::{events::EventSink, node_queue::{NodeEventReceiver, ReaderSignals}},
     },
     platform::suspend::SuspendWatch,
 };

@@ -17,7 +17,7 @@ use futures_core::Stream;
 use tokio::sync::oneshot;
 
 pub use self::{blocking::BlockingNode, error::DeliveryError, sender::NodeSender};
-use super::{core::CloseMode, driver::events::NodeEventReceiver, node_event::NodeEvent};
+use super::{core::CloseMode, driver::node_queue::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
 /// A node in a chain, created with [`Self::builder`]. It is a [`Stream`] of events, and has all
@@ -25,6 +25,7 @@ use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 ///
 /// Keep reading the events. Once 32 MiB are unread, the members that send to this node have to
 /// wait. If the program then reads nothing for 8 seconds, it misses messages ([`NodeEvent::Gap`]).
+/// Of the unread unreliable messages, the node keeps the newest 1 MiB.
 ///
 /// A node that is dropped leaves the chain in the background, but that task ends with the tokio
 /// runtime. So call [`Self::leave`] before `main` returns, or the last messages are lost.

@@ -53,7 +53,7 @@ static class Interface {
         Check(ada.Broadcast(new ReadOnlySpan<byte>(Bytes("[all]"), 1, 3)) == EmnetResult.Ok);
         var message = Expect(zoe, EmnetEventKind.Message);
         Check(Text(message.Bytes) == "all" && message.IsBroadcast && message.Id == ada.Id && message.Member == null);
-        Check(message.Key == Finish(ada.Joined()).Key && message.Key != "");
+        Check(message.Key == Finish(ada.Joined()).Key && message.Key != "" && message.IsReliable);
         ada.SendTo(to, new byte[0], Emnet.Forever);
         Finish(ada.FlushTo(to));
         Check(Expect(zoe, EmnetEventKind.Message).Bytes.Length == 0);
@@ -61,7 +61,7 @@ static class Interface {
         Check(Text(Expect(zoe, EmnetEventKind.Message).Bytes) == "next");
         do ada.BroadcastUnreliable(Bytes("any"));
         while (!zoe.TryNextEvent(out message, 100) || Text(message.Bytes) != "any");
-        Check(message.IsBroadcast);
+        Check(message.IsBroadcast && !message.IsReliable);
         do ada.SendUnreliableTo(to, Bytes("you"));
         while (!zoe.TryNextEvent(out message, 100) || Text(message.Bytes) != "you");
         Check(!message.IsBroadcast);

@@ -43,15 +43,15 @@ static void every_send_arrives(void) {
     OK(emnet_send_to(ada, bob_id, NULL, 0, 0));
     OK(FINISH(emnet_flush(ada, &call)));
     OK(FINISH(emnet_joined(ada, &call)));
-    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "all") && event->is_broadcast);
+    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "all") && event->is_broadcast && event->is_reliable);
     CHECK(event->id == ada_id && *event->key && strcmp(event->key, answer->key) == 0);
     CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "") && !event->is_broadcast);
     OK(emnet_send_to_neighbour(ada, EMNET_HEAD, "next", 4, 0));
-    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "next"));
+    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "next") && event->is_reliable);
     OK(emnet_broadcast_unreliable(ada, large, EMNET_UNRELIABLE_BYTES_MAX));
-    CHECK(expect(bob, EMNET_EVENT_MESSAGE)->bytes.size == 1180 && event->is_broadcast);
+    CHECK(expect(bob, EMNET_EVENT_MESSAGE)->bytes.size == 1180 && event->is_broadcast && !event->is_reliable);
     OK(emnet_send_unreliable_to(ada, bob_id, "you", 3));
-    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "you") && !event->is_broadcast);
+    CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "you") && !event->is_broadcast && !event->is_reliable);
 
     struct { emnet_link_stats known; uint64_t added; } later = {{0, 0, 0, 0}, 7};
     OK(emnet_get_link_stats(ada, bob_id, &later.known, sizeof later.known));

@@ -32,6 +32,7 @@ AT(emnet_event, is_broadcast, 92);
 AT(emnet_event, is_final, 93);
 AT(emnet_event, is_relayed, 94);
 AT(emnet_event, is_encrypted, 95);
+AT(emnet_event, is_reliable, 96);
 
 AT(emnet_member_list, items, 0);
 AT(emnet_member_list, count, 8);

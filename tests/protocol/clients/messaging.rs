@@ -356,6 +356,39 @@ async fn flush_says_that_an_older_neighbour_confirms_nothing_beyond() {
     assert_eq!(receive(&mut last).await, (first.id(), b"after".to_vec()));
 }
 
+#[tokio::test]
+async fn a_program_that_does_not_read_keeps_the_newest_unreliable_messages() {
+    let stage = Stage::new();
+    let [sender, mut reader] = stage.chain().await;
+    let to = reader.id().unwrap();
+    // Each flush paces the sender, so that the link drops nothing.
+    for round in 0..100 {
+        (0..20).for_each(|_| sender.send_unreliable_to(to, vec![round; 1000]).unwrap());
+        sender.send_to(to, vec![round]).await.unwrap();
+        sender.flush().await.unwrap();
+    }
+    let (mut reliable, mut unreliable) = (Vec::new(), Vec::new());
+    while let Some(event) = reader.try_next() {
+        if let NodeEvent::Message { bytes, is_reliable, .. } = event {
+            if is_reliable { &mut reliable } else { &mut unreliable }.push(bytes[0]);
+        }
+    }
+    assert_eq!(reliable, Vec::from_iter(0..100));
+    assert!(unreliable[0] > 0 && unreliable.last() > Some(&90), "{unreliable:?}");
+}
+
+#[test]
+fn the_command_says_whether_a_message_was_sent_reliably() {
+    let stage = Stage::new();
+    let json = Node::command(&stage.url, &["--json"]);
+    let sender = Chain::builder(&stage.url).join_blocking().unwrap();
+    assert!(sender.linked(PATIENCE));
+    sender.broadcast("certain").unwrap();
+    assert!(json.hears("certain").contains(r#""reliable":true"#));
+    sender.sender().broadcast_unreliable("quick").unwrap();
+    assert!(json.hears("quick").contains(r#""reliable":false"#));
+}
+
 #[test]
 fn a_game_loop_needs_no_runtime() {
     let stage = Stage::new();

@@ -37,6 +37,14 @@ class Messages(WheelCase):
         await c.send_to_neighbour("tail", b"next door")
         self.assertEqual(await expect(b, Received), Received(c.id, b"next door", False))
 
+    async def test_a_message_says_whether_it_was_sent_reliably(self):
+        a, b = await self.nodes(2)
+        for reliable in (True, False):
+            await a.broadcast(b"all", reliable=reliable)
+            self.assertIs((await expect(b, Received)).is_reliable, reliable)
+            await a.send_to(b.id, b"you", reliable=reliable)
+            self.assertIs((await expect(b, Received)).is_reliable, reliable)
+
     async def test_the_largest_message_arrives_and_a_larger_one_is_refused(self):
         a, b = await self.nodes(2)
         data = os.urandom(16 << 20)

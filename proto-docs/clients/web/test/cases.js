@@ -72,13 +72,34 @@ export async function largeAndUnreliableMessagesArrive(url) {
   const [ada, bob] = await pair(url);
   const large = Uint8Array.from({ length: 2 << 20 }, (_, index) => index % 251);
   await ada.broadcast(large);
-  const { bytes } = await next(bob, "message");
-  same([bytes.length, bytes.every((byte, index) => byte === index % 251)], [large.length, true]);
+  const { bytes, isReliable } = await next(bob, "message");
+  same([bytes.length, bytes.every((byte, index) => byte === index % 251), isReliable], [large.length, true, true]);
   const repeat = setInterval(() => ada.sendUnreliableTo(bob.id, "x".repeat(1180)), 50);
-  same((await next(bob, "message")).text.length, 1180);
+  const unreliable = await next(bob, "message");
+  same([unreliable.text.length, unreliable.isReliable], [1180, false]);
   clearInterval(repeat);
   same([[...(await ada.paths()).keys()], await ada.rejected()], [[bob.id], 0]);
   await Promise.all([ada.leave(), bob.leave()]);
+}
+
+export async function aPageThatDoesNotReadKeepsTheNewestUnreliableMessages(url) {
+  const node = await join(url);
+  const count = 3000;
+  for (let number = 0; number < count; number++) {
+    node.sendUnreliableTo(node.id, String(number).padEnd(1000));
+    if (number % 100 === 0) await node.rejected();
+  }
+  await node.sendTo(node.id, "end");
+  await node.flush();
+  // A property changes when its event reaches the page's queue, behind the messages.
+  await node.setData("done");
+  while (node.members.get(node.id).data !== "done") await sleep(10);
+  const heard = [];
+  await next(node, "message", (event) => event.isReliable || !heard.push(Number(event.text)));
+  // Each message counts 256 bytes more than its size.
+  const kept = Math.floor(2 ** 20 / 1256);
+  same([heard.length, heard[0], heard.at(-1)], [kept, count - kept, count - 1]);
+  await node.leave();
 }
 
 export async function aFlushForOneMemberReportsOnlyItsMessages(url) {

@@ -23,8 +23,8 @@ use crate::{
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(i32)]
 pub enum emnet_event_kind {
-    /// A message: `id` of the sender, `bytes`, `key`, `is_broadcast`. The id is EMNET_NOBODY for a
-    /// broadcast that has passed a legacy client.
+    /// A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`. The id is
+    /// EMNET_NOBODY for a broadcast that has passed a legacy client.
     #[default]
     EMNET_EVENT_MESSAGE = 1,
     /// This node has missed up to `messages` reliable messages of the sender `id`, because it was
@@ -130,16 +130,19 @@ pub struct emnet_event {
     is_relayed: bool,
     /// False if the neighbour or the service is too old for encrypted links.
     is_encrypted: bool,
+    /// Whether the message was sent reliably. A library of release 0.5.0 lacks this field.
+    is_reliable: bool,
 }
 
 impl emnet_event {
     /// Returns `None` for an event that C does not have.
     fn new(event: NodeEvent, life: &NodeLife) -> Option<Self> {
         Some(match event {
-            NodeEvent::Message { from, key, bytes, is_broadcast, .. } => Self {
+            NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => Self {
                 bytes: emnet_bytes::new(bytes),
                 key: emnet_text::or_empty(key),
                 is_broadcast,
+                is_reliable,
                 ..Self::about(EMNET_EVENT_MESSAGE, from)
             },
             NodeEvent::Gap { from, messages, .. } => {
@@ -253,7 +256,7 @@ async fn next(life: &NodeLife) -> Result<Box<emnet_event>, Failure> {
 /// EMNET_ENDED after the last event. With a timeout of 0, finding no event makes no system call.
 ///
 /// Keep reading: a node that leaves 32 MiB unread slows the senders, and after 8 seconds it misses
-/// messages.
+/// messages. Of the unread unreliable messages, it keeps the newest 1 MiB.
 ///
 /// Ownership: free `*event` with emnet_event_free(). Threads: any. Each event goes to one thread,
 /// and threads take turns, so a poll returns EMNET_AGAIN while another thread is in this function.

@@ -80,9 +80,9 @@ fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
 fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py> {
     let text = |id: &Option<MemberId>| id.map(|id| id.to_string());
     match event {
-        NodeEvent::Message { from, key, bytes, is_broadcast, .. } => {
+        NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
             let key = key.map(|key| key.to_string());
-            new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast, key))
+            new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast, key, is_reliable))
         }
         NodeEvent::Gap { from, messages, .. } => new!(py, Gap(text(from), messages)),
         NodeEvent::Unreached { to, messages, is_final, .. } => {

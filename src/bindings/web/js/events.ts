@@ -63,7 +63,7 @@ interface EventFields {
    * With `key`, the message is verified: it is from that member, and unaltered. Only a broadcast
    * of the earlier API has no `from`.
    */
-  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean };
+  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean; isReliable: boolean };
   /** Up to this many reliable messages of a sender were missed here. */
   gap: { from: string | null; messages: number };
   /** Messages of this node have not met their addressee. If final, they never will. */

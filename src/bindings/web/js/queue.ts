@@ -1,15 +1,22 @@
-// The events that the page has yet to read. The worker sends more only as they are read.
+// The events that the page has yet to read. The worker sends more only as they are read, except for
+// unreliable messages, of which this queue keeps the newest.
 
 import type { NodeEvent } from "./events.js";
 
 /** Reads are reported in steps of this cost, which is far below the worker's window. */
 const REPORT_STEP = 64 * 1024;
 
+/** The cost of unread unreliable messages beyond which the oldest are dropped. */
+const UNRELIABLE_COST_MAX = 1 << 20;
+
+const isUnreliable = (event: NodeEvent): boolean => event.type === "message" && !event.isReliable;
+
 export class EventQueue {
   readonly #events: [NodeEvent, number][] = [];
   readonly #dispatch: (event: NodeEvent) => void;
   readonly #report: (cost: number) => void;
   #unreported = 0;
+  #unreliableCost = 0;
   #hasListener = false;
   #hasEnded = false;
   /** Set while a loop reads the events. */
@@ -22,6 +29,15 @@ export class EventQueue {
 
   push(event: NodeEvent, cost: number): void {
     this.#events.push([event, cost]);
+    if (isUnreliable(event)) {
+      // It counts as read at once, so that the worker does not hold newer messages back.
+      this.#markRead(cost);
+      this.#unreliableCost += cost;
+      while (this.#unreliableCost > UNRELIABLE_COST_MAX) {
+        const oldest = this.#events.findIndex(([it]) => isUnreliable(it));
+        this.#unreliableCost -= this.#events.splice(oldest, 1)[0]?.[1] ?? 0;
+      }
+    }
     this.#drain();
   }
 
@@ -57,13 +73,18 @@ export class EventQueue {
   #take(): NodeEvent | undefined {
     const [event, cost = 0] = this.#events.shift() ?? [];
     if (!event) return undefined;
+    if (isUnreliable(event)) this.#unreliableCost -= cost;
+    else this.#markRead(cost);
+    this.#hasEnded = event.type === "close";
+    this.#dispatch(event);
+    return event;
+  }
+
+  #markRead(cost: number): void {
     this.#unreported += cost;
     if (this.#unreported >= REPORT_STEP) {
       this.#report(this.#unreported);
       this.#unreported = 0;
     }
-    this.#hasEnded = event.type === "close";
-    this.#dispatch(event);
-    return event;
   }
 }

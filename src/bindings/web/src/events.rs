@@ -52,10 +52,14 @@ pub(crate) async fn forward(
 /// Returns the fields of an event as `events.ts` has them, and its bytes.
 fn describe<'a>(event: &'a NodeEvent, node: &Node) -> Option<(Value, &'a [u8])> {
     let fields = match event {
-        NodeEvent::Message { from, key, bytes, is_broadcast, .. } => {
-            let (from, key) = (text(from), text(key));
-            let fields =
-                json!({"type": "message", "from": from, "key": key, "isBroadcast": is_broadcast});
+        NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
+            let fields = json!({
+                "type": "message",
+                "from": text(from),
+                "key": text(key),
+                "isBroadcast": is_broadcast,
+                "isReliable": is_reliable,
+            });
             return Some((fields, bytes));
         }
         NodeEvent::State(state) => {

@@ -38,7 +38,7 @@ impl Messaging {
                 Some(ReaderEvent::Message(message)) => {
                     let ArrivedMessage { from, key, bytes, is_broadcast, part, .. } = message;
                     self.reader.take(bytes.len());
-                    self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
+                    self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable: true, part });
                 }
                 Some(ReaderEvent::Gap { from, messages }) => {
                     self.deliver(NodeEvent::Gap { from, messages })
@@ -104,30 +104,24 @@ impl Messaging {
     }
 
     /// Runs `work`, which sends or forwards unreliable messages, and delivers the messages that it
-    /// yields for this node. If the application is behind with reading, the work is still done, but
-    /// nothing is delivered and the result is `None`.
+    /// yields for this node. They need no room in the event queue, which drops the oldest instead.
     pub(super) fn unreliably<L, T>(
         &mut self,
         links: &mut L,
         work: impl FnOnce(&mut UnreliableTurn<'_, L>) -> T,
-    ) -> Option<T> {
+    ) -> T {
         let state = &mut self.unreliable;
         let transport = &mut self.reliable.transport;
         let now = self.now;
         let mut turn = UnreliableTurn { state, transport, links, now, arrived: Vec::new() };
         let result = work(&mut turn);
-        if self.reader.is_behind || self.reader.is_backlogged {
-            return None;
-        }
-        if !self.reader.is_stalled {
-            turn.arrived.into_iter().for_each(|event| self.deliver(event));
-        }
-        Some(result)
+        turn.arrived.into_iter().for_each(|event| self.deliver(event));
+        result
     }
 
     pub(super) fn receive_unreliable(&mut self, id: LinkId, links: &mut impl LinkChannels) {
         let bare = self.unreliably(links, |turn| turn.receive(id));
         let LinkId::Neighbour(part) = id else { return };
-        bare.into_iter().flatten().for_each(|bytes| self.deliver_from_neighbour(part, bytes));
+        bare.into_iter().for_each(|bytes| self.deliver_from_neighbour(part, bytes, false));
     }
 }

@@ -81,7 +81,7 @@ impl Messaging {
             let bytes = message.bytes.to_vec();
             match message.broadcast {
                 None if is_strict && self.neighbour_key(part).is_none() => self.deliver(REFUSED),
-                None => self.deliver_from_neighbour(part, bytes),
+                None => self.deliver_from_neighbour(part, bytes, true),
                 Some(id) if !own_origins.contains(&id.origin) && is_new(&mut self.seen, id) => {
                     self.deliver_broadcast(id, bytes, part);
                     self.sides[part.opposite()].enqueue(message, None, now);
@@ -107,9 +107,7 @@ impl Messaging {
             log,
             LogLength(id.count),
         );
-        let is_broadcast = true;
-        let part = Some(part);
-        self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast, part });
+        self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast: true, is_reliable: true, part: Some(part) });
     }
 
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its

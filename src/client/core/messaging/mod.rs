@@ -393,12 +393,12 @@ impl Messaging {
     }
 
     /// Delivers a message that a neighbour has sent to this node alone.
-    fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>) {
+    fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>, is_reliable: bool) {
         let from = self.sides[part].neighbour_id;
         let key = self.neighbour_key(part);
         let is_broadcast = false;
         let part = Some(part);
-        self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, part });
+        self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, part });
     }
 
     /// Returns a neighbour's public key, if the neighbour has presented a valid certificate for the

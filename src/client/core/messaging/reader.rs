@@ -9,11 +9,8 @@ pub(crate) struct ReaderSpace {
     pub(crate) events: usize,
     pub(crate) bytes: usize,
     /// Whether the application is behind with reading. Hop-by-hop messages are then left with the
-    /// neighbours, and unreliable messages are not delivered.
+    /// neighbours.
     pub(crate) is_behind: bool,
-    /// Whether so much is unread that an unreliable message would be stale by the time the
-    /// application read it. Such messages are then not delivered.
-    pub(crate) is_backlogged: bool,
     /// Whether the queue has been full for so long that end-to-end messages no longer wait for
     /// room. They are dropped and reported as gaps.
     pub(crate) is_stalled: bool,
@@ -24,7 +21,6 @@ impl ReaderSpace {
         events: usize::MAX,
         bytes: usize::MAX,
         is_behind: false,
-        is_backlogged: false,
         is_stalled: false,
     };
 

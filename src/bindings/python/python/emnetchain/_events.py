@@ -78,6 +78,8 @@ class Received:
     is_broadcast: bool
     #: The sender's key, if the message is verified. Comparisons and `repr` ignore it.
     key: str | None = field(default=None, compare=False, repr=False)
+    #: False if it was sent with `reliable=False`. Comparisons and `repr` ignore it.
+    is_reliable: bool = field(default=True, compare=False, repr=False)
 
     @property
     def is_verified(self) -> bool:

@@ -72,7 +72,7 @@ class _NodeBase:
         - `receive=False` is for a node that only sends. It gets no messages, and need not read its
           events.
         - `event_queue_bytes` is how many bytes of events may be unread before senders have to
-          wait. The default is 32 MiB.
+          wait. The default is 32 MiB. The newest 1 MiB of unreliable messages is kept in addition.
         - `grace` is how many seconds, up to 30, this process may be silent and still keep its
           membership and the host role. It needs server 0.5.0.
         - `watch_members` adds the events `Joined`, `Left` and `Host`.

@@ -234,6 +234,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     ) {
         let from = Some(from);
         let bytes = bytes.to_vec();
-        self.arrived.push(NodeEvent::Message { from, key, bytes, is_broadcast, part });
+        let is_reliable = false;
+        self.arrived.push(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, part });
     }
 }

@@ -127,7 +127,6 @@ impl Program {
                 events: 0,
                 bytes: 0,
                 is_behind: !is_stalled,
-                is_backlogged: true,
                 is_stalled,
             }
         });
