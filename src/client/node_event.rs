@@ -87,6 +87,9 @@ pub enum NodeEvent {
     /// A node has become a member. Only with [`watch_members`](super::ChainBuilder::watch_members).
     /// At the start, this event comes once for each existing member, in the order of joining and
     /// including this node.
+    ///
+    /// It comes before that member's first message or [`Self::Gap`]. If the service has not
+    /// announced the sender after 2 seconds, its messages are delivered anyway.
     Joined(Member),
     /// A member has left, crashed or lost its connection to the service. The member may be this
     /// node itself, and it may join again with the same id. Its last messages may arrive after this

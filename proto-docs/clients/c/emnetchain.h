@@ -116,8 +116,8 @@ enum emnet_event_kind
   : int32_t
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
-    // A message: `id` of the sender, `bytes`, `key`, `is_broadcast`. The id is EMNET_NOBODY for a
-    // broadcast that has passed a legacy client.
+    // A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`. The id is
+    // EMNET_NOBODY for a broadcast that has passed a legacy client.
     EMNET_EVENT_MESSAGE = 1,
     // This node has missed up to `messages` reliable messages of the sender `id`, because it was
     // cut off or did not read. EMNET_NOBODY stands for legacy clients and for other events.
@@ -154,6 +154,7 @@ enum emnet_event_kind
     // - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
     EMNET_EVENT_ENDED = 5,
     // A new member: `id`, `member`. Existing members come first, in order and with this node.
+    // The member's first message waits for this event, for up to 2 seconds.
     EMNET_EVENT_JOINED = 6,
     // The member `id`, possibly this node, has left. `code` is "left", "silent", "removed",
     // "restarted", or empty if the reason is unknown. Its last messages may still follow.
@@ -353,6 +354,8 @@ typedef struct emnet_event {
     bool is_relayed;
     // False if the neighbour or the service is too old for encrypted links.
     bool is_encrypted;
+    // Whether the message was sent reliably. A library of release 0.5.0 lacks this field.
+    bool is_reliable;
 } emnet_event;
 
 // A list of members. This structure never grows.
@@ -500,7 +503,7 @@ void emnet_node_free(struct emnet_node *node);
 // EMNET_ENDED after the last event. With a timeout of 0, finding no event makes no system call.
 //
 // Keep reading: a node that leaves 32 MiB unread slows the senders, and after 8 seconds it misses
-// messages.
+// messages. Of the unread unreliable messages, it keeps the newest 1 MiB.
 //
 // Ownership: free `*event` with emnet_event_free(). Threads: any. Each event goes to one thread,
 // and threads take turns, so a poll returns EMNET_AGAIN while another thread is in this function.

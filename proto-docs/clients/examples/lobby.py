@@ -41,8 +41,8 @@ def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
             print(event.id, "is away" if isinstance(event, em.Away) else "is back", flush=True)
         elif isinstance(event, em.Gap):
             print(f"missed {event.messages} messages of {event.sender}", flush=True)
-        elif isinstance(event, em.Received) and event.sender in players and host.id == me:
-            with contextlib.suppress(ValueError):  # not a move
+        elif isinstance(event, em.Received) and event.sender and host.id == me:
+            with contextlib.suppress(KeyError, ValueError):  # the service is down, or not a move
                 who = players[event.sender].user or players[event.sender].name
                 scores[who] = max(scores.get(who, 0), int(event.data[:9]))
         if event or me not in players or not host.id or time.monotonic() < roll_at:

@@ -101,6 +101,8 @@ pub(super) struct Core {
     /// The time of the last input. All earlier deadlines have been handled.
     now: Instant,
     actions: Vec<Action>,
+    /// The reasons for the `Left` events since [`Self::take_departures`].
+    departures: Vec<Departure>,
 }
 
 /// Inputs, and the order of the steps.
@@ -111,6 +113,7 @@ impl Core {
             messaging: Messaging::new(
                 Arc::clone(&settings.join.keys),
                 settings.delivery,
+                settings.join.watches_members,
                 now,
                 Arc::clone(&rng),
             ),
@@ -128,6 +131,7 @@ impl Core {
             unreachable: Sides::default(),
             now,
             actions: Vec::new(),
+            departures: Vec::new(),
         }
     }
 
@@ -196,7 +200,11 @@ impl Core {
             // 1. Members come first, so that messages cannot crowd out a change of host.
             self.service.drive_members();
             self.service.drive_room();
-            self.messaging.deliver_while_room(|| self.service.poll_member_event());
+            self.messaging.deliver_member_events(|| self.service.poll_member_event());
+            for departure in self.service.take_departures() {
+                self.messaging.handle_departure(departure);
+                self.departures.push(departure);
+            }
             // 2. Links come up.
             self.links.advance(&self.service.network());
             self.route();
@@ -523,7 +531,7 @@ impl Core {
     }
 
     pub(super) fn take_departures(&mut self) -> Vec<Departure> {
-        self.service.take_departures()
+        std::mem::take(&mut self.departures)
     }
 
     pub(super) fn poll_link_stats(&mut self) -> Option<BTreeMap<MemberId, LinkStats>> {

@@ -71,4 +71,3 @@ impl EventQueue {
         self.sink.emit(event, self.is_stalled);
     }
 }
-

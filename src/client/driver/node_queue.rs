@@ -243,7 +243,14 @@ mod tests {
     fn message(number: u32, is_reliable: bool) -> NodeEvent {
         let mut bytes = number.to_be_bytes().to_vec();
         bytes.resize(1024 - EVENT_BYTES, 0);
-        NodeEvent::Message { from: None, key: None, bytes, is_broadcast: true, is_reliable, part: None }
+        NodeEvent::Message {
+            from: None,
+            key: None,
+            bytes,
+            is_broadcast: true,
+            is_reliable,
+            part: None,
+        }
     }
 
     fn read_all(reader: &mut NodeEventReceiver) -> Vec<NodeEvent> {

@@ -19,7 +19,10 @@ use crate::{
         ServiceUrl,
         builder::CloseHandle,
         chain::ChainReader,
-        driver::{events::EventSink, node_queue::{NodeEventReceiver, ReaderSignals}},
+        driver::{
+            events::EventSink,
+            node_queue::{NodeEventReceiver, ReaderSignals},
+        },
     },
     platform::suspend::SuspendWatch,
 };

@@ -97,27 +97,12 @@ async function showMembers() {
  * @param {Uint8Array<ArrayBuffer>} bytes
  */
 function showCursor(id, bytes) {
+  // A member's last position may follow its `left`.
+  if (!node.members.has(id)) return;
   const cursor = cursors.get(id) ?? byId("cursors").appendChild(nameOf(id));
   const [x = 0, y = 0] = new Float32Array(bytes.buffer);
   Object.assign(cursor.style, { left: `${x}%`, top: `${y}%` });
   cursors.set(id, cursor);
-}
-
-/**
- * Another tab of the demo addresses only its cursor to this one. Any other program sends text.
- *
- * @param {string} id
- * @param {{ bytes: Uint8Array<ArrayBuffer>, text: string, key: unknown }} message
- */
-function showAddressed(id, message) {
-  const member = node.members.get(id);
-  const mayBeCursor = message.bytes.length === CURSOR_BYTES;
-  if (mayBeCursor && member?.data === DRAWS_CURSORS) {
-    showCursor(id, message.bytes);
-  } else if (member || !mayBeCursor) {
-    // The condition drops a cursor that arrives before its member is listed, or after it has left.
-    addLine(message.key ? nameOf(id) : label("note", "not verified: "), label("note", "to you: "), message.text);
-  }
 }
 
 addEventListener("pointermove", ({ clientX, clientY }) => {
@@ -144,8 +129,10 @@ try {
       const prefix = `${names.get(event.from ?? "")}: `;
       const text = event.text.startsWith(prefix) ? event.text.slice(prefix.length) : event.text;
       addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), text);
-    } else if (event.type === "message") {
-      showAddressed(event.from ?? "", event);
+    } else if (event.type === "message" && event.isReliable) {
+      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), label("note", "to you: "), event.text);
+    } else if (event.type === "message" && event.bytes.length === CURSOR_BYTES) {
+      showCursor(event.from ?? "", event.bytes);
     } else if (event.type === "joined") {
       const { id } = event.member;
       if (id !== node.id && names.has(id)) addLine(nameOf(id), label("note", "is back"));

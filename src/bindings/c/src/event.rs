@@ -62,6 +62,7 @@ pub enum emnet_event_kind {
     /// - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
     EMNET_EVENT_ENDED = 5,
     /// A new member: `id`, `member`. Existing members come first, in order and with this node.
+    /// The member's first message waits for this event, for up to 2 seconds.
     EMNET_EVENT_JOINED = 6,
     /// The member `id`, possibly this node, has left. `code` is "left", "silent", "removed",
     /// "restarted", or empty if the reason is unknown. Its last messages may still follow.

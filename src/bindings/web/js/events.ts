@@ -68,7 +68,10 @@ interface EventFields {
   gap: { from: string | null; messages: number };
   /** Messages of this node have not met their addressee. If final, they never will. */
   unreached: { to: string; messages: number; isFinal: boolean };
-  /** It comes for each existing member first, in order and including this node. */
+  /**
+   * It comes for each existing member first, in order and including this node. A member's first
+   * message waits for it, for up to 2 seconds.
+   */
   joined: { member: Member };
   updated: { member: Member };
   left: { id: string; why: "left" | "silent" | "removed" | "restarted" | null };

@@ -38,7 +38,14 @@ impl Messaging {
                 Some(ReaderEvent::Message(message)) => {
                     let ArrivedMessage { from, key, bytes, is_broadcast, part, .. } = message;
                     self.reader.take(bytes.len());
-                    self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable: true, part });
+                    self.deliver(NodeEvent::Message {
+                        from,
+                        key,
+                        bytes,
+                        is_broadcast,
+                        is_reliable: true,
+                        part,
+                    });
                 }
                 Some(ReaderEvent::Gap { from, messages }) => {
                     self.deliver(NodeEvent::Gap { from, messages })

@@ -107,7 +107,14 @@ impl Messaging {
             log,
             LogLength(id.count),
         );
-        self.deliver(NodeEvent::Message { from: None, key: None, bytes, is_broadcast: true, is_reliable: true, part: Some(part) });
+        self.deliver(NodeEvent::Message {
+            from: None,
+            key: None,
+            bytes,
+            is_broadcast: true,
+            is_reliable: true,
+            part: Some(part),
+        });
     }
 
     /// Returns whether broadcasts from this side are accepted. A closing node must drain its

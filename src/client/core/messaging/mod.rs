@@ -14,6 +14,7 @@
 //! | [`unreliable`] | messages that are neither acknowledged nor retransmitted |
 //! | [`hop_by_hop`] | the weaker delivery of the `Chain` API and of legacy neighbours |
 //! | [`end_to_end`] | connects the modules above to the application and to `hop_by_hop` |
+//! | [`newcomers`] | makes a sender's messages wait until the application knows that member |
 //! | [`side`], [`reader`] | the state of each side, and of the application's event queue |
 //! | [`clock`], [`timing`] | conversions between clocks, and the timeouts |
 //!
@@ -67,6 +68,7 @@ mod clock;
 mod end_to_end;
 mod hop_by_hop;
 mod logs;
+mod newcomers;
 mod reader;
 mod receiving;
 mod reliable;
@@ -94,6 +96,7 @@ pub(crate) use self::{
     sending::{BudgetShare, RecipientFlush, SubmittedMessage},
 };
 use self::{
+    newcomers::{NewcomerGate, sender_of},
     reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
     unreliable::UnreliableState,
@@ -113,6 +116,7 @@ use crate::{
     client::{
         event::{MemberPath, Trouble},
         link_stats::LinkStats,
+        members::Departure,
         node_event::NodeEvent,
     },
     wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
@@ -155,6 +159,7 @@ pub(super) struct Messaging {
     /// The room that is left in the application's event queue. It is set at the start of each turn,
     /// and reduced as messages are delivered.
     reader: ReaderSpace,
+    newcomers: NewcomerGate,
     /// For deduplication, the id of the latest broadcast from each sender that came, or could also
     /// come, hop by hop. The sender that was heard least recently is first.
     seen: Vec<BroadcastId>,
@@ -174,6 +179,7 @@ impl Messaging {
     pub(super) fn new(
         keys: Arc<NodeKeys>,
         options: DeliveryOptions,
+        watches_members: bool,
         now: Instant,
         rng: RandomSource,
     ) -> Self {
@@ -187,6 +193,7 @@ impl Messaging {
             reliable,
             unreliable: UnreliableState::default(),
             reader: ReaderSpace::UNLIMITED,
+            newcomers: NewcomerGate::new(watches_members),
             seen: Vec::new(),
             broadcast: BroadcastId { origin, count: 0 },
             alone_by: None,
@@ -208,7 +215,7 @@ impl Messaging {
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
-        sides.chain(self.reliable.deadlines()).chain([self.alone_by])
+        sides.chain(self.reliable.deadlines()).chain([self.alone_by, self.newcomers.deadline()])
     }
 
     /// Returns the members whose certificates should now be requested from the service.
@@ -309,14 +316,27 @@ impl Messaging {
         self.reader.is_full()
     }
 
-    /// Delivers the events that `next` returns, while the application's event queue has room.
-    pub(super) fn deliver_while_room(&mut self, mut next: impl FnMut() -> Option<NodeEvent>) {
+    /// Delivers the events about members that `next` returns, while the application's event queue
+    /// has room, and then what has waited for them.
+    pub(super) fn deliver_member_events(&mut self, mut next: impl FnMut() -> Option<NodeEvent>) {
         while !self.reader.is_full()
             && let Some(event) = next()
         {
             self.reader.take(0);
+            self.newcomers.handle_member_event(&event);
             self.deliver(event);
         }
+        // With a full queue, a `Joined` may have come from the service and be waiting for room.
+        if !self.reader.is_full() {
+            self.newcomers.handle_timeout(self.now);
+        }
+        self.deliver_released();
+    }
+
+    /// Takes the reason for a [`NodeEvent::Left`] that was delivered.
+    pub(super) fn handle_departure(&mut self, departure: Departure) {
+        self.newcomers.handle_departure(departure);
+        self.deliver_released();
     }
 
     /// Returns the number of end-to-end messages accepted so far. A flush passes this number to
@@ -366,6 +386,8 @@ impl Messaging {
     /// Starts to drain the queues, because the node is closing.
     pub(super) fn close(&mut self) {
         self.alone_by.get_or_insert(self.now + ALONE_LINGER);
+        self.newcomers.close();
+        self.deliver_released();
     }
 
     /// Returns whether the node is closing, and no message is worth waiting for any more.
@@ -381,7 +403,31 @@ impl Messaging {
         self.reliable.check_invariants();
     }
 
+    /// Passes an event to the application, unless it must wait for its sender's `Joined`.
     fn deliver(&mut self, event: NodeEvent) {
+        let Some(sender) = sender_of(&event) else { return self.emit(event) };
+        if matches!(event, NodeEvent::Message { is_reliable: true, .. }) {
+            // It has been acknowledged, so it cannot wait any more. A held gap must precede it.
+            self.newcomers.end_wait(sender);
+            self.deliver_released();
+            return self.emit(event);
+        }
+        let log = self.reliable.transport.keyring.certificate_of(sender).map(|it| it.log);
+        if self.newcomers.admits(sender, log, self.now) {
+            self.emit(event);
+        } else {
+            self.newcomers.hold(event);
+            self.deliver_released();
+        }
+    }
+
+    fn deliver_released(&mut self) {
+        while let Some(event) = self.newcomers.poll_released() {
+            self.emit(event);
+        }
+    }
+
+    fn emit(&mut self, event: NodeEvent) {
         let keyring = &self.reliable.transport.keyring;
         let is_refused = keyring.is_strict && matches!(event, NodeEvent::Message { key: None, .. });
         let is_unwanted = matches!(event,

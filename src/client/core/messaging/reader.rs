@@ -17,12 +17,8 @@ pub(crate) struct ReaderSpace {
 }
 
 impl ReaderSpace {
-    pub(crate) const UNLIMITED: Self = Self {
-        events: usize::MAX,
-        bytes: usize::MAX,
-        is_behind: false,
-        is_stalled: false,
-    };
+    pub(crate) const UNLIMITED: Self =
+        Self { events: usize::MAX, bytes: usize::MAX, is_behind: false, is_stalled: false };
 
     pub(crate) fn is_full(self) -> bool {
         self.events == 0 || self.bytes == 0

@@ -13,6 +13,7 @@ mod joining;
 mod lines;
 mod member_links;
 mod mesh;
+mod newcomers;
 mod original;
 mod outage;
 mod pages;

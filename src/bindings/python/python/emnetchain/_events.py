@@ -166,7 +166,8 @@ class Member:
 class Joined:
     """A node has become a member.
 
-    After joining, a node first gets this event for each existing member, including itself.
+    After joining, a node first gets this event for each existing member, including itself. A
+    member's first message waits for this event, for up to 2 seconds.
     """
 
     member: Member

@@ -123,12 +123,7 @@ impl Program {
         let stall_at = self.full_since.map(|since| since + READER_TIMEOUT);
         let room = stall_at.map_or(ReaderSpace::UNLIMITED, |at| {
             let is_stalled = at <= now;
-            ReaderSpace {
-                events: 0,
-                bytes: 0,
-                is_behind: !is_stalled,
-                is_stalled,
-            }
+            ReaderSpace { events: 0, bytes: 0, is_behind: !is_stalled, is_stalled }
         });
         let mut actions = self.core.drive(room, self.origin + Duration::from_millis(now)).actions;
         self.core.check_invariants();
