@@ -29,6 +29,9 @@ pub enum NodeEvent {
         bytes: Vec<u8>,
         /// Whether it was sent to all members.
         is_broadcast: bool,
+        /// Whether it was sent reliably. If not, it may be out of order, and other unreliable
+        /// messages may be missing without a [`Self::Gap`].
+        is_reliable: bool,
         /// The side on which the message arrived. If it came by a link that bypasses the chain,
         /// this is the side on which its sender probably is. It is `None` if this node sent the
         /// message to itself.
@@ -84,6 +87,9 @@ pub enum NodeEvent {
     /// A node has become a member. Only with [`watch_members`](super::ChainBuilder::watch_members).
     /// At the start, this event comes once for each existing member, in the order of joining and
     /// including this node.
+    ///
+    /// It comes before that member's first message or [`Self::Gap`]. If the service has not
+    /// announced the sender after 2 seconds, its messages are delivered anyway.
     Joined(Member),
     /// A member has left, crashed or lost its connection to the service. The member may be this
     /// node itself, and it may join again with the same id. Its last messages may arrive after this

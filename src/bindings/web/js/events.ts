@@ -63,12 +63,15 @@ interface EventFields {
    * With `key`, the message is verified: it is from that member, and unaltered. Only a broadcast
    * of the earlier API has no `from`.
    */
-  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean };
+  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean; isReliable: boolean };
   /** Up to this many reliable messages of a sender were missed here. */
   gap: { from: string | null; messages: number };
   /** Messages of this node have not met their addressee. If final, they never will. */
   unreached: { to: string; messages: number; isFinal: boolean };
-  /** It comes for each existing member first, in order and including this node. */
+  /**
+   * It comes for each existing member first, in order and including this node. A member's first
+   * message waits for it, for up to 2 seconds.
+   */
   joined: { member: Member };
   updated: { member: Member };
   left: { id: string; why: "left" | "silent" | "removed" | "restarted" | null };
