@@ -32,7 +32,12 @@ impl Messaging {
     pub(super) fn deliver_arrivals(&mut self, links: &mut impl LinkChannels) {
         self.reliable.receiving.begin_arrivals(&mut self.reliable.transport, self.reader.state());
         while let ReliableDelivery { receiving, transport, .. } = &mut self.reliable
-            && let Some(arrival) = receiving.poll_arrival(transport, self.reader.state(), links)
+            && let Some(arrival) = receiving.poll_arrival(
+                transport,
+                self.reader.state(),
+                &mut |sender, log| self.newcomers.admits(sender, Some(log), self.now),
+                links,
+            )
         {
             match self.unless_overtaken(arrival) {
                 Some(ReaderEvent::Message(message)) => {

@@ -72,8 +72,11 @@ impl Messaging {
         while !self.reader.is_behind
             && (!is_paced || !self.reader.is_full() || self.reader.is_stalled)
             && let Some(message) = links.take_message(part.into(), |message| {
-                message.broadcast.is_none()
-                    || (forwards && self.sides[part.opposite()].has_capacity(now))
+                if message.broadcast.is_some() {
+                    return forwards && self.sides[part.opposite()].has_capacity(now);
+                }
+                let sender = self.sides[part].neighbour_id.filter(|_| !self.reader.is_stalled);
+                sender.is_none_or(|sender| self.newcomers.admits(sender, None, now))
             })
         {
             has_accepted = true;

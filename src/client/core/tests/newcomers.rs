@@ -92,3 +92,53 @@ fn nothing_waits_at_a_node_that_does_not_watch_or_is_refused_the_list() {
         assert_eq!(heard(&area), ["unreliable", "reliable"], "{is_watching}");
     }
 }
+
+#[test]
+fn reliable_messages_and_their_flush_wait_for_the_senders_joined() {
+    let mut area = room(testbed(), true, 400);
+    let reader = id(&area, READER);
+    for (to, text) in [(None, "first"), (Some(reader), "second"), (None, "third")] {
+        area.give(NEWCOMER, reliable(to, text.into(), area.now));
+    }
+    area.pass(SECOND / 20);
+    area.give(MIDDLE, reliable(None, "other".into(), area.now));
+    area.pass(SECOND / 4);
+    assert_eq!(heard(&area), ["other"]);
+    assert!(!area.nodes[NEWCOMER].try_flush_multicast(3));
+    area.pass(SECOND / 2);
+    assert_eq!(heard(&area), ["other", "joined", "first", "second", "third"]);
+    assert!(area.nodes[NEWCOMER].try_flush_multicast(3));
+}
+
+#[test]
+fn reliable_messages_wait_for_two_seconds_on_each_path_if_the_list_does_not_come() {
+    for path in ["log", "link", "hop by hop"] {
+        let mut area = testbed();
+        area.ignored = Some("\"MEMBERS\"");
+        area.join(AccessLine::new(2, true), |settings| settings.join.watches_members = true);
+        area.join(AccessLine::new(2, true), |_| {});
+        area.pass(SECOND / 2);
+        let bytes = path.as_bytes();
+        let input = match path {
+            "log" => reliable(None, bytes.into(), area.now),
+            "link" => reliable(Some(id(&area, READER)), bytes.into(), area.now),
+            _ => Input::Send { part: Part::Tail, bytes, reliable: true },
+        };
+        area.give(MIDDLE, input);
+        let wait = until_heard(&mut area, path);
+        assert!((2 * SECOND..2 * SECOND + SECOND / 10).contains(&wait), "{path}: {wait:?}");
+    }
+}
+
+#[test]
+fn a_restarted_members_messages_wait_for_its_second_joined() {
+    let mut area = room(testbed(), true, 1);
+    area.give(NEWCOMER, reliable(None, "old".into(), area.now));
+    area.pass(3 * SECOND);
+    area.internet.line_of(READER).one_way = 800;
+    area.restart_with(NEWCOMER, |settings| settings.join.keys = keys::NodeKeys::new([7; 32], 7));
+    area.until(|area| area.nodes[NEWCOMER].links()[Part::Tail].is_some());
+    area.give(NEWCOMER, reliable(None, "new".into(), area.now));
+    assert!(until_heard(&mut area, "new") < SECOND);
+    assert_eq!(heard(&area), ["joined", "old", "left", "joined", "new"]);
+}

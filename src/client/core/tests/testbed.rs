@@ -156,8 +156,15 @@ impl Testbed {
 
     /// Replaces a node's process by another with the same secret, keys and ports.
     pub(super) fn restart(&mut self, node: usize) {
+        self.restart_with(node, |_| {});
+    }
+
+    pub(super) fn restart_with(&mut self, node: usize, adjust: impl FnOnce(&mut NodeSettings)) {
         let seq = self.internet.now;
-        self.nodes[node] = self.new_core(node, seq, |settings| settings.join.seq = seq);
+        self.nodes[node] = self.new_core(node, seq, |settings| {
+            settings.join.seq = seq;
+            adjust(settings);
+        });
         let connection = ConnectionId(1);
         self.internet.service.handle_disconnect((node, connection));
         self.give(node, Input::Timeout);

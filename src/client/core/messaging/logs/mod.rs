@@ -46,7 +46,7 @@ use self::{
     view::NodeView,
 };
 pub(crate) use self::{
-    receiver::{Delivery, LogMessage, LogPlace, ReaderState},
+    receiver::{Delivery, LogMessage, LogPlace, ReaderState, SenderFilter},
     sender::{LossTally, Outcomes, RecipientLosses, WaitingMessage},
     store::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
     view::{LogLimits, PlantedFault, SideMode},
@@ -412,8 +412,12 @@ impl ChainLogs {
 
 /// The calls that deliver messages to this node.
 impl ChainLogs {
-    pub(crate) fn poll_delivery(&mut self, reader: ReaderState) -> Option<(LogPlace, Delivery)> {
-        self.apply(|logs, view| logs.receiver.poll_delivery(reader, &mut logs.store, view))
+    pub(crate) fn poll_delivery(
+        &mut self,
+        reader: ReaderState,
+        admits: SenderFilter<'_>,
+    ) -> Option<(LogPlace, Delivery)> {
+        self.apply(|logs, view| logs.receiver.poll_delivery(reader, admits, &mut logs.store, view))
     }
 
     /// Returns how many messages of a log this node has delivered, skipped or missed.

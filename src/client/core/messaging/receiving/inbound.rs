@@ -3,7 +3,7 @@
 //! flow control slows the sender and this node buffers at most one message for each link.
 
 use super::{
-    InboundMessage, MessageTransport, ReaderState,
+    InboundMessage, MessageTransport, ReaderState, SenderFilter,
     order::{ArrivedMessage, IncomingMessages},
     timing::{HISTORY_TIME, REFRESH_INTERVAL},
 };
@@ -26,6 +26,7 @@ impl IncomingMessages {
         transport: &mut MessageTransport,
         id: LinkId,
         reader: ReaderState,
+        admits: SenderFilter<'_>,
         channel: &mut dyn FrameChannel,
     ) -> Option<()> {
         let sender = transport.peers.get(id)?.certificate.clone()?;
@@ -48,7 +49,8 @@ impl IncomingMessages {
         let next = order.next;
         if transport.logs.is_receiving
             && next <= message.order.number
-            && (reader == ReaderState::Full || !self.try_overtake(transport, &sender, &message))
+            && (reader.must_wait(|| admits(sender.member, sender.log))
+                || !self.try_overtake(transport, &sender, &message))
         {
             transport.peers.get_mut(id)?.inbound.message = Some(message);
             return None;

@@ -17,7 +17,7 @@ pub(super) use self::order::{ArrivedMessage, IncomingMessages, ReaderEvent};
 use self::order::{Parked, SenderOrder};
 use super::{
     clock::LocalTime,
-    logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState},
+    logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState, SenderFilter},
     sending::OVERTAKING_SHARED_BYTES,
     timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     transport::{InboundMessage, MessageTransport},
@@ -54,6 +54,7 @@ impl IncomingMessages {
         &mut self,
         transport: &mut MessageTransport,
         reader: ReaderState,
+        admits: SenderFilter<'_>,
         links: &mut impl FrameLinks,
     ) -> Option<ReaderEvent> {
         loop {
@@ -65,7 +66,7 @@ impl IncomingMessages {
                     return Some(ReaderEvent::Gap { from, messages });
                 }
             }
-            match transport.logs.poll_delivery(reader) {
+            match transport.logs.poll_delivery(reader, admits) {
                 Some((at, Delivery::Message(it))) if it.kind == MessageKind::Sealed => {
                     self.handle_sealed(transport, at, it, reader)
                 }
@@ -82,7 +83,7 @@ impl IncomingMessages {
                 None => {
                     let id = self.unread_links.pop_front()?;
                     let Some(channel) = links.frames(id) else { continue };
-                    if self.settle_next(transport, id, reader, channel).is_some() {
+                    if self.settle_next(transport, id, reader, admits, channel).is_some() {
                         self.unread_links.push_back(id);
                     }
                 }

@@ -461,9 +461,12 @@ impl World {
         };
         self.ledger.nodes[node].has_stalled |= reader(unread_bytes) == ReaderState::Stalled;
         engine.receiving.begin_arrivals(&mut engine.transport, reader(unread_bytes));
-        while let Some(arrival) =
-            engine.receiving.poll_arrival(&mut engine.transport, reader(unread_bytes), links)
-        {
+        while let Some(arrival) = engine.receiving.poll_arrival(
+            &mut engine.transport,
+            reader(unread_bytes),
+            &mut |_, _| true,
+            links,
+        ) {
             if let ReaderEvent::Message(message) = &arrival {
                 unread.push_back(message.bytes.len());
                 unread_bytes += message.bytes.len();

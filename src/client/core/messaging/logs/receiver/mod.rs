@@ -51,6 +51,17 @@ pub(crate) enum ReaderState {
     Stalled,
 }
 
+impl ReaderState {
+    /// Returns whether a message must wait, for room or until its sender is admitted.
+    pub(crate) fn must_wait(self, is_admitted: impl FnOnce() -> bool) -> bool {
+        self == Self::Full || self == Self::Ready && !is_admitted()
+    }
+}
+
+/// Returns whether the application may get a message from this member and log yet. If not, the
+/// message waits as it does for a full queue.
+pub(crate) type SenderFilter<'a> = &'a mut dyn FnMut(MemberId, MessageLogId) -> bool;
+
 /// A complete message, reassembled from the chunks of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogMessage {
@@ -284,6 +295,7 @@ impl LogReceiver {
     pub(super) fn poll_delivery(
         &mut self,
         reader: ReaderState,
+        admits: SenderFilter<'_>,
         store: &mut MessageStore,
         view: &NodeView,
     ) -> Option<(LogPlace, Delivery)> {
@@ -311,7 +323,7 @@ impl LogReceiver {
                 continue;
             }
             let id = self.pending.next_turn()?;
-            if let Some((count, message)) = self.process_next(id, reader, store, view) {
+            if let Some((count, message)) = self.process_next(id, reader, admits, store, view) {
                 return Some(((id, count), Delivery::Message(message)));
             }
         }
@@ -323,6 +335,7 @@ impl LogReceiver {
         &mut self,
         id: MessageLogId,
         reader: ReaderState,
+        admits: SenderFilter<'_>,
         store: &mut MessageStore,
         view: &NodeView,
     ) -> Option<(LogLength, LogMessage)> {
@@ -341,7 +354,8 @@ impl LogReceiver {
         let is_meant =
             (entry.is_owed || is_sealed) && id != view.own_log && (to.is_none() || to == view.id);
         let is_wanted = is_meant && view.is_receiving;
-        if is_wanted && reader == ReaderState::Full {
+        let sender = store.get(id).and_then(|log| log.sender);
+        if is_wanted && reader.must_wait(|| sender.is_none_or(|sender| admits(sender, id))) {
             self.pending.remove(id);
             self.blocked.insert(id);
             return None;
