@@ -1,5 +1,5 @@
-//! Stand-ins for the standard library's sort, which adds a kilobyte to a web page's download for each
-//! type that it sorts. Collecting into a `BTreeMap` sorts too.
+//! Stand-ins for the standard library's sort, which adds a kilobyte to a web page's download for
+//! each type that it sorts. Collecting into a `BTreeMap` sorts too.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Nodes of a release play in a room of today's nodes. From 0.5.0 on they take part in a small room's
-//! mesh. An earlier node does not know the mesh, and 0.5.0 does not know a large room's trees.
+//! Nodes of a release play in a room of today's nodes. From 0.5.0 on they take part in a small
+//! room's mesh. An earlier node does not know the mesh, and 0.5.0 does not know a large room's
+//! trees.
 
 use std::{collections::BTreeSet, process::Command};
 

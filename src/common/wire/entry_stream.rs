@@ -19,8 +19,8 @@ pub enum EntryStreamFrame {
     /// A chunk that has taken a shortcut, and the members that have already been sent this chunk.
     Early(EntryFrame, Vec<MemberId>),
     FanOut(FanOutFrame),
-    /// A broadcast that has a batch to itself. It stands for a `Clock`, a `Batch`, and an `Entry` or
-    /// an `Early` without served members, in a third of their header bytes.
+    /// A broadcast that has a batch to itself. It stands for a `Clock`, a `Batch`, and an `Entry`
+    /// or an `Early` without served members, in a third of their header bytes.
     Short {
         log: MessageLogId,
         is_early: bool,

@@ -27,8 +27,8 @@ fn steady(area: &mut Testbed, workload: Workload<'_>) -> GameResult {
     workload.play(area)
 }
 
-/// Returns the member that uploads the most for the first member, and so has the most children in its
-/// tree. The first member's only neighbour is left out, because a sender needs a neighbour.
+/// Returns the member that uploads the most for the first member, and so has the most children in
+/// its tree. The first member's only neighbour is left out, because a sender needs a neighbour.
 fn busiest_forwarder(game: &GameResult) -> usize {
     let others = 2..game.uploads.len();
     others.max_by(|a, b| game.uploads[*a].total_cmp(&game.uploads[*b])).unwrap()

@@ -113,7 +113,8 @@ pub(super) struct World {
     /// Whether nodes join in strict mode, and whether further links can come up.
     pub(super) is_strict: bool,
     pub(super) has_member_links: bool,
-    /// Whether the service says that the room is too large for a mesh, so that broadcasts take trees.
+    /// Whether the service says that the room is too large for a mesh, so that broadcasts take
+    /// trees.
     pub(super) is_large_room: bool,
     /// No link works until then, although the service does.
     relay_down_until: u64,

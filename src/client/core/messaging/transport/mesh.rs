@@ -285,8 +285,8 @@ impl MessageTransport {
         Some(plan)
     }
 
-    /// Fans out a batch of this node's log, if it suits that. Returns the members that no tree needs
-    /// to reach.
+    /// Fans out a batch of this node's log, if it suits that. Returns the members that no tree
+    /// needs to reach.
     pub(super) fn fan_out(&mut self, entries: &[EntryFrame], proof: &BatchProof) -> Vec<MemberId> {
         let longest = entries.iter().map(copy_of).max_by_key(|copy| copy.length);
         let Some(plan) = longest.and_then(|copy| self.plan_fan_out(copy)) else {

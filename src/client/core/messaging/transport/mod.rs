@@ -53,8 +53,8 @@ use crate::{
     },
 };
 
-/// Returns whether an entry is worth sending ahead of the chain: it must be small and recent. An older
-/// entry is part of a backlog, for which lower latency no longer matters.
+/// Returns whether an entry is worth sending ahead of the chain: it must be small and recent. An
+/// older entry is part of a backlog, for which lower latency no longer matters.
 fn is_urgent(frame: &EntryFrame) -> bool {
     let is_small =
         frame.chunk.as_ref().is_some_and(|chunk| chunk.length <= SMALL_MESSAGE_BYTES_MAX);
@@ -153,12 +153,13 @@ impl MessageTransport {
         self.logs.now()
     }
 
-    /// Returns whether the chain takes part in an entry's tree, so that it carries the entry only to
-    /// the neighbours that have not pruned this node.
+    /// Returns whether the chain takes part in an entry's tree, so that it carries the entry only
+    /// to the neighbours that have not pruned this node.
     ///
     /// Otherwise the chain carries the entry away from its sender, and the tree only brings early
     /// copies. Older nodes expect that. An addressed entry must not travel towards its sender
-    /// either: marked as received, it could overtake its receipt, which would then stop as old news.
+    /// either: marked as received, it could overtake its receipt, which would then stop as old
+    /// news.
     fn is_chain_pruned(&self, frame: &EntryFrame) -> bool {
         frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none())
             && self.count_chain().is_some()

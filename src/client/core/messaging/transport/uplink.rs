@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use super::super::clock::LocalTime;
 
-/// The budget in bytes per second: of a new node, the lowest, and the highest. The first carries 500
-/// bytes at 60 Hz to 15 members. Above the last, a stream is a transfer, for which the chain's single
-/// upload matters more than latency.
+/// The budget in bytes per second: of a new node, the lowest, and the highest. The first carries
+/// 500 bytes at 60 Hz to 15 members. Above the last, a stream is a transfer, for which the chain's
+/// single upload matters more than latency.
 const BUDGET_INITIAL: u64 = 512 * 1024;
 const BUDGET_MIN: u64 = 16 * 1024;
 const BUDGET_MAX: u64 = 4096 * 1024;

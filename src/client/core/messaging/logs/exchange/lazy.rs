@@ -1,5 +1,5 @@
-//! Lazy forwarding. A neighbour gets most small entries straight from their sender, or along a tree.
-//! This node sends it such an entry only if the neighbour does not report having it in time.
+//! Lazy forwarding. A neighbour gets most small entries straight from their sender, or along a
+//! tree. This node sends it such an entry only if the neighbour does not report having it in time.
 
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
