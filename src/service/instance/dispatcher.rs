@@ -12,7 +12,7 @@ use crate::{
     cluster::replication::signals::{RoutedSignal, SignalReceiver},
     ops::counters,
     registry::{ApplyOutcome, IceEffect},
-    server::{MemberLists, Outbox},
+    server::{MemberLists, Outbox, dispatch_outcome},
     telemetry::metrics::Metrics,
 };
 
@@ -67,12 +67,7 @@ impl Dispatcher {
     }
 
     fn dispatch(&self, outcome: &ApplyOutcome) {
-        let ApplyOutcome {
-            applied, ice_effects, member_changes, room_changes, certifications, ..
-        } = outcome;
-        counters::count(&applied.notes, &self.metrics);
-        self.outbox.dispatch_certified(&applied.effects, certifications);
-        self.outbox.dispatch_ice(ice_effects);
-        self.members.publish(member_changes, room_changes);
+        counters::count(&outcome.applied.notes, &self.metrics);
+        dispatch_outcome(outcome, &self.outbox, &self.members);
     }
 }

@@ -1,7 +1,7 @@
 //! The client-facing servers: the chain, repair and EMNet TCP listeners and the STUN reflector.
 //!
 //! A request becomes a [`crate::registry::Command`] and goes to the proposer. The resulting
-//! [`crate::registry::Effect`]s come back through the [`Outbox`].
+//! [`crate::registry::Effect`]s come back through `dispatch` and the [`Outbox`].
 //!
 //! - [`Servers`] binds every listener before any of them serves, and then runs them.
 //! - `listener` accepts connections, `factory` creates their sessions, and `admission` enforces the
@@ -29,6 +29,7 @@ mod certifier;
 mod compat;
 mod connection;
 mod counters;
+mod dispatch;
 mod emnet;
 mod factory;
 mod handshakes;
@@ -70,6 +71,7 @@ use tokio::{
 
 pub(crate) use access_token::{AccessClaims, AccessKeys, AccessRefusal, KeyFileError, is_user};
 pub use compat::*;
+pub(crate) use dispatch::dispatch_outcome;
 pub use factory::SessionFactory;
 pub(crate) use members::{MemberLists, RegistryReader};
 pub use options::{Addresses, LiveOptions, ServerOptions};

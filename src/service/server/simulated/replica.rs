@@ -16,7 +16,7 @@ use crate::{
     registry::{
         ApplyOutcome, Command, IceEffect, LinkSignal, Proposal, Registry, Serial, queue::Queued,
     },
-    server::{MemberLists, Outbox, RegistryReader, SignalForwarder},
+    server::{MemberLists, Outbox, RegistryReader, SignalForwarder, dispatch_outcome},
 };
 
 /// The registry during one term of its leader.
@@ -54,9 +54,7 @@ impl InstantReplica {
             let Some(queued) = next.await.unwrap_or(Some(Command::Tick.into())) else { return };
             if queued.begin_attempt() {
                 let outcome = self.apply(queued.to_proposed(clock::now()));
-                self.outbox.dispatch_certified(&outcome.applied.effects, &outcome.certifications);
-                self.outbox.dispatch_ice(&outcome.ice_effects);
-                members.publish(&outcome.member_changes, &outcome.room_changes);
+                dispatch_outcome(&outcome, &self.outbox, &members);
             }
         }
     }
