@@ -31,6 +31,6 @@ use emnetchain_fuzz as fuzz;
 static ALLOCATOR: fuzz::memory::CountingAllocator = fuzz::memory::CountingAllocator;
 
 /// An error for the command line's tests, which cannot construct a `non_exhaustive` variant.
-#[cfg(feature = "tools")]
+#[cfg(feature = "test-util")]
 pub const ONE_NOT_CONFIRMED: client::DeliveryError =
     client::DeliveryError::NotConfirmed { messages: 1, is_expected: false };
