@@ -2,7 +2,8 @@
 """Prepares and compares the JSON output of rustdoc, for the API check.
 
     api.py merge FACADE INNER...       prints the crates as if they were one crate
-    api.py compare OLD NEW ADDITIONS   fails if a public path is gone, or is new and not listed
+    api.py compare OLD NEW ADDITIONS   fails if a public path is gone, or if a new path is not listed,
+                                       or lacks docs or `Debug`
 
 cargo-semver-checks does not follow a re-export into another crate, which is why `merge` exists.
 It also accepts any new item, but an item that is `pub` only for a sibling crate must not become
@@ -88,13 +89,23 @@ def lacks_docs(item):
     return item and not item["docs"] and not item["name"].isdigit() and "doc(hidden)" not in str(item["attrs"])
 
 
-def compare(old, new, additions):
-    old, new = public_paths(old), public_paths(new)
+def lacks_debug(item, crate):
+    """The inner crates turn this lint off too. cargo-semver-checks guards the types of the baseline."""
+    definition = item and (item["inner"].get("struct") or item["inner"].get("enum"))
+    if not definition:
+        return False
+    traits = (crate["index"][str(it)]["inner"]["impl"]["trait"] for it in definition["impls"])
+    return not any(it and it["path"].rpartition("::")[2] == "Debug" for it in traits)
+
+
+def compare(old_crate, new_crate, additions):
+    old, new = public_paths(old_crate), public_paths(new_crate)
     listed = {line.removeprefix("path ") for line in additions if line.startswith("path ")}
     added = new.keys() - old.keys()
     faults = [f"REMOVED path {it}" for it in old.keys() - new.keys()]
     faults += [f"UNLISTED path {it}" for it in added - listed]
     faults += [f"UNDOCUMENTED path {it}" for it in added if lacks_docs(new[it])]
+    faults += [f"NO DEBUG for path {it}" for it in added if lacks_debug(new[it], new_crate)]
     print(f"{len(new)} public paths")
     sys.exit("\n".join(sorted(faults)) or 0)
 
