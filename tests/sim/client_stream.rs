@@ -114,6 +114,11 @@ impl ClientEnd {
         self.there.set_delay(delay);
     }
 
+    /// Sets the latency of what the instance sends from now on.
+    pub(crate) fn set_response_delay(&self, delay: Duration) {
+        self.back.set_delay(delay);
+    }
+
     /// Sends text to the instance.
     pub(crate) fn send(&self, text: String) {
         self.there.push(text.into_bytes());

@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Records a new request of a client, and sends it.
-    fn start_request(&mut self, client: usize, request: Request) {
+    pub(crate) fn start_request(&mut self, client: usize, request: Request) {
         self.clients[client].requests.push(request.clone());
         self.try_request(client, request);
     }

@@ -177,6 +177,10 @@ impl Instance {
     /// Makes a running instance refuse new clients, and tell its clients to move elsewhere.
     pub(crate) fn drain(&self) {
         if let Some(running) = &self.running {
+            // The channel would wake the sessions in random order, so wake them first, in order.
+            if !running.process.is_paused() {
+                running.process.resume();
+            }
             running.phase.send_replace(Phase::Drained);
         }
     }

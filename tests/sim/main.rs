@@ -14,7 +14,8 @@
 //!
 //! A seed always gives the same run with the same build, because tasks, timers, randomness and
 //! blocking work all belong to one thread. Another version of tokio or openraft may give another
-//! run. A `select!` in our code must be `biased`, or tokio picks its branch at random.
+//! run. A `select!` in our code must be `biased`, or tokio picks its branch at random. Likewise,
+//! only one task may wait on each of tokio's watch channels (`replay.rs`).
 
 #![allow(
     clippy::unwrap_used,
@@ -49,6 +50,7 @@ mod planted;
 mod plays;
 mod protocol_2;
 mod recovery;
+mod replay;
 mod restore;
 mod rooms;
 mod run;
@@ -335,11 +337,4 @@ fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
 #[ignore = "long"]
 fn two_versions_run_side_by_side_and_the_rules_are_raised() {
     assert_scenario_passes(Scenario::Mixed, 0..3);
-}
-
-#[test]
-#[ignore = "long"]
-fn the_same_seed_gives_the_same_run() {
-    let [first, second] = [(); 2].map(|()| run(1, Scenario::Wild, Planted::Nothing));
-    assert_eq!(first.digest, second.digest, "{}\n{}", first.trace, second.trace);
 }

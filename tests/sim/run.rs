@@ -23,7 +23,7 @@ use crate::{
     outages,
     partial::{self, PartialFailure},
     planted::Planted,
-    plays, restore, rooms,
+    plays, replay, restore, rooms,
     world::World,
 };
 
@@ -86,6 +86,8 @@ pub(crate) enum Scenario {
     Rooms,
     /// All instances are lost, and a backup is restored.
     Restore,
+    /// A member moves and an instance is drained, and each of these events wakes several tasks.
+    WakeTogether,
 }
 
 impl Scenario {
@@ -172,8 +174,10 @@ async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome
         Scenario::Outages => outages::play(&mut world).await,
         Scenario::Rooms => rooms::play(&mut world).await,
         Scenario::Restore => restore::play(&mut world).await,
+        Scenario::WakeTogether => replay::play(&mut world).await,
     }
-    finish(world, !matches!(scenario, Scenario::LostDisks | Scenario::Restore)).await
+    let unchecked = [Scenario::LostDisks, Scenario::Restore, Scenario::WakeTogether];
+    finish(world, !unchecked.contains(&scenario)).await
 }
 
 /// Runs one case of lost disks.

@@ -31,7 +31,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::{io::AsyncWriteExt as _, sync::watch, time::timeout};
+use tokio::{
+    io::AsyncWriteExt as _,
+    sync::{Notify, watch},
+    time::timeout,
+};
 
 use super::peers::Peers;
 use crate::{
@@ -88,6 +92,9 @@ struct Inner {
     callers: Mutex<BTreeSet<InstanceId>>,
     gate: RaftGate,
     roster: watch::Sender<Roster>,
+    /// Wakes the connections after a change of `roster`. The channel itself would wake them in
+    /// random order, and a simulation could not be replayed.
+    roster_changed: Notify,
     /// The member list that this instance was started with.
     list: Mutex<Option<BTreeMap<InstanceId, String>>>,
     learnt: watch::Sender<FenceState>,
@@ -148,6 +155,7 @@ impl Handshaker {
             callers: Mutex::default(),
             gate: RaftGate::default(),
             roster: watch::Sender::default(),
+            roster_changed: Notify::new(),
             list: Mutex::default(),
             learnt: watch::Sender::default(),
             settled: AtomicBool::new(false),
@@ -220,12 +228,27 @@ impl Handshaker {
     pub fn set_roster(&self, membership: &Membership) {
         let nodes = membership.membership().nodes();
         let roster: Roster = nodes.map(|(id, member)| (InstanceId(*id), member.clone())).collect();
-        self.0.roster.send_if_modified(|known| {
+        let has_changed = self.0.roster.send_if_modified(|known| {
             let is_new = *known != roster;
             *known = roster;
             is_new
         });
+        if has_changed {
+            self.0.roster_changed.notify_waiters();
+        }
         self.confirm_own_address(None);
+    }
+
+    /// Waits until the members in this instance's own log meet a condition.
+    pub(super) async fn wait_for_roster(&self, condition: impl Fn(&Roster) -> bool) {
+        loop {
+            // Subscribe before checking, so that no change is missed in between.
+            let changed = self.0.roster_changed.notified();
+            if condition(&self.0.roster.borrow()) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Marks this instance's address as correct once a member has connected to it. A peer may

@@ -100,14 +100,12 @@ impl Transport for VerifiedTransport {
 
     fn moved(&self, target: InstanceId, member: &Member) -> BoxFuture<'static, ()> {
         let before = self.current(target, member);
-        let mut roster = self.handshaker.roster();
+        let handshaker = self.handshaker.clone();
         Box::pin(async move {
             let is_elsewhere = |roster: &Roster| {
                 roster.get(&target).is_some_and(|now| now.raft_addr != before.raft_addr)
             };
-            if roster.wait_for(is_elsewhere).await.is_err() {
-                std::future::pending::<()>().await; // the instance is ending
-            }
+            handshaker.wait_for_roster(is_elsewhere).await;
         })
     }
 }
