@@ -31,8 +31,8 @@ enum ProbeMessage {
     /// A small probe, or its response: the sender's report.
     Report(PeerReport),
     /// A large probe, or its empty response. The response is small, so that a loss is attributed to
-    /// the right direction.
-    Padding(Vec<u8>),
+    /// the right direction. It is a string, because serde handles a `Vec<u8>` byte by byte.
+    Padding(String),
 }
 
 /// Either end of a probe connection.
@@ -60,7 +60,7 @@ impl<'a> ProbeConnection<'a> {
     pub(in crate::cluster) async fn probe(&mut self, size: ProbeSize) -> Result<(), RpcFrameError> {
         let probe = match size {
             ProbeSize::Small => ProbeMessage::Report(self.connectivity.own_report()),
-            ProbeSize::Large => ProbeMessage::Padding(vec![0; LARGE_BYTES]),
+            ProbeSize::Large => ProbeMessage::Padding("\0".repeat(LARGE_BYTES)),
         };
         self.send(&probe).await?;
         let response = self.receive(IDLE_TIMEOUT).await?;
@@ -83,7 +83,7 @@ impl<'a> ProbeConnection<'a> {
                     self.connectivity.record_report(self.peer, report);
                     ProbeMessage::Report(self.connectivity.own_report())
                 }
-                ProbeMessage::Padding(_) => ProbeMessage::Padding(Vec::new()),
+                ProbeMessage::Padding(_) => ProbeMessage::Padding(String::new()),
             };
             self.send(&response).await?;
         }
@@ -122,6 +122,6 @@ mod tests {
         };
         let expected = [2, 0, 1, 7, 2, 1, 2, 1, 3, 1, 3, 2, 1, 0, 1, 5, 2, 6];
         assert_eq!(codec::encode(&ProbeMessage::Report(report)), expected);
-        assert_eq!(codec::encode(&ProbeMessage::Padding(vec![0; 2])), [2, 1, 2, 0, 0]);
+        assert_eq!(codec::encode(&ProbeMessage::Padding("\0".repeat(2))), [2, 1, 2, 0, 0]);
     }
 }
