@@ -28,7 +28,9 @@ async def upload(node: em.Node, page: str, path: Path) -> None:
                 if not chunk:
                     raise OSError("the file has shrunk")
                 await node.send_to(page, b"data " + chunk)
-                await node.flush_to(page)  # waits for this page alone
+                # This waits for the one page alone. The page has a grace, so the call also waits
+                # while the page is offline, and the download continues when it returns.
+                await node.flush_to(page)
                 confirmed += len(chunk)
                 print(f"{page} has {confirmed} of {size} bytes", flush=True)
     except OSError as error:  # this includes DeliveryError

@@ -71,6 +71,8 @@ pub(super) struct OpenLink {
     pub(super) is_shortcut: bool,
     /// Whether the peer is recent enough for addressed messages on the link, and for signatures.
     pub(super) has_direct_stream: bool,
+    /// Whether the peer has a grace, and so expects to return from an outage.
+    pub(super) has_grace: bool,
 }
 
 /// How a link has coped with its recent traffic.

@@ -255,6 +255,9 @@ impl NodeSender {
     /// Waits until the [`Self::send_to`] messages sent so far to one member are in its event queue,
     /// or their delivery has failed. It does not wait for messages to other members.
     ///
+    /// If the member has a grace and goes offline while it is confirming your messages, the call
+    /// waits up to 40 s for it to return. So the loop below outlasts a short outage.
+    ///
     /// # Errors
     /// The errors of [`Self::flush`], for the messages to this member only. This method reports
     /// each loss once. The next [`Self::flush`] reports the same loss again.

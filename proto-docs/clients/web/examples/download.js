@@ -41,7 +41,9 @@ function receive(message) {
 }
 
 try {
-  const node = await join(new URLSearchParams(location.search).get("url") ?? `ws://${location.hostname}:8081/device`);
+  const url = new URLSearchParams(location.search).get("url") ?? `ws://${location.hostname}:8081/device`;
+  // With a grace the page stays a member through an outage, and the device waits for it.
+  const node = await join(url, { graceMs: 30_000 });
   let device = "";
   for (const button of document.querySelectorAll("button")) {
     button.onclick = () => {

@@ -73,6 +73,7 @@ impl FrameLinks for Links {
                 path,
                 is_shortcut: self.is_shortcut(id),
                 has_direct_stream,
+                has_grace: link.peer_has_grace(),
             })
         });
         open.collect()

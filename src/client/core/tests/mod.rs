@@ -3,6 +3,7 @@
 //! and with ICE. The nodes detect which it is.
 
 mod delivery;
+mod download;
 mod encrypted;
 mod end_to_end;
 mod fuzz;

@@ -249,6 +249,10 @@ impl IceLink {
         self.path
     }
 
+    pub(crate) fn peer_has_grace(&self) -> bool {
+        self.paths.remote.as_ref().is_some_and(|remote| remote.grace)
+    }
+
     pub(crate) fn peer_key(&self) -> Option<MemberKey> {
         Some(MemberKey::from_raw(self.paths.remote.as_ref()?.identity))
     }

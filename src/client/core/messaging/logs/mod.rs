@@ -361,14 +361,18 @@ impl ChainLogs {
     /// Like [`Self::try_flush`], for the messages to one recipient among the first `count`.
     pub(crate) fn try_flush_to(&mut self, to: MemberId, count: LogLength) -> bool {
         // Messages that have their receipts need not wait for a third member that is catching up.
-        let is_confirmed = count <= self.stable_count() && !self.outcomes().has_unmet(to);
-        let has_waited = is_confirmed
+        let has_waited = self.is_confirmed_by(to, count)
             || self.apply(|logs, view| {
                 logs.sender.advance_flush(count.0, &mut logs.store, &mut logs.audience, view)
             });
         has_waited
             && (Some(to) != self.id || self.receiver.loopback_bytes() == 0)
             && self.outcomes().try_settle_for(to, count.0)
+    }
+
+    /// Returns whether the first `count` messages are stable, and a recipient owes no receipt.
+    pub(crate) fn is_confirmed_by(&mut self, to: MemberId, count: LogLength) -> bool {
+        count <= self.stable_count() && !self.outcomes().has_unmet(to)
     }
 
     /// Returns the outcomes, to count the failures of messages that never enter the log.

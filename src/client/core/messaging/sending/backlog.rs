@@ -5,7 +5,7 @@
 //! there. A probe is a small addressed entry without content, for which the recipient sends a
 //! receipt. Otherwise the backlog stays here until its recipient returns, leaves or restarts, or
 //! until it is as old as the history's oldest entries. Like the history, a full backlog gives up
-//! its oldest messages, because no call may wait for an absent member.
+//! its oldest messages, because calls wait for an absent member only during a [`super::transfer`].
 //!
 //! # Invariants
 //!
@@ -133,10 +133,11 @@ impl OutgoingMessages {
         let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
         // A member without a key understands no probe, and a node that is alone burdens nobody.
         let is_alone = transport.logs.is_alone();
+        let is_awaited = queue.transfer.is_waiting(transport, member);
         let history = transport.logs.limits.history;
         if !queue.backlog.check(queue.bytes, &transport.logs)
             || keying == Keying::Plain
-            || is_alone && !queue.would_evict_broadcasts(history, self.broadcast_bytes)
+            || is_alone && !is_awaited && !queue.would_evict_broadcasts(history, self.broadcast_bytes)
         {
             queue.backlog.forget_probes();
             return BacklogStep::Send;
@@ -175,7 +176,7 @@ impl OutgoingMessages {
                 excess => self.drop_oldest(transport, member, excess, DropCause::Unkept),
             };
         }
-        if let overflow @ 1.. = queue.count_overflow() {
+        if !is_awaited && let overflow @ 1.. = queue.count_overflow() {
             return self.drop_oldest(transport, member, overflow, DropCause::Unkept);
         }
         // Messages expire in batches, once for each probe. A node that is alone sends no probes.

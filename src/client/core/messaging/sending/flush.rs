@@ -69,7 +69,8 @@ impl OutgoingMessages {
         last.map_or(stable, |last| logged[last].1)
     }
 
-    /// Like [`Self::try_flush`], for one recipient. It leaves a backlog with this node.
+    /// Like [`Self::try_flush`], for one recipient. It leaves a backlog with this node, and waits
+    /// for the recipient of an interrupted transfer.
     pub(crate) fn try_flush_to(
         &mut self,
         transport: &mut MessageTransport,
@@ -86,6 +87,12 @@ impl OutgoingMessages {
             Some(_) => return false,
             None => *flush.logged.get_or_insert(self.forgotten_after),
         };
+        if let Some(queue) = self.recipients.get(&to)
+            && (queue.has_before(end) || !transport.logs.is_confirmed_by(to, logged))
+            && queue.transfer.is_waiting(transport, to)
+        {
+            return false;
+        }
         let is_complete = transport.logs.try_flush_to(to, logged);
         if is_complete {
             self.report_kept(transport, to, end);

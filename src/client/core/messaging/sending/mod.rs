@@ -15,6 +15,7 @@ mod backlog;
 mod flush;
 mod probe;
 mod recipient;
+mod transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -104,6 +105,8 @@ pub(super) struct OutgoingMessages {
     forgotten_after: LogLength,
     /// When the node last had a neighbour.
     accompanied_at: Option<LocalTime>,
+    /// The latest time until which any recipient of an interrupted transfer is waited for.
+    awaited_until: Option<LocalTime>,
     /// Translates a flush mark into a log length. Each pair has the number of a recently logged
     /// message, and the log's length up to that message. Both values rise from pair to pair.
     logged: VecDeque<(MessageNumber, LogLength)>,
@@ -275,9 +278,10 @@ impl OutgoingMessages {
     }
 
     /// Returns when the recipients' queues need routing again. Any queue with messages is checked
-    /// at `tick` at the latest.
+    /// at `tick` at the latest, and so is a flush that waits for an absent recipient.
     pub(super) fn deadlines(&self, tick: LocalTime) -> impl Iterator<Item = Option<LocalTime>> {
-        self.active_queues().flat_map(move |queue| [Some(tick), queue.wake_at])
+        let queues = self.active_queues().flat_map(move |queue| [Some(tick), queue.wake_at]);
+        queues.chain([self.awaited_until.map(|until| until.min(tick))])
     }
 
     /// Returns how many messages the application has sent so far. A flush that begins now waits for

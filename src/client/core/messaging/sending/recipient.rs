@@ -17,6 +17,7 @@ use super::{
     },
     OutgoingMessages, QueuePermit,
     probe::{BacklogState, BacklogStep},
+    transfer::TransferWait,
 };
 use crate::{
     base::ids::MemberId,
@@ -88,6 +89,7 @@ pub(super) struct RecipientQueue {
     pub(super) written_until: MessageNumber,
     /// Which of the recipient's processes has last sent an acknowledgement, and when.
     pub(super) heard: Option<(MessageLogId, LocalTime)>,
+    pub(super) transfer: TransferWait,
     pub(super) backlog: BacklogState,
 }
 
@@ -157,6 +159,10 @@ impl OutgoingMessages {
                 && !transport.keyring.is_strict;
             queue.wake_at = None;
             let Some(AddressedMessage { message, .. }) = queue.messages.front() else { return };
+            if link.is_none() {
+                let until = queue.transfer.handle_no_link(message.since);
+                self.awaited_until = self.awaited_until.max(until);
+            }
             let patient_until = message.since + DETOUR_WAIT;
             let is_large = queue.chain_bytes + message.bytes.len() > IMPATIENT_BYTES;
             if let Keying::Unknown(until) = keying {
@@ -334,6 +340,7 @@ impl OutgoingMessages {
         }
         queue.progress_at = now;
         queue.heard = peer.certificate.as_ref().map(|it| (it.log, now));
+        queue.transfer = TransferWait::after_ack(queue.heard.filter(|_| peer.link.has_grace));
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
         for _ in 0..settled {

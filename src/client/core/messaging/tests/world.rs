@@ -403,7 +403,15 @@ impl World {
         for ((node, id), (peer, _)) in [(first, second), (second, first)] {
             let (serial, key, path) =
                 (self.links, self.nodes[peer].engine.transport.keyring.own_key(), LinkPath::Direct);
-            let link = OpenLink { id, serial, key, path, is_shortcut, has_direct_stream };
+            let link = OpenLink {
+                id,
+                serial,
+                key,
+                path,
+                is_shortcut,
+                has_direct_stream,
+                has_grace: false,
+            };
             self.nodes[node].links.ends.insert(id, SimLink::new(link, peer, self.tick));
         }
     }
