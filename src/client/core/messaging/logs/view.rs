@@ -47,12 +47,20 @@ impl Default for LogLimits {
             window_min: 32 * 1024,
             window_initial: 256 * 1024,
             unstable: 48 * MIB,
-            history: 8 * MIB,
+            history: 8 * MIB + MIB / 2,
             large_min: 256 * 1024,
             large: 2 * RELIABLE_BYTES_MAX,
             reassembly: 3 * RELIABLE_BYTES_MAX,
             message: RELIABLE_BYTES_MAX,
         }
+    }
+}
+
+impl LogLimits {
+    /// Returns how many bytes of messages the history is sure to hold: 8 MiB of its 8.5 MiB. The
+    /// rest is for the overhead of chunks, and for barriers and probes.
+    pub(crate) fn kept_messages(&self) -> usize {
+        self.history - self.history / 17
     }
 }
 

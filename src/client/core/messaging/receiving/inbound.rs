@@ -5,7 +5,7 @@
 use super::{
     InboundMessage, MessageTransport, ReaderState, SenderFilter,
     order::{ArrivedMessage, IncomingMessages},
-    timing::{HISTORY_TIME, REFRESH_INTERVAL},
+    timing::{ABSENCE_MAX, HISTORY_TIME, REFRESH_INTERVAL},
 };
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
@@ -44,7 +44,10 @@ impl IncomingMessages {
         let heard_at = if is_complete { now } else { peer.inbound.message.as_ref()?.active_at };
         let message = peer.inbound.message.take_if(|_| is_complete);
         let order = self.sender_order(transport, sender.log);
-        order.heard_at = order.heard_at.max(heard_at);
+        if order.heard_at < heard_at {
+            order.heard_at = heard_at;
+            order.expected_until = heard_at + ABSENCE_MAX;
+        }
         let mut message = message?;
         let next = order.next;
         if transport.logs.is_receiving

@@ -19,7 +19,7 @@ use super::{
     clock::LocalTime,
     logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState, SenderFilter},
     sending::OVERTAKING_SHARED_BYTES,
-    timing::{self, ABSENCE_MAX, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
+    timing::{self, ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     transport::{InboundMessage, MessageTransport},
     trust::{OpenedEnvelope, SealPurpose},
 };
@@ -57,16 +57,20 @@ impl IncomingMessages {
         admits: SenderFilter<'_>,
         links: &mut impl FrameLinks,
     ) -> Option<ReaderEvent> {
+        // A new gap waits until the logs are read, so that consecutive holes become one event.
+        let mut is_gap_due = true;
         loop {
             if reader == ReaderState::Ready {
                 if let Some(arrival) = self.ready.pop_front() {
                     return Some(arrival);
                 }
-                if let Some((_, (from, messages))) = self.gaps.pop_first() {
+                if is_gap_due && let Some((_, (from, messages))) = self.gaps.pop_first() {
                     return Some(ReaderEvent::Gap { from, messages });
                 }
             }
-            match transport.logs.poll_delivery(reader, admits) {
+            let delivery = transport.logs.poll_delivery(reader, admits);
+            let was_gap_due = std::mem::replace(&mut is_gap_due, delivery.is_none());
+            match delivery {
                 Some((at, Delivery::Message(it))) if it.kind == MessageKind::Sealed => {
                     self.handle_sealed(transport, at, it, reader)
                 }
@@ -74,12 +78,14 @@ impl IncomingMessages {
                     self.handle_logged(transport, at, message)
                 }
                 Some(((log, count), Delivery::Gap { from, messages, hole_end })) => {
-                    // A hole in the log may have contained the message that an earlier barrier
-                    // waits for, so the barriers up to the end of the hole are given up.
-                    self.sender_order(transport, log);
-                    self.release(log, hole_end);
+                    let sender = self.sender_order(transport, log);
+                    if sender.hole_end < hole_end {
+                        sender.hole_end = hole_end;
+                        sender.expected_until = transport.now() + DETOUR_WAIT;
+                    }
                     self.pass(log, count, Parked::Event(ReaderEvent::Gap { from, messages }));
                 }
+                None if !was_gap_due => {}
                 None => {
                     let id = self.unread_links.pop_front()?;
                     let Some(channel) = links.frames(id) else { continue };
@@ -156,6 +162,7 @@ impl IncomingMessages {
             it.proof.as_ref().is_some_and(|it| transport.keyring.is_fresh(it.batch.time));
         let (log, count) = at;
         let LogMessage { mut bytes, part, is_owed, .. } = it;
+        self.sender_order(transport, log).expected_until = transport.now() + ABSENCE_MAX;
         if is_envelope_start(&bytes) {
             self.sender_order(transport, log).envelope = Some((LogLength(count.0 + 1), bytes));
             return;
@@ -283,9 +290,9 @@ impl IncomingMessages {
         is_delivered
     }
 
-    /// Gives up the barriers whose awaited message will not come, because its sender has ended or
-    /// has been silent too long. Otherwise a sender that crashed in the middle of an addressed
-    /// message would hold back its later broadcasts for ever.
+    /// Gives up the barriers whose awaited message will not come, because it was in a hole, or its
+    /// sender has ended or has been silent too long. Otherwise a sender that crashed in the middle
+    /// of an addressed message would hold back its later broadcasts for ever.
     fn expire_barriers(&mut self, transport: &mut MessageTransport) {
         let now = transport.now();
         for log in Vec::from_iter(self.parking.iter().copied()) {
@@ -293,6 +300,17 @@ impl IncomingMessages {
                 && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
                     sender.parked.front()
             {
+                // A sender with a backlog logs a probe every second. A node that is catching up has
+                // missed no probe until it has reached entries of that date, or the log is quiet.
+                let is_quiet = transport.logs.appended_at(log) + DETOUR_WAIT <= now;
+                let reached = if is_quiet { now } else { transport.logs.newest_date(log) };
+                if count <= sender.hole_end
+                    && sender.expected_until <= reached
+                    && self.resumed_at + DETOUR_WAIT <= now
+                {
+                    self.release(log, count);
+                    continue;
+                }
                 // Each new entry in the sender's log restarts the barrier's 30 s timeout, for up to
                 // ten minutes, because the awaited message may still come through the log.
                 let appended_at =

@@ -100,6 +100,12 @@ pub(super) struct SenderOrder {
     /// The size of a gap that was reported ahead of the last addressed message, although its
     /// messages were sent later. It is reported again where it belongs.
     early_gap: u64,
+    /// The log's length at the end of its latest hole, which may have held the message that an
+    /// earlier barrier waits for.
+    pub(super) hole_end: LogLength,
+    /// Until when such a barrier waits for a further sign that the sender still has messages for
+    /// this node: a probe, an envelope, or a message on a link.
+    pub(super) expected_until: LocalTime,
     /// The number of missed messages that are reported only before the sender's next message.
     deferred: u64,
     /// The first part of an envelope that was split over two log messages, with the log length at
@@ -155,10 +161,14 @@ impl IncomingMessages {
         order: MessageOrder,
         message: ArrivedMessage,
     ) {
+        let is_parking = self.parking.contains(&log);
         let sender = self.senders.entry(log).or_default();
         // No message can be missing between consecutive numbers.
         if sender.next == order.number {
             sender.early_gap = 0;
+        } else if order.follows < order.after && order.after <= sender.hole_end && is_parking {
+            // The hole may have held the previous message, and its own gap is still parked.
+            sender.early_gap = sender.early_gap.max(order.number.0 - sender.next.0);
         }
         sender.next = order.number.next();
         let early_gap = sender.gap_at.0.saturating_sub(order.precedes.0);

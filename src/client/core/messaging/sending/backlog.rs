@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::{
     super::{
         clock::LocalTime,
-        logs::{ENTRY_OVERHEAD_BYTES, WaitingMessage},
+        logs::WaitingMessage,
         timing::{HISTORY_TIME, TRANSIT_TIME},
         transport::{Keying, MessageTransport},
         trust::SealPurpose,
@@ -29,32 +29,11 @@ use super::{
 use crate::{
     base::ids::MemberId,
     client::core::channel::FrameLinks,
-    wire::{
-        direct::{ENVELOPE_BYTES, encode_withdrawal},
-        multicast::CHUNK_BYTES,
-    },
+    wire::direct::{ENVELOPE_BYTES, encode_withdrawal},
 };
 
 /// How far an envelope is backdated so that a restarted recipient certainly skips it.
 const BACKDATING: Duration = Duration::from_secs(24 * 3600);
-
-/// An upload behind a barrier leaves this part of the history (128 KiB of 8 MiB) to other traffic.
-const HEADROOM_DIVISOR: usize = 64;
-
-/// Estimates how much history an upload needs: `count` messages of `bytes` in all, after which
-/// `overtaking` bytes of broadcasts were sent.
-///
-/// Those broadcasts and their barriers entered the log first, and would be evicted first. A
-/// recipient that misses a barrier can lose the whole upload, so the estimate then errs upwards.
-fn upload_cost(count: usize, bytes: usize, overtaking: u64, history: usize) -> usize {
-    if overtaking == 0 {
-        return bytes;
-    }
-    let bytes = bytes + overtaking.min(history as u64) as usize + count * ENVELOPE_BYTES;
-    let further_chunks = bytes / CHUNK_BYTES;
-    let digests = (count + further_chunks) * blake3::OUT_LEN;
-    bytes + further_chunks * ENTRY_OVERHEAD_BYTES + digests + history / HEADROOM_DIVISOR
-}
 
 /// Why messages of a backlog are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,29 +74,34 @@ impl RecipientQueue {
         before_last.count() + 1
     }
 
-    /// Returns whether logging the whole queue would push later broadcasts out of the history.
-    fn would_evict_broadcasts(&self, history: usize, broadcast_bytes: u64) -> bool {
-        let overtaking = broadcast_bytes - self.messages[0].broadcast_bytes;
-        overtaking > 0
-            && upload_cost(self.messages.len(), self.bytes, overtaking, history) > history
+    /// Returns whether the history can hold the whole queue. `broadcast_bytes` is the sender's
+    /// total so far.
+    pub(super) fn fits(&self, history: usize, broadcast_bytes: u64) -> bool {
+        let bytes = self.bytes + self.messages.len() * ENVELOPE_BYTES;
+        self.messages[0].leaves_room(bytes, history, broadcast_bytes)
     }
 
     /// Counts the oldest messages that are handed over, but that the later messages which are
-    /// handed over would push out of the history. `broadcast_bytes` is the sender's total so far.
+    /// handed over would push out of the history.
     fn count_excess(&self, history: usize, broadcast_bytes: u64) -> usize {
-        let fits = |oldest: &AddressedMessage, count, bytes| {
-            upload_cost(count, bytes, broadcast_bytes - oldest.broadcast_bytes, history) <= history
-        };
-        if fits(&self.messages[0], self.messages.len(), self.bytes) {
+        if self.fits(history, broadcast_bytes) {
             return 0;
         }
         let handed = self.messages.partition_point(|it| it.number < self.backlog.handed_over);
         let mut bytes = 0;
-        let fitting = self.messages.range(..handed).rev().zip(1..).take_while(|(it, count)| {
-            bytes += it.message.cost();
-            fits(it, *count, bytes)
+        let fitting = self.messages.range(..handed).rev().take_while(|it| {
+            bytes += it.message.cost() + ENVELOPE_BYTES;
+            it.leaves_room(bytes, history, broadcast_bytes)
         });
         handed - fitting.count()
+    }
+}
+
+impl AddressedMessage {
+    /// Returns whether an upload of `bytes` that begins with this message leaves room in the
+    /// history for the broadcasts since then. They are newer, but would be evicted first.
+    fn leaves_room(&self, bytes: usize, history: usize, broadcast_bytes: u64) -> bool {
+        bytes as u64 + broadcast_bytes - self.broadcast_bytes <= history as u64
     }
 }
 
@@ -131,13 +115,14 @@ impl OutgoingMessages {
         links: &mut impl FrameLinks,
     ) -> BacklogStep {
         let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
-        // A member without a key understands no probe, and a node that is alone burdens nobody.
+        // A member without a key understands no probe. If the recipient has left a node that is
+        // alone, the log reports that node's messages as `Alone`.
         let is_alone = transport.logs.is_alone();
         let is_awaited = queue.transfer.is_waiting(transport, member);
-        let history = transport.logs.limits.history;
+        let history = transport.logs.limits.kept_messages();
         if !queue.backlog.check(queue.bytes, &transport.logs)
             || keying == Keying::Plain
-            || is_alone && !is_awaited && !queue.would_evict_broadcasts(history, self.broadcast_bytes)
+            || is_alone && keying == Keying::Gone
         {
             queue.backlog.forget_probes();
             return BacklogStep::Send;
@@ -177,6 +162,11 @@ impl OutgoingMessages {
             };
         }
         if !is_awaited && let overflow @ 1.. = queue.count_overflow() {
+            // A node that is alone burdens nobody, so it moves the overflow to its log's queue,
+            // unless that could evict later broadcasts.
+            if is_alone && queue.messages[0].broadcast_bytes == self.broadcast_bytes {
+                return BacklogStep::Send;
+            }
             return self.drop_oldest(transport, member, overflow, DropCause::Unkept);
         }
         // Messages expire in batches, once for each probe. A node that is alone sends no probes.

@@ -35,6 +35,7 @@ impl OutgoingMessages {
         let end = MessageNumber(count);
         let mut is_queued = self.dispatched < end;
         let mut kept = Vec::new();
+        let history = transport.logs.limits.kept_messages();
         for member in &self.active {
             let Some(queue) = self.recipients.get_mut(member).filter(|it| it.has_before(end))
             else {
@@ -42,7 +43,7 @@ impl OutgoingMessages {
             };
             // A program may exit after a flush, so the other members must then have the backlog of
             // an absent recipient. That is pointless if their history cannot hold it.
-            if queue.backlog.is_absent() && queue.bytes > transport.logs.limits.history {
+            if queue.backlog.is_absent() && !queue.fits(history, self.broadcast_bytes) {
                 kept.push(*member);
             } else {
                 queue.backlog.hand_over(end);

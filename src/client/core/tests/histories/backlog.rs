@@ -91,7 +91,7 @@ fn dropping_old_messages_before_a_broadcast_spares_the_rest_of_the_backlog() {
 #[test]
 #[ignore = "slow"]
 fn an_uploaded_backlog_does_not_push_its_barrier_out_of_the_history() {
-    expect_newest(90, 100_000, "8 a send all 20; 11 a leave", 80);
+    expect_newest(90, 100_000, "8 a send all 20; 11 a leave", 83);
 }
 
 #[test]
@@ -101,4 +101,59 @@ fn the_backlog_of_a_sender_that_is_left_alone_does_not_evict_its_later_broadcast
         3.2 a send all 20; 12 a flush";
     let arrivals = expect_kept(&Script::parse(steps)).record.lives[1].arrivals();
     assert!((0..20).all(|number| arrivals.contains_key(&(0, number))));
+}
+
+/// Broadcasts of `a` that push all earlier entries out of the history.
+const FLOOD: &str = "9..9.1/0.01 a send all 950000";
+
+#[test]
+#[ignore = "slow"]
+fn a_backlog_arrives_although_its_recipient_misses_the_broadcasts_after_it() {
+    let room = "0 a start; 0.1 b start; 0.2 c start";
+    let backlog = "8 a send c 400000; 8 a send c 400000; 8 a send all 20";
+    for steps in [
+        format!("{room}; 2 c cut 20; {backlog}"),
+        format!("mode chain-only; {room}; 2 c cut 20; {backlog}"),
+        // The recipient has the barrier already when it goes offline.
+        format!("{room}; 1 a send c 20; {backlog}; 8.1 c cut 20"),
+        // The sender is alone, and so has signed nothing when it evicts the barrier.
+        format!("mode strict; 0 a start; 0.1 c start; 1 a send c 20; 2 c pause 28; {backlog}"),
+    ] {
+        let record = expect_kept(&Script::parse(&format!("{steps}; {FLOOD}"))).record;
+        let arrivals = record.lives.last().unwrap().arrivals();
+        let sent = record.lives[0].sent.iter().enumerate();
+        for (number, _) in sent.filter(|(_, it)| it.to.is_some()) {
+            assert!(
+                arrivals.contains_key(&(0, number)),
+                "{number} is missing in {steps}\n{record}"
+            );
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flush_keeps_a_backlog_that_later_broadcasts_leave_no_room_for() {
+    let steps = format!(
+        "0 a start; 0.1 b start; 0.2 c start; 2 c cut 20; 8 a send c 400000; {FLOOD}; 15 a flush"
+    );
+    assert!(expect_kept(&Script::parse(&steps)).record.lives[2].arrivals().contains_key(&(0, 0)));
+}
+
+/// The backlog expires after 40 s. Then the broadcasts of `b` evict its withdrawal.
+#[test]
+#[ignore = "slow"]
+fn a_gap_counts_a_dropped_backlog_although_the_history_has_overflowed() {
+    let steps = "0 a start; 0.1 b start; 0.2 c start; 2 c suspend 60; 8 a send c 300000; \
+        8.1..8.5/0.001 a send c 20; 55 b send all 9500000";
+    let gap_messages = expect_kept(&Script::parse(steps)).gap_messages;
+    assert!(gap_messages > 400, "the gaps count {gap_messages}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_sender_that_is_left_alone_keeps_a_whole_backlog() {
+    let steps = "0 a start; 0.1 b start; 2 b pause 29; 8..8.19/0.01 a send b 500000";
+    let arrivals = expect_kept(&Script::parse(steps)).record.lives[1].arrivals();
+    assert!((0..19).all(|number| arrivals.contains_key(&(0, number))), "{arrivals:?}");
 }

@@ -540,7 +540,7 @@ impl NeighbourExchange {
             let since = self.wants_since.unwrap_or(LocalTime::MIN);
             let since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
             let wanted = Wanted { span: cursor.sent..log.end, since };
-            let entry = opposite.find_or_fetch(id, log, wanted, view)?;
+            let entry = opposite.find_or_fetch(id, log, wanted, store, view)?;
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
             }
@@ -598,7 +598,7 @@ impl NeighbourExchange {
             if let Some(log) = store.get(id)
                 && let Some(cursor) = self.cursors.get_mut(&id).filter(|it| it.sent >= log.end)
                 && let Some(wanted) = cursor.asked.clone().filter(|it| !it.span.is_empty())
-                && let Some(entry) = opposite.find_or_fetch(id, log, wanted.clone(), view)
+                && let Some(entry) = opposite.find_or_fetch(id, log, wanted.clone(), store, view)
             {
                 let rest = Wanted { span: entry.span.end..wanted.span.end, ..wanted };
                 cursor.asked = Some(rest).filter(|it| !it.span.is_empty());
@@ -617,6 +617,7 @@ impl NeighbourExchange {
         id: MessageLogId,
         log: &SenderLog,
         wanted: Wanted,
+        store: &MessageStore,
         view: &NodeView,
     ) -> Option<StoredEntry> {
         let Range { start, end } = wanted.span;
@@ -627,6 +628,9 @@ impl NeighbourExchange {
         let stored = log.entry_at(start);
         let is_known = stored.is_some();
         let mut entry = stored.unwrap_or_else(|| StoredEntry::hole(start..end, view.now, false));
+        if entry.sent_at >= wanted.since {
+            entry = store.notices().first_of(id, entry, view.now);
+        }
         // One hole replaces all entries that predate the node that wants them, so that a newcomer
         // on a slow line need not download the history before it gets its first message.
         if entry.sent_at < wanted.since {

@@ -92,8 +92,8 @@ pub(crate) enum Delivery {
     Gap {
         from: Option<MemberId>,
         messages: u64,
-        /// The log's length at the end of its latest hole. Barriers before that point must stop
-        /// waiting, because the message that they wait for may have been in the hole.
+        /// The log's length at the end of its latest hole. The message that an earlier barrier
+        /// waits for may have been in that hole.
         hole_end: LogLength,
     },
 }

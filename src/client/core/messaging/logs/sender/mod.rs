@@ -258,6 +258,15 @@ impl LogSender {
         view: &NodeView,
     ) -> Option<Range<usize>> {
         keyring.own()?;
+        // A node without links signs nothing, so it may have evicted notices that are unsigned.
+        let kept_from = store.own().entries.front().map_or(store.own().end, |it| it.span.start);
+        if self.signed_until < kept_from {
+            self.signed_until = kept_from;
+            store.sign_own_notices(|it| {
+                let digest = chunk_digest(it.span.start, it.chunk.as_ref()?);
+                keyring.sign_batch(it.span.clone(), vec![digest], view.now)
+            });
+        }
         let log = store.own();
         let first = log.index_of(self.signed_until);
         let batch = first..log.entries.len().min(first + BATCH_CHUNKS_MAX);

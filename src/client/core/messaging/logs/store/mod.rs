@@ -13,6 +13,7 @@
 
 mod events;
 mod log;
+mod notices;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -21,6 +22,7 @@ use std::{
 };
 
 pub(crate) use self::log::{ENTRY_OVERHEAD_BYTES, ProvenEntry};
+use self::notices::EvictedNotices;
 pub(super) use self::{
     events::{LogChange, LossSnapshot, SenderFeedback, UnmetMessage},
     log::{SenderLog, StoredEntry},
@@ -65,6 +67,7 @@ pub(super) struct MessageStore {
     /// The eviction queue. For each stable entry, oldest first: its log, and when it became stable.
     history: VecDeque<(MessageLogId, LocalTime)>,
     history_bytes: usize,
+    notices: EvictedNotices,
     unstable_bytes: usize,
     /// The number of logs that have unstable entries.
     active_logs: usize,
@@ -81,6 +84,7 @@ impl MessageStore {
             logs: collect_map([(own, SenderLog::default())]),
             history: VecDeque::new(),
             history_bytes: 0,
+            notices: EvictedNotices::default(),
             unstable_bytes: 0,
             active_logs: 0,
             forgotten_at: None,
@@ -113,6 +117,18 @@ impl MessageStore {
 
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (MessageLogId, &SenderLog)> {
         self.logs.iter().map(|(id, log)| (*id, log))
+    }
+
+    pub(super) fn notices(&self) -> &EvictedNotices {
+        &self.notices
+    }
+
+    /// Signs the evicted notices of this node's log that have no signature yet.
+    pub(super) fn sign_own_notices(
+        &mut self,
+        sign: impl Fn(&StoredEntry) -> Option<Arc<BatchProof>>,
+    ) {
+        self.notices.sign(self.own, sign);
     }
 
     pub(super) fn unstable_bytes(&self) -> usize {
@@ -514,6 +530,7 @@ impl MessageStore {
             for position in log.receipts.extract_if(..entry.span.end, |_| true) {
                 self.changes.push_back((id, LogChange::ReceiptEvicted(position)));
             }
+            self.notices.keep(id, entry, view.now);
         }
     }
 
