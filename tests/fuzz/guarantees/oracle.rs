@@ -55,8 +55,17 @@ const USUAL_TRIP: Millis = 80;
 /// would excuse that stall.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
-/// The payload that is kept for an absent member: 8 MiB, less the overhead.
-const HISTORY_BYTES: usize = 8_100_000;
+/// The bytes of messages that the members keep for an absent member.
+const HISTORY_BYTES: usize = 8 << 20;
+
+/// What a message counts beside its payload.
+const OVERHEAD_BYTES: usize = 512;
+
+/// More bytes at once for an absent recipient are a backlog, which stays with its sender.
+const BACKLOG_BYTES_MIN: usize = 256 << 10;
+
+/// What a full backlog of 10 MiB still holds after it has dropped its oldest eighth.
+const BACKLOG_BYTES_KEPT: usize = (10 << 20) / 8 * 7;
 
 /// The round trips that a new link takes.
 const LINK_TRIPS: u64 = 12;
@@ -432,8 +441,36 @@ impl<'a> Oracle<'a> {
         let later = self.messages().filter(|it| {
             (it.0 != id.0 || id.1 <= it.1) && (at..=missed_at).contains(&self.sent(*it).at)
         });
-        let bytes: usize = later.map(|it| self.sent(it).bytes).sum();
-        bytes > HISTORY_BYTES && self.was_absent(reader, at..missed_at)
+        let is_overflow = if self.stays_with_sender(id, reader, missed_at) {
+            self.cost(later.filter(|it| self.shares_queue(id, *it))) > BACKLOG_BYTES_KEPT
+        } else {
+            self.cost(later) > HISTORY_BYTES
+        };
+        is_overflow && self.was_absent(reader, at..missed_at)
+    }
+
+    fn cost(&self, messages: impl Iterator<Item = MessageId>) -> usize {
+        messages.map(|it| self.sent(it).bytes + OVERHEAD_BYTES).sum()
+    }
+
+    fn shares_queue(&self, id: MessageId, other: MessageId) -> bool {
+        id.0 == other.0 && self.sent(id).to == self.sent(other).to
+    }
+
+    /// Returns whether a message is certainly part of a backlog that was not uploaded. No other
+    /// traffic can then push it out.
+    fn stays_with_sender(&self, id: MessageId, reader: usize, until: Millis) -> bool {
+        let (sender, Sent { at, to, .. }) = (&self.lives[id.0], self.sent(id));
+        let earlier = (0..=id.1).map(|it| (id.0, it));
+        let burst = earlier.filter(|it| self.shares_queue(id, *it) && self.sent(*it).at == at);
+        // A recipient that returns in between may be sent the backlog along the chain.
+        let mut absences = self.absences(reader).filter(|it| at <= it.end && it.start <= until);
+        to.is_some()
+            && burst.map(|it| self.sent(it).bytes).sum::<usize>() > BACKLOG_BYTES_MIN
+            && absences.next().is_some_and(|it| it.start <= at)
+            && absences.next().is_none()
+            && until < sender.end.start
+            && !sender.calls.iter().any(|call| id.1 < call.sent && call.at <= until)
     }
 
     /// Returns whether a message's sender has lacked the service for too long: to join, or to get

@@ -122,7 +122,7 @@ fn only_an_absent_member_may_miss_a_message_and_only_if_its_backlog_overflows() 
     let gap = Seen::Gap(record.lives[0].id);
     let mut seen = record.lives[1].seen.iter_mut();
     seen.find(|it| matches!(it.1, Seen::Message { .. })).unwrap().1 = gap;
-    for (bytes, is_dropped) in [(8_000_000, true), (8 << 20, false)] {
+    for (bytes, is_dropped) in [(8_380_000, true), (8 << 20, false)] {
         record.lives[0].sent[1].bytes = bytes;
         assert_eq!(has_breach(&record, Breach::Dropped), is_dropped);
     }
@@ -148,4 +148,17 @@ fn a_message_may_wait_for_a_silent_senders_broadcast_only_if_no_member_has_that_
     let first = first_message(record.lives[0].id, true);
     record.lives[2].seen.insert(0, (10 * SECOND, first));
     assert!(has_breach(&record, Breach::Stall));
+}
+
+#[test]
+fn other_traffic_excuses_the_loss_of_a_backlog_only_after_an_upload() {
+    let script = "0 a start; 0 b start; 2 b cut 3; 3 a send b 300000; 3 a send all 20";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    let gap = Seen::Gap(record.lives[0].id);
+    let mut seen = record.lives[1].seen.iter_mut();
+    seen.find(|it| matches!(it.1, Seen::Message { .. })).unwrap().1 = gap;
+    record.lives[0].sent[1].bytes = 12_000_000;
+    assert!(has_breach(&record, Breach::Dropped));
+    record.lives[0].calls[0].at = 4 * SECOND;
+    assert!(!has_breach(&record, Breach::Dropped));
 }
