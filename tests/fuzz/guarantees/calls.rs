@@ -141,7 +141,9 @@ impl Oracle<'_> {
             let asked_at = if is_heard { at } else { can_ask_at.saturating_add(trip) };
             self.is_leaving(it, done) && asked_at <= self.lives[it].end.start
         };
-        let cannot_ask = self.was_absent(id.0, at..at) || self.outages.touches(at..at);
+        // The service's answer takes a round trip.
+        let asking = at..at + 40.max(self.record.slow_trip);
+        let cannot_ask = self.was_absent(id.0, asking.clone()) || self.outages.touches(asking);
         self.accepts(Excuse::NoNewsOfRecipient)
             && self.is_not_received(id, done)
             && (cannot_ask || !self.addressees(id).any(was_there))

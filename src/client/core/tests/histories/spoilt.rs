@@ -162,3 +162,17 @@ fn other_traffic_excuses_the_loss_of_a_backlog_only_after_an_upload() {
     record.lives[0].calls[0].at = 4 * SECOND;
     assert!(!has_breach(&record, Breach::Dropped));
 }
+
+/// `c` asks the service about `a`, and goes offline before the answer comes.
+#[test]
+fn an_error_must_be_expected_only_if_the_service_had_time_to_answer() {
+    let mut record = expect_kept(&Script::parse(
+        "mode chain-only; 0 a start; 0.1 b start; 0.2 c start; 2 a cut 6; 5 c send a 20; \
+        5.01 c cut 20; 9 a leave; 24 c flush",
+    ))
+    .record;
+    let outcome = record.lives[2].calls[0].result.unwrap().1;
+    assert_eq!(outcome, Outcome::NotReceived { is_expected: false });
+    record.faults[1].2.start = 5050;
+    assert!(has_breach(&record, Breach::Unexpected));
+}
