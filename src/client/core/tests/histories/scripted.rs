@@ -432,6 +432,16 @@ fn a_search_holds_up_later_messages_for_as_long_as_their_sender_may_return() {
     }
 }
 
+/// `c` returns and finds only the newcomer `d`. The sender has left, and the holder `b` is away.
+#[test]
+#[ignore = "slow"]
+fn the_last_messages_of_a_sender_that_has_left_wait_fifteen_seconds_for_a_holder() {
+    let steps = "0 a start; 0.1 b start; 0.2 c start; 2 c cut 9; 3 a send all 20; 8 d start; \
+        9 a send all 20; 9.5 a leave";
+    assert!(arrival(&format!("{steps}; 10.5 b cut 12"), 2, (0, 0)).is_some());
+    assert!(arrival(&format!("{steps}; 10.5 b cut 25"), 2, (0, 1)).is_some_and(|at| at < 31_000));
+}
+
 /// `d` returns behind the newcomer `f` with too much to leave there, and goes offline again.
 #[test]
 #[ignore = "slow"]
