@@ -35,6 +35,7 @@ impl OutgoingMessages {
         let end = MessageNumber(count);
         let mut is_queued = self.dispatched < end;
         let mut kept = Vec::new();
+        let history = transport.logs.limits.kept_messages();
         for member in &self.active {
             let Some(queue) = self.recipients.get_mut(member).filter(|it| it.has_before(end))
             else {
@@ -42,7 +43,7 @@ impl OutgoingMessages {
             };
             // A program may exit after a flush, so the other members must then have the backlog of
             // an absent recipient. That is pointless if their history cannot hold it.
-            if queue.backlog.is_absent() && queue.bytes > transport.logs.limits.history {
+            if queue.backlog.is_absent() && !queue.fits(history, self.broadcast_bytes) {
                 kept.push(*member);
             } else {
                 queue.backlog.hand_over(end);
@@ -69,7 +70,8 @@ impl OutgoingMessages {
         last.map_or(stable, |last| logged[last].1)
     }
 
-    /// Like [`Self::try_flush`], for one recipient. It leaves a backlog with this node.
+    /// Like [`Self::try_flush`], for one recipient. It leaves a backlog with this node, and waits
+    /// for the recipient of an interrupted transfer.
     pub(crate) fn try_flush_to(
         &mut self,
         transport: &mut MessageTransport,
@@ -86,6 +88,12 @@ impl OutgoingMessages {
             Some(_) => return false,
             None => *flush.logged.get_or_insert(self.forgotten_after),
         };
+        if let Some(queue) = self.recipients.get(&to)
+            && (queue.has_before(end) || !transport.logs.is_confirmed_by(to, logged))
+            && queue.transfer.is_waiting(transport, to)
+        {
+            return false;
+        }
         let is_complete = transport.logs.try_flush_to(to, logged);
         if is_complete {
             self.report_kept(transport, to, end);
