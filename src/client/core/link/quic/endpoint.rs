@@ -6,6 +6,7 @@
 use std::{
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     sync::Arc,
+    time::Duration,
 };
 
 use noq_proto::{
@@ -29,6 +30,9 @@ const VERSION: u32 = 1;
 
 /// The limit on unreliable messages that have arrived and are unread.
 const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
+
+/// How long the library delays the acknowledgement of a single packet (RFC 9000, 18.2).
+const ACK_DELAY: Duration = Duration::from_millis(25);
 
 /// Returns false for a datagram with a long-header packet that a neighbour never sends: other
 /// versions, Version Negotiation and Retry. Anyone can forge those, also behind another packet, and
@@ -69,6 +73,8 @@ pub(super) struct QuicConnection {
     handle: ConnectionHandle,
     pub(super) inner: Connection,
     pub(super) controller: SharedController,
+    /// When the library's latest timer for a delayed acknowledgement expires.
+    ack_due_at: Option<Instant>,
 }
 
 impl QuicConnection {
@@ -83,7 +89,20 @@ impl QuicConnection {
             Some(DatagramEvent::Response(_)) | None => return false,
         }
         self.drive_endpoint();
+        let due_at = self.inner.poll_timeout().filter(|at| *at == now + ACK_DELAY);
+        self.ack_due_at = due_at.or(self.ack_due_at);
         true
+    }
+
+    /// Puts a delayed acknowledgement into the next packet, by expiring its timer early.
+    ///
+    /// The library adds an acknowledgement to a packet only when it is due. Each message of a game
+    /// would therefore be answered by a packet of its own, which wakes both ends once more. The
+    /// library does not name its timers, so this timer is recognised by its time.
+    pub(super) fn hasten_ack(&mut self) {
+        if let Some(at) = self.ack_due_at.take_if(|at| self.inner.poll_timeout() == Some(*at)) {
+            self.inner.handle_timeout(at);
+        }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant) {
@@ -122,7 +141,7 @@ pub(super) fn connect(
     let mut endpoint = Endpoint::new(endpoint_config(seed), None, false);
     let (handle, inner) =
         endpoint.connect(now, config, PEER, "link").expect("the address and name are valid");
-    QuicConnection { endpoint, handle, inner, controller }
+    QuicConnection { endpoint, handle, inner, controller, ack_due_at: None }
 }
 
 /// Answers clients' handshakes.
@@ -152,7 +171,7 @@ impl QuicAcceptor {
         let event = endpoint.handle(now, PEER.into(), None, bytes.into(), &mut Vec::new())?;
         let DatagramEvent::NewConnection(incoming) = event else { return None };
         let (handle, inner) = endpoint.accept(incoming, now, &mut Vec::new(), None).ok()?;
-        Some(QuicConnection { endpoint, handle, inner, controller })
+        Some(QuicConnection { endpoint, handle, inner, controller, ack_due_at: None })
     }
 }
 

@@ -54,6 +54,9 @@ const HANDSHAKES_MAX: usize = 4;
 /// acknowledgement.
 const CODE_VIOLATION: VarInt = VarInt::from_u32(0);
 
+/// Unreliable messages up to this size leave room for an acknowledgement in their packet.
+const BESIDE_ACK_BYTES_MAX: u64 = PACKET_BYTES_MAX as u64 - 64;
+
 /// The settings of a node's transports.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TransportOptions {
@@ -130,6 +133,12 @@ pub(crate) struct QuicTransport {
     end: Option<TransportEnd>,
     /// When the next transmission was due at the end of the last one.
     due_at: Option<Instant>,
+    /// Whether the last transmission left nothing waiting, and nothing has happened since. The
+    /// library is then left alone until `due_at`, so that a node's turn costs little for each link
+    /// that it does not concern.
+    is_quiet: bool,
+    /// Whether a frame or a message was queued since the last transmission.
+    has_new_frames: bool,
     /// The buffer that the library writes packets to.
     buffer: Vec<u8>,
 }
@@ -156,6 +165,8 @@ impl QuicTransport {
             loss: LossMeter::default(),
             end: None,
             due_at: None,
+            is_quiet: false,
+            has_new_frames: false,
             buffer: Vec::new(),
         }
     }
@@ -165,6 +176,7 @@ impl QuicTransport {
         if !endpoint::is_expected(bytes) {
             return;
         }
+        self.is_quiet = false;
         let mut is_known = false;
         for connection in &mut self.connections {
             is_known |= connection.handle_packet(bytes, now);
@@ -197,11 +209,22 @@ impl QuicTransport {
 
     /// Handles the timers that are due. Spurious calls are harmless.
     pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if self.is_resting(now) {
+            return;
+        }
+        self.is_quiet = false;
         self.connections.iter_mut().for_each(|connection| connection.handle_timeout(now));
         self.handle_events(now);
     }
 
+    fn is_resting(&self, now: Instant) -> bool {
+        self.is_quiet && !self.has_new_frames && self.due_at.is_none_or(|at| now < at)
+    }
+
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        if self.is_quiet {
+            return self.due_at;
+        }
         self.connections.iter().filter_map(|connection| connection.inner.poll_timeout()).min()
     }
 
@@ -211,9 +234,17 @@ impl QuicTransport {
         now: Instant,
         segments_max: usize,
     ) -> Option<(Vec<u8>, usize)> {
+        if self.is_resting(now) {
+            return None;
+        }
+        self.is_quiet = false;
         if let (Some(streams), [connection]) = (&mut self.streams, &mut self.connections[..]) {
             if matches!(self.end, Some(TransportEnd::Failed(_))) {
                 connection.inner.close(now, CODE_VIOLATION, Bytes::new());
+            }
+            let has_new_frames = std::mem::take(&mut self.has_new_frames);
+            if has_new_frames && self.unreliable.holds_at_most(BESIDE_ACK_BYTES_MAX) {
+                connection.hasten_ack();
             }
             streams.flush(&mut connection.inner);
             connection.controller.update_floor(now);
@@ -233,6 +264,8 @@ impl QuicTransport {
         let Some(transmit) = transmit else {
             self.connections.iter().for_each(|it| it.controller.set_lateness(Duration::ZERO));
             self.due_at = self.poll_timeout();
+            self.is_quiet = self.unreliable.is_empty()
+                && self.streams.as_ref().is_some_and(LinkStreams::is_flushed);
             return None;
         };
         debug_assert!(transmit.segment_size.unwrap_or(transmit.size) <= PACKET_BYTES_MAX.into());
@@ -258,15 +291,18 @@ impl QuicTransport {
 
     /// Queues a reliable message. Returns false if there is no room, or no open connection.
     pub(crate) fn send_message(&mut self, message: &ReliableMessage) -> bool {
-        self.established().is_some_and(|(connection, streams)| {
+        let is_queued = self.established().is_some_and(|(connection, streams)| {
             !connection.inner.is_closed() && streams.send(&mut connection.inner, message)
-        })
+        });
+        self.has_new_frames |= is_queued;
+        is_queued
     }
 
     /// Tells the peer how many messages were accepted so far. Only the latest count is sent.
     pub(crate) fn send_ack(&mut self, count: u32) {
         if let Some(streams) = &mut self.streams {
             streams.send_ack(count);
+            self.has_new_frames = true;
         }
     }
 
@@ -280,21 +316,30 @@ impl QuicTransport {
         poll: fn(&mut LinkStreams, &mut Connection) -> Decoded<T>,
     ) -> Option<T> {
         let (connection, streams) = self.established()?;
-        poll(streams, &mut connection.inner).unwrap_or_else(|_| {
+        let frame = poll(streams, &mut connection.inner).unwrap_or_else(|_| {
             self.fail("the neighbour sent a malformed frame");
             None
-        })
+        });
+        // Reading may free room, which the peer must be told.
+        self.is_quiet &= frame.is_none();
+        frame
     }
 
     /// Has `encode` append frames to a stream while there is room, and it returns that it has.
     pub(in crate::client::core) fn send_frames(
         &mut self,
         stream: OutStream,
-        encode: impl FnMut(&mut Vec<u8>) -> bool,
+        mut encode: impl FnMut(&mut Vec<u8>) -> bool,
     ) {
         let window = self.window();
-        if let Some((connection, streams)) = self.established() {
-            streams.send_frames(&mut connection.inner, stream, window, encode);
+        if let Some((connection, streams)) = self.connections.first_mut().zip(self.streams.as_mut())
+        {
+            streams.send_frames(&mut connection.inner, stream, window, |out| {
+                let length = out.len();
+                let has_more = encode(out);
+                self.has_new_frames |= out.len() > length;
+                has_more
+            });
         }
     }
 
@@ -324,6 +369,7 @@ impl QuicTransport {
             connection.controller.offer(datagram.len(), now);
         }
         self.unreliable.push(datagram, now);
+        self.has_new_frames = true;
     }
 
     pub(crate) fn poll_datagram(&mut self) -> Option<Bytes> {
@@ -332,12 +378,14 @@ impl QuicTransport {
 
     /// Sends a packet that the peer will acknowledge.
     pub(crate) fn ping(&mut self) {
+        self.is_quiet = false;
         self.connections.iter_mut().for_each(|connection| connection.inner.ping());
     }
 
     /// Restarts congestion control and the retransmission backoff, and probes the new path at once.
     /// The library cannot reset its smoothed round-trip time, which adapts within a few samples.
     pub(crate) fn path_changed(&mut self, now: Instant) {
+        self.is_quiet = false;
         if let Some((connection, _)) = self.established() {
             connection.controller.restart(now);
         }
@@ -348,6 +396,7 @@ impl QuicTransport {
 
     /// Closes the connection with a last acknowledgement, and discards what is unsent.
     pub(crate) fn close(&mut self, ack: u32, now: Instant) {
+        self.is_quiet = false;
         let code = VarInt::from_u64(u64::from(ack) + 1).expect("33 bits fit");
         if self.acceptor.take().is_some() {
             self.connections.truncate(1);
@@ -385,11 +434,14 @@ impl QuicTransport {
         if streams.read_ahead(&mut connection.inner).is_err() {
             self.fail("the neighbour sent a malformed message");
         }
-        self.streams.as_mut().map(LinkStreams::next_message)
+        let message = self.streams.as_mut()?.next_message();
+        self.is_quiet &= message.is_none();
+        Some(message)
     }
 
     /// Ends the transport. The next transmission tells the peer.
     fn fail(&mut self, why: &str) {
+        self.is_quiet = false;
         self.end.get_or_insert_with(|| TransportEnd::Failed(why.into()));
     }
 
@@ -410,6 +462,10 @@ impl QuicTransport {
                 && let Some((connection, streams)) = self.established()
             {
                 streams.accept(&mut connection.inner);
+            } else if let Event::Stream(StreamEvent::Readable { id }) = event
+                && let Some(streams) = &mut self.streams
+            {
+                streams.mark_readable(id);
             }
         }
     }

@@ -60,7 +60,7 @@ impl LinkStreams {
         let peer = !connection.side();
         let reader = |index| FrameReader {
             id: StreamId::new(peer, Dir::Uni, index),
-            is_open: false,
+            is_readable: false,
             decoder: FrameDecoder::default(),
         };
         Some(Self {
@@ -83,16 +83,28 @@ impl LinkStreams {
     /// Accepts the streams that the peer has opened.
     pub(super) fn accept(&mut self, connection: &mut Connection) {
         while let Some(id) = connection.streams().accept(Dir::Uni) {
-            for reader in [
-                &mut self.acks_in,
-                &mut self.messages_in,
-                &mut self.controls_in,
-                &mut self.entries_in,
-                &mut self.direct_in,
-            ] {
-                reader.is_open |= reader.id == id;
-            }
+            self.mark_readable(id);
         }
+    }
+
+    /// Notes that a stream is new, or that data has arrived on it.
+    pub(super) fn mark_readable(&mut self, id: StreamId) {
+        for reader in [
+            &mut self.acks_in,
+            &mut self.messages_in,
+            &mut self.controls_in,
+            &mut self.entries_in,
+            &mut self.direct_in,
+        ] {
+            reader.is_readable |= reader.id == id;
+        }
+    }
+
+    /// Returns whether the library has been handed everything that was written.
+    pub(super) fn is_flushed(&self) -> bool {
+        let writers = [&self.acks_out, &self.messages_out, &self.controls_out, &self.entries_out];
+        self.unsent_ack.is_none()
+            && writers.into_iter().chain(&self.direct_out).all(FrameWriter::is_empty)
     }
 
     /// Queues a message. Returns false if there is no room.
@@ -275,7 +287,8 @@ impl FrameWriter {
     fn flush(&mut self, connection: &mut Connection) {
         while !self.is_empty() {
             if self.blocked.is_empty() {
-                let next = Vec::with_capacity(self.batch.len());
+                // The spare room saves a slightly longer batch from being copied as it grows.
+                let next = Vec::with_capacity(self.batch.len() + self.batch.len() / 8);
                 self.batch.shrink_to_fit();
                 self.blocked = std::mem::replace(&mut self.batch, next).into();
             }
@@ -292,7 +305,8 @@ impl FrameWriter {
 #[derive(Debug)]
 struct FrameReader {
     id: StreamId,
-    is_open: bool,
+    /// Whether the library may have data. Asking it costs more than the rest of a quiet link's turn.
+    is_readable: bool,
     decoder: FrameDecoder,
 }
 
@@ -317,7 +331,7 @@ impl FrameReader {
             if let Some((kind, body)) = self.decoder.next_raw(length_max)? {
                 return parse(kind, body).map(Some).ok_or(MalformedFrame);
             }
-            if !self.is_open || self.read(connection)? == 0 {
+            if !self.is_readable || self.read(connection)? == 0 {
                 return Ok(None);
             }
         }
@@ -335,7 +349,10 @@ impl FrameReader {
                     count += chunk.bytes.len();
                     self.decoder.push(&chunk.bytes);
                 }
-                Err(ReadError::Blocked) => break,
+                Err(ReadError::Blocked) => {
+                    self.is_readable = false;
+                    break;
+                }
                 Ok(None) | Err(_) => return Err(MalformedFrame),
             }
         }

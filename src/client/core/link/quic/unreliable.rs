@@ -85,7 +85,11 @@ impl UnreliableQueue {
         self.hand_over(connection, (controller.window() / 8).clamp(1, BATCH_BYTES_MAX));
     }
 
-    fn holds_at_most(&self, bytes: u64) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(super) fn holds_at_most(&self, bytes: u64) -> bool {
         let mut sizes = self.queue.iter().map(|(_, datagram)| datagram.len() as u64 + ENTRY_BYTES);
         sizes.try_fold(bytes, u64::checked_sub).is_some()
     }

@@ -112,3 +112,33 @@ fn a_burst_passes_a_new_link_and_an_idle_one() {
         }
     }
 }
+
+/// Returns the packets of each end while both send 100 messages, half an interval apart.
+fn packets_of_exchange(interval: u64, send: fn(&mut QuicTransport, Instant)) -> [usize; 2] {
+    let mut pair = TransportPair::established(CLEAN, TransportOptions::default());
+    pair.run(500);
+    pair.capture = Some(Default::default());
+    for end in [CLIENT, SERVER].repeat(100) {
+        send(&mut pair.ends[end], pair.now);
+        pair.run(interval / 2);
+    }
+    pair.capture.unwrap().map(|packets| packets.len())
+}
+
+#[test]
+fn acknowledgements_share_the_packets_of_messages() {
+    let sends: [fn(&mut QuicTransport, Instant); 2] =
+        [|end, now| end.send_unreliable(&[0; 100], now), |end, _| end.send_ack(1)];
+    for send in sends {
+        for interval in [16, 34] {
+            let packets = packets_of_exchange(interval, send);
+            assert!(packets.iter().all(|it| (100..105).contains(it)), "{interval} ms: {packets:?}");
+        }
+    }
+}
+
+#[test]
+fn full_packets_cause_no_extra_acknowledgements() {
+    let packets = packets_of_exchange(16, |end, now| end.send_unreliable(&[0; 1200], now));
+    assert!(packets.iter().all(|it| (100..155).contains(it)), "{packets:?}");
+}
