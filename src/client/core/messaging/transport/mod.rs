@@ -64,7 +64,7 @@ impl MessageTransport {
             if let EntryStreamFrame::Clock(uptime) = frame {
                 peer.written_at = Some(LinkClock::read(&mut peer.clock, uptime, now));
             }
-            let checked = peer.reader.read(frame, &mut self.keyring);
+            let checked = peer.reader.read(frame, peer.certificate.as_deref(), &mut self.keyring);
             let Some(CheckedFrame { mut frame, proof, served }) = checked else { continue };
             // The age counts from when the peer wrote the frame, not from now. Otherwise a node
             // that reads it after a pause would pass an old message to a newcomer as new. If the

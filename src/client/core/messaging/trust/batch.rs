@@ -99,11 +99,17 @@ pub(crate) struct ProofReader(BTreeMap<MessageLogId, LogProofs>);
 impl ProofReader {
     /// Takes a frame of the entry stream. Certificates and signatures are stored for the entries
     /// that follow. An entry is returned, unless it contradicts its signature.
+    ///
+    /// `peer` is the certificate of the link's other end. The link has authenticated that member,
+    /// so its own entries need neither their signature nor their digests checked. They keep the
+    /// signature for the members to which they are forwarded, and those members check it.
     pub(crate) fn read(
         &mut self,
         frame: EntryStreamFrame,
+        peer: Option<&MemberCertificate>,
         keyring: &mut Keyring,
     ) -> Option<CheckedFrame> {
+        let is_peer = |signer: &MemberCertificate| peer == Some(signer);
         let (mut frame, served) = match frame {
             EntryStreamFrame::Entry(frame) => (frame, None),
             EntryStreamFrame::Early(frame, served) => (frame, Some(served)),
@@ -118,8 +124,10 @@ impl ProofReader {
                 let proofs = self.0.get_mut(&batch.log)?;
                 let signer = proofs.signer.clone()?;
                 let span = batch.span.clone();
-                let signed = batch.signed_bytes(&keyring.chain, signer.member);
-                let is_valid = keyring.verify(&signer, &signed, &batch.signature);
+                let is_valid = is_peer(&signer) || {
+                    let signed = batch.signed_bytes(&keyring.chain, signer.member);
+                    keyring.verify(&signer, &signed, &batch.signature)
+                };
                 proofs.batch =
                     Some((span, is_valid.then(|| Arc::new(BatchProof { signer, batch }))));
                 return None;
@@ -133,7 +141,8 @@ impl ProofReader {
             return Some(CheckedFrame { frame, proof: None, served });
         };
         let proof = proof.as_ref()?;
-        if !proof.batch.digests.contains(&chunk_digest(position, chunk)) {
+        if !is_peer(&proof.signer) && !proof.batch.digests.contains(&chunk_digest(position, chunk))
+        {
             keyring.reject(proof.signer.member, "digest");
             return None;
         }

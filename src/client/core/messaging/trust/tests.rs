@@ -20,7 +20,7 @@ use crate::{
         frames::FrameDecoder,
         multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
-        signed::chunk_digest,
+        signed::{SignedBatch, chunk_digest},
     },
 };
 
@@ -165,25 +165,44 @@ fn the_longest_datagrams_fit_two_pieces() {
     }
 }
 
-/// No change of an entry stream has another text verified, and what is decoded encodes to itself.
-#[test]
-fn fuzz_entry_stream() {
-    let (sender, mut receiver) = pair();
+/// Returns a log's first entry, and its signature.
+fn signed_entry(sender: &Keyring) -> (EntryFrame, Arc<BatchProof>) {
     let span = LogOffset::default()..LogOffset::of_message(1);
     let (kind, length, bytes) = (MessageKind::Plain, TEXT.len(), TEXT.into());
     let chunk = MessageChunk { to: None, kind, length, stamp: 0, is_received: false, bytes };
     let proof =
         sender.sign_batch(span.clone(), vec![chunk_digest(span.start, &chunk)], NOW).unwrap();
-    let (log, cause, sent) = (proof.batch.log, HoleCause::Evicted, Some(chunk));
-    let frame = EntryFrame {
-        log,
-        sender: None,
-        span,
-        age: 0,
-        chunk: sent.clone(),
-        cause,
-        is_fetched: false,
-    };
+    let (log, cause, chunk) = (proof.batch.log, HoleCause::Evicted, Some(chunk));
+    (EntryFrame { log, sender: None, span, age: 0, chunk, cause, is_fetched: false }, proof)
+}
+
+#[test]
+fn a_link_vouches_only_for_the_entries_of_its_own_peer() {
+    let (sender, mut receiver) = pair();
+    let (entry, proof) = signed_entry(&sender);
+    let mut altered = entry.clone();
+    altered.chunk.as_mut().unwrap().bytes = TEXT.to_ascii_uppercase().into();
+    let unsigned = SignedBatch { signature: [0; 64], ..proof.batch.clone() };
+    // Another member, and a later process of the sender, only forward the log.
+    let (other, restarted) = (process("a", 3, 0), process("a", 1, 5));
+    for (batch, entry) in [(&unsigned, &entry), (&proof.batch, &altered)] {
+        let verdicts = [sender.own(), other.own(), restarted.own(), None].map(|peer| {
+            let mut reader = ProofReader::default();
+            let mut read = |frame| reader.read(frame, peer.map(|it| &**it), &mut receiver);
+            read(EntryStreamFrame::Certificate((*proof.signer).clone()));
+            read(EntryStreamFrame::Batch(batch.clone()));
+            read(EntryStreamFrame::Entry(entry.clone())).map(|it| it.proof.is_some())
+        });
+        assert_eq!(verdicts, [Some(true), None, None, None]);
+    }
+}
+
+/// No change of an entry stream has another text verified, and what is decoded encodes to itself.
+#[test]
+fn fuzz_entry_stream() {
+    let (sender, mut receiver) = pair();
+    let (frame, proof) = signed_entry(&sender);
+    let sent = frame.chunk.clone();
     let corpus = [
         EntryStreamFrame::Entry(frame.clone()),
         EntryStreamFrame::Early(frame, vec![MemberId::from_raw(3)]),
@@ -200,7 +219,7 @@ fn fuzz_entry_stream() {
         let (found, mut again, mut reader) = (parse(input), Vec::new(), ProofReader::default());
         found.iter().for_each(|frame| frame.encode(&mut again));
         assert_eq!(parse(&again), found);
-        let checked = found.into_iter().filter_map(|frame| reader.read(frame, &mut receiver));
+        let checked = found.into_iter().filter_map(|frame| reader.read(frame, None, &mut receiver));
         let verified =
             checked.filter(|it| it.proof.is_some()).inspect(|CheckedFrame { frame, .. }| {
                 let chunk = frame.chunk.clone().map(|chunk| MessageChunk { stamp: 0, ..chunk });
