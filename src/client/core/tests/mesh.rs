@@ -109,6 +109,20 @@ fn room(members: usize) -> (Testbed, Vec<usize>) {
     (area, all)
 }
 
+/// Every packet wakes its sender and its recipient, so their number decides a player's CPU time.
+#[test]
+#[ignore = "slow"]
+fn most_acknowledgements_of_a_game_need_no_packet_of_their_own() {
+    let (mut area, all) = room(8);
+    for is_reliable in [false, true] {
+        let began = area.now;
+        let game = Workload::new(&all, is_reliable).play(&mut area);
+        let sends = area.direct_sends.iter().filter(|it| (began..began + SECOND).contains(&it.0));
+        let packets = sends.count() as f64 / game.arrivals.len() as f64;
+        assert!(packets < 1.5, "{packets} packets for each delivery, reliable: {is_reliable}");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_broadcast_takes_one_hop_and_crosses_the_network_once_for_each_recipient() {

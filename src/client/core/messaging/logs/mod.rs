@@ -323,6 +323,7 @@ impl ChainLogs {
     ) -> Option<impl Iterator<Item = ProvenEntry>> {
         let batch =
             self.apply(|logs, view| logs.sender.sign_next_batch(keyring, &mut logs.store, view))?;
+        self.exchanges.iter_mut().for_each(|exchange| exchange.hasten_acks(self.now));
         let view = self.view();
         let log = self.store.own();
         Some(log.entries.range(batch).map(move |it| log.frame_of(view.own_log, it.clone(), &view)))

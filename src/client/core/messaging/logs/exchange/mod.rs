@@ -54,8 +54,8 @@ use crate::{
 const SUMMARY_LOGS_MAX: usize = 512;
 
 /// While several members send small messages, batches of acknowledgements are up to this many times
-/// [`ACK_INTERVAL`] apart.
-const ACK_INTERVALS_MAX: usize = 3;
+/// [`ACK_INTERVAL`] apart. That exceeds a frame at 30 Hz, so a batch can wait for the next message.
+const ACK_INTERVALS_MAX: usize = 4;
 
 /// The largest age that is put into a frame, in milliseconds. At 35 years it means "any entry".
 const AGE_MAX: u64 = 1 << 40;
@@ -98,6 +98,8 @@ pub(super) struct NeighbourExchange {
     /// The logs that remain in the batch of acknowledgements that is being sent.
     batch: BTreeSet<MessageLogId>,
     next_batch_at: Option<LocalTime>,
+    /// From when the next batch may leave early, in the packet of one of this node's messages.
+    early_batch_at: LocalTime,
 }
 
 impl NeighbourExchange {
@@ -122,6 +124,7 @@ impl NeighbourExchange {
             changed: BTreeSet::new(),
             batch: BTreeSet::new(),
             next_batch_at: None,
+            early_batch_at: LocalTime::START,
         }
     }
 
@@ -212,6 +215,12 @@ impl NeighbourExchange {
     /// node's application is reading slowly, so that they do not time out its acknowledgements.
     pub(super) fn signal_busy_reader(&mut self, now: LocalTime) {
         self.is_busy |= self.next_busy_at <= now;
+    }
+
+    /// Lets a batch of acknowledgements that is nearly due leave now, because this node is sending
+    /// a message anyway. A packet of its own would wake both nodes once more.
+    pub(super) fn hasten_acks(&mut self, now: LocalTime) {
+        self.next_batch_at.take_if(|_| self.early_batch_at <= now);
     }
 
     /// Returns whether it is time to reconsider withheld entries, and clears that timer if so.
@@ -395,7 +404,9 @@ impl NeighbourExchange {
             if let Some(log) = store.get(id)
                 && let Some(frame) = self.poll_control_of(id, log, view)
             {
-                self.next_batch_at = Some(view.now + ack_interval(store, view));
+                let interval = ack_interval(store, view);
+                self.next_batch_at = Some(view.now + interval);
+                self.early_batch_at = view.now + ACK_INTERVAL.max(interval / 2);
                 return Some(frame);
             }
             self.batch.pop_first();
