@@ -26,7 +26,7 @@ const HELD_MAX: usize = 1024;
 
 /// Why a sender's messages need not wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Admission {
+enum SenderStanding {
     /// The application has its `Joined`. The log is that of the process which has sent since then.
     /// Another log means that the member has restarted, so that another `Joined` is due.
     Listed(Option<MessageLogId>),
@@ -41,7 +41,7 @@ pub(super) struct NewcomerGate {
     /// Whether the service refuses to list the members.
     has_watch_failed: bool,
     /// Sorted by id. A map would add to a web page's download.
-    admitted: Vec<(MemberId, Admission)>,
+    admitted: Vec<(MemberId, SenderStanding)>,
     /// How many senders were excused since the excused senders were last forgotten.
     excuses: usize,
     /// The senders that wait and their deadlines, the earliest first.
@@ -68,7 +68,7 @@ impl NewcomerGate {
             return true;
         }
         if let Ok(at) = self.find(sender) {
-            let Admission::Listed(known) = &mut self.admitted[at].1 else { return true };
+            let SenderStanding::Listed(known) = &mut self.admitted[at].1 else { return true };
             *known = known.or(log);
             if log.is_none() || log == *known {
                 return true;
@@ -100,7 +100,7 @@ impl NewcomerGate {
     /// Notes an event about the members, which the application gets before any further message.
     pub(super) fn handle_member_event(&mut self, event: &NodeEvent) {
         if let NodeEvent::Joined(member) = event {
-            self.admit(member.id, Admission::Listed(None));
+            self.admit(member.id, SenderStanding::Listed(None));
         } else if let NodeEvent::Left(id) = event
             && let Ok(at) = self.find(*id)
         {
@@ -162,7 +162,7 @@ impl NewcomerGate {
         self.waits.iter().any(|(id, _)| *id == sender)
     }
 
-    fn admit(&mut self, sender: MemberId, admission: Admission) {
+    fn admit(&mut self, sender: MemberId, admission: SenderStanding) {
         match self.find(sender) {
             Ok(at) => self.admitted[at].1 = admission,
             Err(at) => self.admitted.insert(at, (sender, admission)),
@@ -175,9 +175,9 @@ impl NewcomerGate {
         self.excuses += 1;
         if self.excuses > SENDERS_MAX {
             self.excuses = 1;
-            self.admitted.retain(|(_, admission)| *admission != Admission::Excused);
+            self.admitted.retain(|(_, admission)| *admission != SenderStanding::Excused);
         }
-        self.admit(sender, Admission::Excused);
+        self.admit(sender, SenderStanding::Excused);
     }
 
     fn end_all_waits(&mut self) {

@@ -305,7 +305,8 @@ impl FrameWriter {
 #[derive(Debug)]
 struct FrameReader {
     id: StreamId,
-    /// Whether the library may have data. Asking it costs more than the rest of a quiet link's turn.
+    /// Whether the library may have data. Asking it costs more than the rest of a quiet link's
+    /// turn.
     is_readable: bool,
     decoder: FrameDecoder,
 }
