@@ -63,8 +63,6 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 #[cfg(feature = "client")]
-mod hashing;
-#[cfg(feature = "client")]
 pub mod identity;
 #[cfg(feature = "client")]
 pub mod link;

@@ -9,7 +9,6 @@ use ring::digest::{Context, SHA256};
 use super::{
     certificate::{Signature, signing_context, take_array},
     frames::put_frame,
-    hashing::{LANES, hash_each},
     multicast::{LogOffset, MessageChunk, MessageLogId, put_addressee},
 };
 use crate::base::ids::MemberId;
@@ -25,39 +24,11 @@ pub type ChunkDigest = [u8; 32];
 
 /// Returns the digest of a chunk's position, payload and the fields that forwarders do not change.
 pub fn chunk_digest(position: LogOffset, chunk: &MessageChunk) -> ChunkDigest {
-    let mut input = Vec::new();
-    set_digest_input(&mut input, position, chunk);
-    blake3::hash(&input).into()
-}
-
-/// Returns the [`chunk_digest`] of each chunk, which is faster than a call for each.
-pub fn chunk_digests<'a>(
-    mut chunks: impl Iterator<Item = (LogOffset, &'a MessageChunk)>,
-) -> Vec<ChunkDigest> {
-    let (mut buffers, mut digests) = ([const { Vec::new() }; LANES], Vec::new());
-    loop {
-        let (mut inputs, mut count) = ([&[][..]; LANES], 0);
-        for (buffer, (position, chunk)) in buffers.iter_mut().zip(&mut chunks) {
-            set_digest_input(buffer, position, chunk);
-            inputs[count] = buffer;
-            count += 1;
-        }
-        if count == 0 {
-            return digests;
-        }
-        hash_each(&inputs[..count], &mut digests);
-    }
-}
-
-/// The payload is copied, because BLAKE3 would hash the first half of a full chunk with few SIMD
-/// lanes if it got the header separately.
-fn set_digest_input(input: &mut Vec<u8>, position: LogOffset, chunk: &MessageChunk) {
-    input.clear();
-    input.reserve(20 + chunk.bytes.len());
-    position.put(input);
-    put_addressee(input, chunk.to, chunk.kind);
-    input.put_u32(chunk.length as u32);
-    input.put_slice(&chunk.bytes);
+    let mut header = Vec::with_capacity(20);
+    position.put(&mut header);
+    put_addressee(&mut header, chunk.to, chunk.kind);
+    header.put_u32(chunk.length as u32);
+    blake3::Hasher::new().update(&header).update(&chunk.bytes).finalize().into()
 }
 
 pub fn sha256(parts: &[&[u8]]) -> [u8; 32] {
@@ -119,21 +90,4 @@ pub(super) fn put_served(out: &mut Vec<u8>, served: &[MemberId]) {
 pub(super) fn take_served(body: &mut &[u8]) -> Option<Vec<MemberId>> {
     let count = body.try_get_u8().ok().filter(|count| usize::from(*count) <= SERVED_MAX)?;
     (0..count).map(|_| body.try_get_u64().ok().map(MemberId)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_batch_has_the_digests_of_its_chunks() {
-        let chunk = MessageChunk { length: 1180, bytes: [7; 1180].into(), ..Default::default() };
-        let input = [&[0; 8][..], &[0xff; 8], &1180_u32.to_be_bytes(), &chunk.bytes].concat();
-        assert_eq!(&chunk_digest(LogOffset::default(), &chunk), blake3::hash(&input).as_bytes());
-        for count in 0..=2 * LANES as u64 + 1 {
-            let chunks = (0..count).map(|number| (LogOffset::of_message(number), &chunk));
-            let expected = chunks.clone().map(|(position, chunk)| chunk_digest(position, chunk));
-            assert_eq!(chunk_digests(chunks), Vec::from_iter(expected));
-        }
-    }
 }

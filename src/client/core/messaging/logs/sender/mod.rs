@@ -35,7 +35,7 @@ use crate::{
     wire::{
         direct::LogLength,
         multicast::{LogOffset, MessageChunk, MessageKind},
-        signed::{BATCH_CHUNKS_MAX, chunk_digest, chunk_digests},
+        signed::{BATCH_CHUNKS_MAX, chunk_digest},
     },
 };
 
@@ -272,9 +272,10 @@ impl LogSender {
         let batch = first..log.entries.len().min(first + BATCH_CHUNKS_MAX);
         let span = log.entries.get(first)?.span.start..log.entries[batch.end - 1].span.end;
         let entries = log.entries.range(batch.clone());
-        let chunks = entries.filter_map(|it| Some((it.span.start, it.chunk.as_ref()?)));
+        let digests =
+            entries.filter_map(|it| Some(chunk_digest(it.span.start, it.chunk.as_ref()?)));
         self.signed_until = span.end;
-        let proof = keyring.sign_batch(span, chunk_digests(chunks), view.now);
+        let proof = keyring.sign_batch(span, digests.collect(), view.now);
         store.set_own_proof(batch.clone(), proof.as_ref(), view);
         Some(batch)
     }
