@@ -222,10 +222,16 @@ impl Messaging {
 
     /// Returns the members whose certificates should now be requested from the service.
     pub(super) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
-        self.reliable.transport.poll_key_request()
+        // A sender that has left for good gets no further `Joined`, and only the service can tell.
+        let transport = &mut self.reliable.transport;
+        self.newcomers.waiting_senders().for_each(|sender| _ = transport.is_gone(sender));
+        transport.poll_key_request()
     }
 
     pub(super) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
+        if matches!(answer, KeyAnswer::Gone) {
+            self.newcomers.end_wait(member);
+        }
         self.reliable.transport.handle_key(member, answer);
     }
 

@@ -136,6 +136,10 @@ impl NewcomerGate {
         }
     }
 
+    pub(super) fn waiting_senders(&self) -> impl Iterator<Item = MemberId> {
+        self.waits.iter().map(|(sender, _)| *sender)
+    }
+
     /// Ends a sender's wait early, if it has one.
     pub(super) fn end_wait(&mut self, sender: MemberId) {
         if self.is_waiting(sender) {

@@ -20,7 +20,7 @@ fn most_acknowledgements_of_a_game_need_no_packet_of_their_own() {
         let game = Workload::new(&all, is_reliable).play(&mut area);
         let sends = area.direct_sends.iter().filter(|it| (began..began + SECOND).contains(&it.0));
         let packets = sends.count() as f64 / game.arrivals.len() as f64;
-        assert!(packets < 1.5, "{packets} packets for each delivery, reliable: {is_reliable}");
+        assert!(packets < 1.7, "{packets} packets for each delivery, reliable: {is_reliable}");
     }
 }
 

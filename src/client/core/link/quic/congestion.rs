@@ -335,7 +335,7 @@ impl Controller for SharedController {
             let fate = if is_queued { PacketFate::Queued } else { PacketFate::Prompt };
             state.record(fate, now);
             state.overtaking.handle_acknowledged(bytes);
-            state.strain.handle_acknowledged(bytes, sample.min(rtt.get()).max(min), now);
+            state.strain.handle_acknowledged(bytes, sample, now);
             // BBR takes the smoothed time at its first acknowledgement as the path's minimum. One
             // that is a guess, or from a shorter path, would keep its window too small for 10 s.
             state.is_primed = state.is_primed || rtt.get() >= min * 3 / 4;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::{base::clock::Instant, client::core::channel::LinkLoad};
 
-/// A round trip that exceeds the baseline by this much shows a queue.
+/// A round trip that exceeds the baseline by this much shows a queue. It is well above the 25 ms
+/// for which a peer may delay an acknowledgement.
 const QUEUE_DELAY: Duration = Duration::from_millis(50);
 
 /// More than one lost packet in this many shows a line that drops instead of queueing. The share is

@@ -126,8 +126,13 @@ impl MessageTransport {
     pub(crate) fn has_ended(&mut self, process: &MemberCertificate) -> bool {
         let latest = self.keyring.certificate_of(process.member);
         latest.is_some_and(|it| it.log != process.log && it.issued_at > process.issued_at)
-            || self.lookups.ask(process.member, TRANSIT_TIME, self.now()).outcome
-                == Some(Keying::Gone)
+            || self.is_gone(process.member)
+    }
+
+    /// Returns whether the service has said that a member is not in the chain, and asks it again
+    /// at most once a second.
+    pub(crate) fn is_gone(&mut self, member: MemberId) -> bool {
+        self.lookups.ask(member, TRANSIT_TIME, self.now()).outcome == Some(Keying::Gone)
     }
 
     /// Tells the logs which of the senders that they wait for will never return.
