@@ -127,9 +127,10 @@ impl CoturnClient {
         }
     }
 
-    /// Runs until no request is open: the next deadline is then a refresh, or there is none.
+    /// Runs until no request is open: the next deadline is then a keepalive or a refresh, or there
+    /// is none.
     async fn settle(&mut self) {
-        let is_far = |at| at > clock::now() + PATIENCE;
+        let is_far = |at| at > clock::now() + Duration::from_secs(20);
         self.run_until(|it| it.allocation.poll_timeout().is_none_or(is_far)).await;
     }
 
