@@ -1,7 +1,10 @@
-//! Stand-ins for the standard library's sort, which adds a kilobyte to a web page's download for
-//! each type that it sorts. Collecting into a `BTreeMap` sorts too.
+//! Collections that keep a web page's download small. The standard library's sort and its
+//! `BTreeMap` each add about a kilobyte for every type that they are used with.
 
 use std::collections::BTreeMap;
+
+/// A map whose code is shared by all such maps with keys of the same size.
+pub(crate) type BoxMap<K, V> = BTreeMap<K, Box<V>>;
 
 /// Sorts a short list, and keeps the order of equal items. The time is quadratic in the length.
 pub(crate) fn sort_short<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
@@ -14,6 +17,7 @@ pub(crate) fn sort_short<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     }
 }
 
+/// Like `collect`, which would sort the pairs first.
 pub(crate) fn collect_map<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> BTreeMap<K, V> {
     let mut map = BTreeMap::new();
     map.extend(pairs);

@@ -13,7 +13,7 @@
 //! the reliable broadcasts after a short wait, and announces the unreliable broadcasts. Either
 //! makes the node graft. So no state here can lose a reliable message, or cut a node off for long.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use super::{
     super::{clock::LocalTime, logs::SideMode, timing::TRANSIT_TIME},
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     base::ids::{MemberId, Part, PartExt as _, Sides},
-    client::{core::channel::LinkId, event::LinkPath},
+    client::{compact::BoxMap, core::channel::LinkId, event::LinkPath},
     wire::{mesh::SMALL_ROOM_MAX, multicast::MessageLogId, tree::TreeFrame},
 };
 
@@ -101,7 +101,7 @@ impl SenderTree {
 
 /// The trees of all senders, by their logs.
 #[derive(Debug, Default)]
-pub(crate) struct BroadcastTrees(BTreeMap<MessageLogId, SenderTree>);
+pub(crate) struct BroadcastTrees(BoxMap<MessageLogId, SenderTree>);
 
 impl BroadcastTrees {
     fn open(

@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::ids::MemberId,
+    client::compact::BoxMap,
     wire::{
         certificate::MemberCertificate,
         entry_stream::EntryStreamFrame,
@@ -97,7 +98,7 @@ pub(crate) struct CheckedFrame {
 
 /// Verifies the entries that arrive on a link.
 #[derive(Debug, Default)]
-pub(crate) struct ProofReader(BTreeMap<MessageLogId, LogProofs>);
+pub(crate) struct ProofReader(BoxMap<MessageLogId, LogProofs>);
 
 impl ProofReader {
     /// Takes a frame of the entry stream. Certificates and signatures are stored for the entries
@@ -125,7 +126,7 @@ impl ProofReader {
             EntryStreamFrame::Certificate(certificate) => {
                 let log = certificate.log;
                 let proofs = LogProofs { signer: keyring.accept(certificate), batch: None };
-                introduce(&mut self.0, log, proofs);
+                introduce(&mut self.0, log, Box::new(proofs));
                 return None;
             }
             EntryStreamFrame::Batch(batch) => {

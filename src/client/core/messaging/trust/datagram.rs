@@ -1,10 +1,7 @@
 //! Signs, seals and verifies unreliable messages. Each has a sequence number, and a sliding window
 //! for each sender rejects duplicates and replays.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     super::clock::LocalTime,
@@ -13,6 +10,7 @@ use super::{
 };
 use crate::{
     base::ids::MemberId,
+    client::compact::BoxMap,
     wire::{
         certificate::MemberCertificate,
         direct::{MessageNumber, MessageOrder},
@@ -46,7 +44,7 @@ impl DatagramSender {
 /// The replay window of each sender, and the sequence number of this node's own last datagram.
 #[derive(Debug, Default)]
 pub(super) struct DatagramSenders {
-    senders: BTreeMap<MessageLogId, DatagramSender>,
+    senders: BoxMap<MessageLogId, DatagramSender>,
     sent: u64,
 }
 
@@ -174,14 +172,16 @@ impl Keyring {
     ) {
         let senders = &mut self.datagrams.senders;
         let log = certificate.log;
-        let mut passed = senders.remove(&log).map(|it| it.passed).unwrap_or_default();
-        passed.insert(number);
-        if passed.len() > WINDOW_MESSAGES {
-            passed.pop_first();
+        let sender = senders.entry(log).or_insert_with(|| {
+            let (certificate, passed) = (Arc::clone(certificate), BTreeSet::new());
+            Box::new(DatagramSender { certificate, passed, signed_at: time, active_at: now })
+        });
+        sender.passed.insert(number);
+        if sender.passed.len() > WINDOW_MESSAGES {
+            sender.passed.pop_first();
         }
-        let certificate = Arc::clone(certificate);
-        senders
-            .insert(log, DatagramSender { certificate, passed, signed_at: time, active_at: now });
+        sender.certificate = Arc::clone(certificate);
+        (sender.signed_at, sender.active_at) = (time, now);
         if senders.len() > SENDERS_MAX
             && let Some((&idlest, sender)) = senders.iter().min_by_key(|(_, it)| it.active_at)
         {

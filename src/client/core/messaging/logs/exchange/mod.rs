@@ -41,6 +41,7 @@ use crate::{
         ids::Part,
         limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     },
+    client::compact::BoxMap,
     wire::{
         link::BroadcastId,
         multicast::{
@@ -80,7 +81,7 @@ pub(super) struct NeighbourExchange {
     /// The earliest time at which the neighbour can have started; it needs no older entries.
     /// `None` until its uptime arrives. Older releases send no uptime, and are sent all entries.
     wants_since: Option<LocalTime>,
-    cursors: BTreeMap<MessageLogId, NeighbourCursor>,
+    cursors: BoxMap<MessageLogId, NeighbourCursor>,
     /// The logs that may have entries which the neighbour has not been sent.
     sendable: Rotation,
     /// The logs for which the neighbour awaits answers to a fetch.
