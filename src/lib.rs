@@ -25,7 +25,8 @@
 //! ```
 //!
 //! [`client`] has the rest. With `default-features = false, features = ["client"]`, none of the
-//! server is built.
+//! server is built. The feature `webrtc` adds direct links to web pages, which are otherwise
+//! relayed. The default features include it.
 //!
 //! The other modules implement the service, a raft cluster that syncs every change to a quorum
 //! before it responds. Their public items stay compatible between releases, but exist for the

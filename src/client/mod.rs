@@ -118,6 +118,8 @@ mod node_event;
 mod options;
 mod send_error;
 mod url;
+#[cfg(feature = "webrtc")]
+mod webrtc;
 
 use std::path::PathBuf;
 

@@ -59,7 +59,7 @@ pub(crate) enum Action {
     Pipe(PipeId, PipeAction),
 }
 
-/// Identifies a *pipe*: an unreliable data channel between two web pages. It is random.
+/// Identifies a *pipe*: an unreliable data channel of a web page. A page's ids are random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PipeId(pub(crate) u32);
 

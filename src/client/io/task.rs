@@ -247,7 +247,7 @@ impl NodeTask {
                 }
             }
             Action::CloseRelay(channel) => _ = operations.relays.remove(&channel),
-            Action::Pipe(..) => unreachable!("only a page has pipes"),
+            Action::Pipe(..) => unreachable!("only a page has a browser"),
             Action::Emit(event) => self.driver.events.emit(event),
             Action::AnswerQuery { id, result } => self.driver.queries.complete(id, result),
             Action::AnswerCall { id, result } => self.driver.queries.complete_change(id, result),

@@ -607,7 +607,7 @@ fn the_client_alone_needs_few_packages() {
     assert!(packages.contains(&"tokio"), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(packages.len() <= 130, "{}: {packages:?}", packages.len());
     for unwanted in
-        ["axum", "clap", "cmake", "openraft", "prometheus", "sled", "tracing-subscriber"]
+        ["axum", "clap", "cmake", "dimpl", "openraft", "prometheus", "sled", "tracing-subscriber"]
     {
         assert!(!packages.contains(&unwanted), "{unwanted}");
     }

@@ -2,6 +2,8 @@
 //! reorders datagrams. The tests run against a legacy server, and against protocol 2 without
 //! and with ICE. The nodes detect which it is.
 
+#[cfg(feature = "webrtc")]
+mod browser;
 mod delivery;
 mod download;
 mod encrypted;
@@ -15,6 +17,8 @@ mod joining;
 mod lines;
 mod member_links;
 mod mesh;
+#[cfg(feature = "webrtc")]
+mod native_pipes;
 mod newcomers;
 mod original;
 mod outage;

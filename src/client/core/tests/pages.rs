@@ -70,8 +70,8 @@ impl World {
 }
 
 /// Returns two nodes, of which these are pages. The service has no relay.
-fn two(pages: &[usize]) -> World {
-    let mut world = World::new(Box::new(Instance::new(true)), 1, 0);
+fn two(service: impl Service + 'static, pages: &[usize]) -> World {
+    let mut world = World::new(Box::new(service), 1, 0);
     world.is_down = true;
     (0..2).for_each(|_| world.join());
     pages.iter().for_each(|node| world.give(*node, Input::Page(PageNetwork::default())));
@@ -81,7 +81,7 @@ fn two(pages: &[usize]) -> World {
 
 #[test]
 fn two_pages_talk_through_a_pipe_and_close_it() {
-    let mut world = two(&[0, 1]);
+    let mut world = two(Instance::new(true), &[0, 1]);
     world.give(1, Input::HopByHop(b"hello"));
     world.until("it arrives", |world| world.heard(0) == [b"hello"]);
     world.pass(Duration::from_secs(20));
@@ -94,13 +94,33 @@ fn two_pages_talk_through_a_pipe_and_close_it() {
     world.until("both ends are closed", |world| world.pipes.ends.is_empty());
 }
 
+/// Hides a page's `rtc` from its peer, which then acts like a native node without WebRTC.
+struct WithoutRtc(Instance);
+
+impl Service for WithoutRtc {
+    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+        self.0.handle_request(from, &request.replace("rtc", "xyz"))
+    }
+
+    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
+        self.0.handle_disconnect(open)
+    }
+
+    fn end(&mut self) -> Vec<Open> {
+        self.0.end()
+    }
+
+    fn pass(&mut self, time: Duration) -> Vec<Answer> {
+        self.0.pass(time)
+    }
+}
+
 #[test]
-fn a_page_and_a_native_node_are_told_that_they_need_the_relay() {
-    let mut world = two(&[0]);
-    let is_told = |world: &World, node: usize| {
-        let trouble = world.nodes[node].as_ref().unwrap().status().trouble;
+fn a_page_is_told_that_a_node_without_webrtc_needs_the_relay() {
+    let mut world = two(WithoutRtc(Instance::new(true)), &[0]);
+    world.until("it is told", |world| {
+        let trouble = world.nodes[0].as_ref().unwrap().status().trouble;
         trouble.is_some_and(|it| it.text.contains("need the built-in relay"))
-    };
-    world.until("both are told", |world| is_told(world, 0) && is_told(world, 1));
+    });
     assert!(world.pipes.ends.is_empty());
 }

@@ -60,6 +60,9 @@ pub(super) struct Testbed {
     pub(super) links_lost: usize,
     /// The bytes that each node has sent and received, with headers.
     pub(super) traffic: BTreeMap<usize, usize>,
+    /// The browsers of the nodes that are pages.
+    #[cfg(feature = "webrtc")]
+    pub(super) browsers: BTreeMap<usize, browser::Browser>,
     url: String,
     pub(super) nodes: Vec<Core>,
     timeouts: Vec<Instant>,
@@ -131,6 +134,8 @@ impl Testbed {
             connections: 0,
             links_lost: 0,
             traffic: BTreeMap::new(),
+            #[cfg(feature = "webrtc")]
+            browsers: BTreeMap::new(),
             url: url.to_owned(),
             nodes: Vec::new(),
             timeouts: Vec::new(),
@@ -236,6 +241,16 @@ impl Testbed {
     }
 
     pub(super) fn give(&mut self, node: usize, input: Input<'_>) {
+        #[cfg(feature = "webrtc")]
+        if self.browsers.contains_key(&node) {
+            self.give_page(node, input);
+            self.timeouts[node] = self.timeouts[node].min(self.now + browser::TICK);
+            return;
+        }
+        self.give_core(node, input);
+    }
+
+    pub(super) fn give_core(&mut self, node: usize, input: Input<'_>) {
         if self.stopped.contains(&node) || self.nodes[node].is_closed() {
             self.timeouts[node] = self.now + IDLE_TIMEOUT;
             return;
@@ -289,6 +304,10 @@ impl Testbed {
                 return;
             }
             _ => {}
+        }
+        #[cfg(feature = "webrtc")]
+        if self.browsers.get_mut(&node).is_some_and(|browser| browser.perform(&action)) {
+            return;
         }
         self.internet.execute(node, action);
     }

@@ -3,7 +3,7 @@
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
-//! - [`pipe`]: the direct path between two web pages.
+//! - [`pipe`]: the direct path of a web page, and `native_pipe` a native node's end of that path.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
 //! - [`dormancy`]: when an unused link sends no checks at all.
 //! - [`retry`]: when a relayed link looks for a direct path again.
@@ -15,6 +15,8 @@ mod direct;
 mod dormancy;
 mod liveness;
 mod meter;
+#[cfg(feature = "webrtc")]
+mod native_pipe;
 mod pace;
 mod path;
 mod pipe;

@@ -5,6 +5,8 @@ use std::{net::SocketAddr, time::Duration};
 
 use is::IceCreds;
 
+#[cfg(feature = "webrtc")]
+use super::native_pipe::{NativePipes, PipeContext};
 use super::{
     checks::{CheckCredentials, Checks},
     direct::DirectPaths,
@@ -53,6 +55,8 @@ pub(super) struct Paths {
     credentials: Option<CheckCredentials>,
     pub(super) direct: DirectPaths,
     pub(super) pipe: PipeSlot,
+    #[cfg(feature = "webrtc")]
+    pub(super) native_pipes: NativePipes,
     retries: DirectRetries,
     pub(super) relays: Relays,
     pub(super) selected: Option<SelectedPath>,
@@ -82,6 +86,8 @@ impl Paths {
             credentials: None,
             direct: DirectPaths::default(),
             pipe: PipeSlot::default(),
+            #[cfg(feature = "webrtc")]
+            native_pipes: NativePipes::new(spec),
             retries: DirectRetries::default(),
             selected: None,
             direct_since: None,
@@ -139,7 +145,7 @@ impl Paths {
     pub(super) fn describe(&mut self, identity: [u8; 32]) -> LinkDescription {
         self.has_news = false;
         self.described = self.relays.candidates().collect();
-        LinkDescription {
+        let description = LinkDescription {
             identity,
             ufrag: self.local.ufrag.clone(),
             pwd: self.local.pass.clone(),
@@ -152,11 +158,19 @@ impl Paths {
             round: self.retries.round,
             rtc: self.scope.local.page.as_ref().map(|_| self.pipe.describe(self.retries.round)),
             grace: self.has_grace,
-        }
+        };
+        #[cfg(feature = "webrtc")]
+        let description = self.native_pipes.describe(description);
+        description
     }
 
-    pub(super) fn is_peer_page(&self) -> bool {
-        self.remote.as_ref().is_some_and(|remote| remote.rtc.is_some())
+    /// Returns whether one end is a page, and the other a native node that has no pipes.
+    pub(super) fn needs_relay(&self) -> bool {
+        let has_peer_pipes = self.remote.as_ref().is_some_and(|remote| remote.rtc.is_some());
+        match self.scope.local.page {
+            Some(_) => !has_peer_pipes,
+            None => has_peer_pipes && !cfg!(feature = "webrtc"),
+        }
     }
 
     pub(super) fn round_trips(&self) -> RoundTrips {
@@ -234,6 +248,8 @@ impl Paths {
             self.has_news |= self.pipe.drive(self.remote.as_ref(), turn, &self.scope, actions);
         }
         self.direct.drive(self.socket, self.pace, now, actions);
+        #[cfg(feature = "webrtc")]
+        self.drive_native_pipes(now, actions);
         self.relays.drive(self.credentials.as_ref(), (times, self.pace), now, actions);
         self.has_news |= self.relays.candidates().any(|it| !self.described.contains(&it));
 
@@ -252,6 +268,19 @@ impl Paths {
         if self.direct_since.is_some_and(|since| now >= since + SETTLE_AFTER) {
             self.relays.release(now, actions);
         }
+    }
+
+    #[cfg(feature = "webrtc")]
+    fn drive_native_pipes(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let context = PipeContext {
+            remote: self.remote.as_ref(),
+            credentials: &self.local,
+            scope: &self.scope,
+            round: self.retries.round,
+            times: self.round_trips(),
+            pace: self.pace,
+        };
+        self.has_news |= self.native_pipes.drive(&context, now, actions);
     }
 
     /// Returns the paths that have answered a check, when they last did, and their rank.
@@ -291,6 +320,8 @@ impl Paths {
                     bytes,
                     segment_size,
                 });
+                #[cfg(feature = "webrtc")]
+                self.native_pipes.divert(actions, now);
             }
             Some(SelectedPath::Relayed(id)) => {
                 let route = self.relays.routes.iter_mut().find(|it| it.ticket.id == id);
@@ -305,6 +336,8 @@ impl Paths {
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let retry = self.retries.poll_timeout().filter(|_| self.pace != CheckPace::Dormant);
         let direct = self.direct.deadlines().into_iter().chain([retry]);
+        #[cfg(feature = "webrtc")]
+        let direct = direct.chain(self.native_pipes.deadlines());
         direct.chain(self.relays.deadlines())
     }
 }

@@ -1,5 +1,5 @@
-//! The pipe of a link between two web pages. The browsers' own ICE finds its path; once it is open,
-//! it is one more address for the direct checks. Each round of those has a new pipe.
+//! A web page's end of a link's pipe. The browser's own ICE finds its path; once it is open, it is
+//! one more address for the direct checks. Each round of those has a new pipe.
 
 use super::scope::AddressScope;
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     },
     wire::{
         description::LinkDescription,
-        pipe::{CANDIDATES_MAX, PipeEnd},
+        pipe::{CANDIDATES_MAX, PipeCandidate, PipeEnd},
     },
 };
 
@@ -52,7 +52,7 @@ impl PipeSlot {
         pipe.map(|pipe| pipe.local.clone()).unwrap_or_default()
     }
 
-    /// Opens and connects the pipe of this round if the peer is a page too. Returns whether this
+    /// Opens and connects the pipe of this round if the peer has pipes too. Returns whether this
     /// end's description has changed.
     pub(super) fn drive(
         &mut self,
@@ -79,16 +79,17 @@ impl PipeSlot {
         let remote = remote.filter(|_| !pipe.is_open);
         let Some(remote @ LinkDescription { rtc: Some(end), .. }) = remote else { return false };
         let lan = AddressScope::shared_lan(&pipe.gathered, end);
+        let is_usable = |it: &PipeCandidate| scope.is_pipe_candidate(it, &pipe.gathered, &lan);
         if remote.round == round
             && pipe.updates <= CANDIDATES_MAX
-            && let Some(end) = end.filtered(|it| scope.is_pipe_candidate(it, &lan))
+            && let Some(end) = end.filtered(is_usable)
             && pipe.remote.as_ref() != Some(&end)
         {
             pipe.remote = Some(end.clone());
             pipe.updates += 1;
             actions.push(Action::Pipe(id, PipeAction::Connect(Box::new(end))));
         }
-        let local = pipe.gathered.filtered(|it| scope.is_pipe_candidate(it, &lan));
+        let local = pipe.gathered.filtered(is_usable);
         std::mem::replace(&mut pipe.local, local.unwrap_or_default()) != pipe.local
     }
 

@@ -97,9 +97,15 @@ impl AddressScope {
     }
 
     /// Returns whether a page may disclose or try a candidate of a pipe. The service vouches for no
-    /// page's address, so a private one is only for a service in the page's own network, or within
-    /// the /16 of an address of the [`Self::shared_lan`].
-    pub(super) fn is_pipe_candidate(&self, candidate: &PipeCandidate, lan: &[Ipv4Addr]) -> bool {
+    /// page's address, so a private one is only for a service in the page's own network, within the
+    /// /16 of an address of the [`Self::shared_lan`], or for a native node that the service has
+    /// seen at one of the page's `own` addresses.
+    pub(super) fn is_pipe_candidate(
+        &self,
+        candidate: &PipeCandidate,
+        own: &PipeEnd,
+        lan: &[Ipv4Addr],
+    ) -> bool {
         let Some(address) = candidate.address() else { return true };
         if let IpAddr::V4(ip) = address.ip()
             && let Some(own) = lan.iter().find(|own| own.octets()[..2] == ip.octets()[..2])
@@ -107,7 +113,9 @@ impl AddressScope {
             return is_allowed((*own).into(), address);
         }
         let seen = self.local.page.as_ref().and_then(|page| page.seen);
-        let seen = seen.unwrap_or([192, 0, 2, 1].into());
+        let is_same_nat = own.ipv4().any(|it| it == self.peer.ip());
+        let stand_in = if is_same_nat { [10, 0, 0, 1] } else { [192, 0, 2, 1] };
+        let seen = seen.filter(|it| is_local(*it)).unwrap_or(stand_in.into());
         let ip = address.ip();
         is_allowed(seen, address) && !is_link_local(ip) && (seen.is_loopback() || !ip.is_loopback())
     }
@@ -222,7 +230,8 @@ mod tests {
             scope.local.page = Some(Arc::new(PageNetwork { seen, ..PageNetwork::default() }));
             assert!(!scope.is_candidate(at("203.0.113.1")), "it has no UDP");
             ["203.0.113.1", "192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
-                scope.is_pipe_candidate(&PipeCandidate::parse(&at(ip).to_string()).unwrap(), &[])
+                let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
+                scope.is_pipe_candidate(&candidate, &PipeEnd::default(), &[])
             })
         };
         assert_eq!([usable(""), usable("192.0.2.7")], [[true, false, false, false]; 2]);
@@ -240,13 +249,26 @@ mod tests {
             let lan = AddressScope::shared_lan(&end(own), &end(peer));
             ["192.168.1.9", "10.0.0.1", "127.0.0.1"].map(|ip| {
                 let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
-                scope("100::", "100::5", "100::6").is_pipe_candidate(&candidate, &lan)
+                scope("100::", "100::5", "100::6").is_pipe_candidate(&candidate, &end(own), &lan)
             })
         };
         let shown = &["192.168.1.2", "203.0.113.1"];
         assert_eq!(usable(shown, &["203.0.113.1"]), [true, false, false]);
         assert_eq!(usable(shown, &["192.168.1.2", "203.0.113.2"]), [false; 3]);
         assert_eq!(usable(&["203.0.113.1"], shown), [false; 3]);
+    }
+
+    #[test]
+    fn a_page_tries_the_private_addresses_of_a_native_node_behind_its_own_nat() {
+        let own = PipeEnd { candidates: vec![at("203.0.113.1").to_string()], ..PipeEnd::default() };
+        let usable = |peer| {
+            ["192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
+                let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
+                scope("100::", peer, "100::6").is_pipe_candidate(&candidate, &own, &[])
+            })
+        };
+        assert_eq!(usable("203.0.113.1"), [true, false, false]);
+        assert_eq!([usable("203.0.113.2"), usable("100::5")], [[false; 3]; 2]);
     }
 
     #[test]

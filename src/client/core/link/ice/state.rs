@@ -312,11 +312,19 @@ impl IceLink {
 
     /// Returns whether the neighbour has signalled this address, or authenticated from it.
     pub(crate) fn knows(&self, address: SocketAddr) -> bool {
+        #[cfg(feature = "webrtc")]
+        if self.paths.native_pipes.knows(address) {
+            return true;
+        }
         self.paths.direct.checks.as_ref().is_some_and(|checks| checks.knows(address))
     }
 
     /// Returns whether a STUN message names this link's direct checks.
     pub(crate) fn is_addressee(&self, message: &StunMessage<'_>) -> bool {
+        #[cfg(feature = "webrtc")]
+        if self.paths.native_pipes.is_addressee(message) {
+            return true;
+        }
         self.paths.direct.checks.as_ref().is_some_and(|checks| checks.is_addressee(message))
     }
 
@@ -327,6 +335,16 @@ impl IceLink {
             return false;
         };
         self.has_input = true;
+        #[cfg(feature = "webrtc")]
+        if let Some(arrival) = self.paths.native_pipes.handle_datagram(from, bytes, now) {
+            if arrival.has_opened {
+                checks.add_proven(arrival.address, now);
+            }
+            for message in arrival.messages {
+                self.handle_datagram(arrival.address, &message, now);
+            }
+            return arrival.is_answer;
+        }
         if is_stun(bytes) {
             if let CheckOutcome::Answer(round_trip) = checks.handle_stun(from, bytes, now) {
                 self.handle_answer(SelectedPath::Direct(from), round_trip, now);
@@ -562,9 +580,11 @@ impl IceLink {
         }
         let relay = self.paths.relays.obstacle.as_deref();
         let relay = relay.unwrap_or("it does not answer through the relay");
-        match self.paths.scope.local.page.is_some() == self.paths.is_peer_page() {
-            true => format!("a NAT or firewall drops UDP between the two nodes, and {relay}"),
-            false => format!("a web page and a native node need the built-in relay, and {relay}"),
+        match self.paths.needs_relay() {
+            false => format!("a NAT or firewall drops UDP between the two nodes, and {relay}"),
+            true => {
+                format!("a page and a node without WebRTC need the built-in relay, and {relay}")
+            }
         }
     }
 
