@@ -31,9 +31,12 @@ fn time_to_first_message_is_compared_with_the_last_release() {
         let browsers = [10, 11].map(|it| Browser::serving(net.host(it), site.path()));
         let names = ["pages, a new tab", "pages, a further join"];
         compare(service, names, round_trip, ["old", "new"], |it| pages(&browsers, it));
-        drop(browsers);
         // Both are debug builds.
         let programs = [released.as_path(), Path::new(env!("CARGO_BIN_EXE_EMNetChain"))];
+        let releases = [("old", programs[0]), ("new", programs[1])];
+        let names = ["a page to a native node"];
+        compare(service, names, round_trip, releases, |it| [mixed(net, &browsers[1], it)]);
+        drop(browsers);
         compare(service, ["native nodes"], round_trip, programs, |it| [natives(net, it)]);
     };
     measure("one instance", &LoneService::new(round_trip).net);
@@ -88,17 +91,30 @@ fn pages(browsers: &[Browser; 2], package: &str) -> [Duration; 2] {
     times
 }
 
+fn start_native(net: &Net, site: u8, program: &Path, url: &str) -> Node {
+    Node::start_as(|name| {
+        let mut command = net.host(site).command(program);
+        command.args(["node", url, "--json", "--stdin", "--name", name]);
+        command
+    })
+}
+
 fn natives(net: &Net, program: &Path) -> Duration {
     let [url, _] = new_urls();
-    let start = |site| {
-        Node::start_as(|name| {
-            let mut command = net.host(site).command(program);
-            command.args(["node", &url, "--json", "--stdin", "--name", name]);
-            command
-        })
-    };
-    let mut first = start(10);
+    let mut first = start_native(net, 10, program, &url);
     first.wait_joined().unwrap();
-    let (began, mut second) = (clock::now(), start(11));
+    let (began, mut second) = (clock::now(), start_native(net, 11, program, &url));
     first.hear(&second.say("")).unwrap() - began
+}
+
+fn mixed(net: &Net, browser: &Browser, (package, program): (&str, &Path)) -> Duration {
+    let [native, url] = new_urls();
+    let mut node = start_native(net, 10, program, &native);
+    node.wait_joined().unwrap();
+    let tab = browser.open(&format!("{SITE}/{package}/test/"));
+    let began = clock::now();
+    tab.run(&format!("join({url:?}).then((node) => node.broadcast('first'))"));
+    let time = node.hear("first").unwrap() - began;
+    tab.ask("close", ());
+    time
 }

@@ -115,6 +115,7 @@ fn chromium_reaches_the_relay_although_many_sockets_have_failed() {
     /// After this time, a node reports a new neighbour that it cannot reach through the relay.
     const LINK_TIMEOUT: Duration = Duration::from_secs(8);
     let (mut service, [native, url]) = start();
+    service.net.separate(10, &[11]);
     let browser = Browser::of_kind("chromium", service.net.host(10), Path::new(PACKAGE));
     let tab = browser.join(&*url);
     service.instance = None;
@@ -140,6 +141,7 @@ fn chromium_reaches_the_relay_although_many_sockets_have_failed() {
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_thirty_relayed_members() {
     let (service, [native, url]) = start();
+    service.net.separate(10, &[11]);
     let mut nodes = [0; 30].map(|_| {
         let mut node = Node::start(service.net.host(11), &[&native]);
         node.wait_joined().unwrap();

@@ -10,10 +10,11 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
+    links::node::Node,
     manual::blocks,
     program,
     support::{
-        net::{Access, Net},
+        net::{Access, Host, Net},
         process::Process,
         python::run_build_command,
     },
@@ -59,7 +60,7 @@ fn build_part(part: &str) -> PathBuf {
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, the git history"]
 fn released_pages_run_on_both_packages_and_share_a_room_through_either_service() {
     let (released, site) = build_release();
-    for server in [released, program().into()] {
+    for server in [released.clone(), program().into()] {
         let (mut net, data) = (Net::new(), TempDir::new().unwrap());
         let host = net.add(1, Access::Home);
         let mut command = host.command(&server);
@@ -80,6 +81,9 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
             tabs.iter().filter(|tab| tab.name != sender.name).for_each(|tab| tab.hear(&line));
         }
 
+        assert_links_in_either_role(&browser, host, ("old", Path::new(program())), "direct");
+        assert_links_in_either_role(&browser, host, ("new", &released), "relayed");
+
         let example = browser.open(&format!("{SITE}/new/"));
         tabs[0].hear("hello, you");
         example.expect_log(&tabs[0].say());
@@ -87,5 +91,32 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         demo.expect("document.querySelector('#members li') !== null");
         demo.ask("type", "from the demo\n");
         tabs[0].hear("cy: from the demo");
+    }
+}
+
+/// Puts a page on one package between two nodes of one program.
+fn assert_links_in_either_role(
+    browser: &Browser,
+    host: &Host,
+    (package, program): (&str, &Path),
+    path: &str,
+) {
+    let start = || {
+        let mut node = Node::start_as(|name| {
+            let mut command = host.command(program);
+            let url = format!("emnet://127.0.0.1/{package}");
+            command.args(["node", &url, "--json", "--stdin", "--name", name]);
+            command
+        });
+        node.wait_joined().unwrap();
+        node
+    };
+    let first = start();
+    let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
+    tab.join(format!("ws://127.0.0.1:8081/{package}"));
+    for (node, part) in &mut [(first, "tail"), (start(), "head")] {
+        tab.expect_path(part, path);
+        tab.hear(&node.say(""));
+        node.hear(&tab.say()).unwrap();
     }
 }

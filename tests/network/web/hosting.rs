@@ -111,6 +111,8 @@ fn pages_join_by_tls_directly_and_behind_nginx() {
     hosted.enable_tls();
     hosted.add_client(10, Access::Public);
     hosted.add_client(11, Access::Home);
+    // The page must reach the relay by these URLs too.
+    hosted.net.separate(10, &[11]);
     let browser = Browser::start(hosted.net.host(10));
     configure(&hosted, &direct);
     follow(&mut hosted, &browser, "wss://chain.test:8081/");

@@ -72,12 +72,13 @@ fn a_hidden_busy_or_frozen_page_misses_nothing() {
     build_package();
     let mut hosted = start_service(&[]);
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
-    let ([native, url], browsers) = (new_urls(), [10, 11].map(|it| hosted.net.host(it)));
+    hosted.add_client(12, Access::Symmetric);
+    let ([native, url], browsers) = (new_urls(), [12, 11].map(|it| hosted.net.host(it)));
     let browsers = browsers.map(Browser::start);
     let [other, page] = browsers.each_ref().map(|browser| browser.join(&*url));
     let mut node = Node::start(hosted.net.host(10), &[&native]);
-    page.expect_path("tail", "direct");
-    page.expect_path("head", "relayed");
+    page.expect_path("tail", "relayed");
+    page.expect_path("head", "direct");
     let mut talk = |seconds| {
         let mut lines = Vec::new();
         for _ in 0..seconds * 4 {

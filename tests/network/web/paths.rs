@@ -10,8 +10,9 @@ use crate::{
     support::net::Access,
 };
 
-/// Each kind has a page, which links with another kind's page and with a native node there. The
-/// long form takes all pairs.
+/// Each kind has a page, which links with another kind's page and with a native node there. It has
+/// a direct path to the native node wherever two native nodes have one. The long form takes all
+/// pairs.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
@@ -28,7 +29,7 @@ fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
     let (mut pairs, mut direct) = (0, 0);
     for (kind, (access, name)) in KINDS.into_iter().enumerate() {
         let browser = start(site(kind, 0));
-        for (other, partner) in partners.iter().filter(|(other, _)| !is_soak() || *other <= kind) {
+        for (other, partner) in &partners {
             let [native, url] = new_urls();
             let [first, page] = [partner, &browser].map(|browser| browser.join(&*url));
             let mut node = Node::start(hosted.net.host(site(*other, 1)), &[&native]);
@@ -38,11 +39,13 @@ fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
             assert!(node.hear(&line).is_some(), "{name} does not reach a native node");
             page.hear(&first.say());
             page.hear(&node.say(""));
-            page.expect_path("head", "relayed");
+            let is_direct = can_be_direct([access, KINDS[*other].0]);
+            eprintln!("a page in {name} and a native node in {}", KINDS[*other].1);
+            page.expect_path("head", if is_direct { "direct" } else { "relayed" });
             if [access, KINDS[*other].0] == [Access::Home; 2] {
                 page.expect_path("tail", "direct");
             }
-            if is_soak() && can_be_direct([access, KINDS[*other].0]) {
+            if is_soak() && is_direct {
                 std::thread::sleep(std::time::Duration::from_secs(1));
                 let path = page.run("node.paths().then((paths) => paths.get(node.host.id))");
                 eprintln!("{name} and {}: {path}", KINDS[*other].1);
@@ -54,6 +57,6 @@ fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
     }
     eprintln!("{pairs} pairs of networks link, in {}", partners[0].1.version());
     if is_soak() {
-        eprintln!("{direct} of them directly");
+        eprintln!("in {direct} of them, two pages have a direct path");
     }
 }

@@ -48,7 +48,14 @@ fn a_download_delays_no_other_send_and_does_not_reach_the_next_run_of_its_recipi
     let desk = Desk::new("");
     let host = desk.net.host(1);
     let browser = Browser::start(host);
+    host.nft(
+        "add table inet slow; add chain inet slow in { type filter hook input priority 0; }
+         add rule inet slow in ct state established accept",
+    );
     let [bystander, sender] = [0; 2].map(|_| browser.join(URL));
+    // The pages keep their direct path, but no further path can open.
+    sender.expect_path("tail", "direct");
+    host.nft("add rule inet slow in udp dport != 3478 drop");
     let secret = desk.dir.path().join("secret");
     let start = || Node::start(host, &["127.0.0.1", "--secret-file", secret.to_str().unwrap()]);
     let slow = start();

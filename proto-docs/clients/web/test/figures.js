@@ -1,5 +1,5 @@
-// Measures two pages against a bare data channel between the same two. One page serves, and the
-// other measures.
+// Measures two pages against a bare data channel between the same two, and against a page and a
+// native node. One end serves, and the other measures.
 
 import { join } from "../dist/index.js";
 
@@ -59,10 +59,11 @@ async function run({ send, receive }) {
     await reply;
     trips.push(performance.now() - sentAt);
   }
-  for (const end = performance.now() + 6000; performance.now() < end; ) await send(CHUNK);
+  let payloadBytes = 0;
+  for (const end = performance.now() + 6000; performance.now() < end; payloadBytes += CHUNK.length) await send(CHUNK);
   const rate = receive();
   await send("?");
-  return { roundTripMs: median(trips), megabits: Number(await rate) };
+  return { roundTripMs: median(trips), megabits: Number(await rate), payloadBytes };
 }
 
 const once = (target, read) => () => new Promise((resolve) => target.addEventListener("message", (event) => resolve(read(event)), { once: true }));
@@ -86,4 +87,43 @@ export async function measure(url, stun) {
     receive: once(channel, (event) => event.data),
   };
   window.compare = async () => ({ ours: await run(ours), bare: await run(bare), path: (await node.paths()).get(peer) });
+}
+
+/** Joins, and waits for a direct path to the host, which is `serve` or tests/network/frontend/responder.py. */
+export async function connect(url) {
+  const node = await join(url);
+  const send = (data) => node.sendTo(node.host.id, data);
+  const isDirect = async () => (await node.paths()).get(node.host.id) === "direct";
+  // A link to a member that is no neighbour opens only for a message.
+  for (; !(await isDirect()); await sleep(200)) await send("hello");
+  await node.flushTo(node.host.id);
+  await sleep(200);
+
+  async function download() {
+    const listening = new AbortController();
+    const rate = await new Promise((resolve) => {
+      const respond = responder(resolve);
+      node.addEventListener("message", (event) => respond(event.bytes.length, () => event.text), listening);
+      void send("!");
+    });
+    listening.abort();
+    return Number(rate);
+  }
+
+  return {
+    sent: 0,
+    answered: 0,
+    isDirect,
+    async measure({ hasDownload = false } = {}) {
+      const found = await run({ send, receive: once(node, (event) => event.text) });
+      return hasDownload ? { ...found, download: await download() } : found;
+    },
+    play(hertz) {
+      node.addEventListener("message", () => this.answered++);
+      setInterval(() => {
+        node.sendUnreliableTo(node.host.id, "input");
+        this.sent++;
+      }, 1000 / hertz);
+    },
+  };
 }

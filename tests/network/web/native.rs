@@ -1,0 +1,108 @@
+//! The direct path between a page and a native node.
+
+use std::{thread, time::Duration};
+
+use super::{
+    browser::{Browser, Tab, build_package},
+    new_urls,
+};
+use crate::{
+    hosted::Hosted,
+    links::{
+        node::{Node, Route},
+        poll, start_service,
+    },
+    support::{eventually_eq, net::Access},
+};
+
+/// A page and a native node in a chain of their own.
+struct MixedPair<'a> {
+    page: Tab<'a>,
+    node: Node,
+    url: String,
+}
+
+impl<'a> MixedPair<'a> {
+    /// Joins in either order, which decides the ends' roles in DTLS and QUIC.
+    fn link(hosted: &Hosted, browser: &'a Browser, site: u8, is_page_first: bool) -> Self {
+        let [native, url] = new_urls();
+        let first = is_page_first.then(|| browser.join(&*url));
+        let mut node = Node::start(hosted.net.host(site), &[&native]);
+        node.wait_joined().unwrap();
+        let page = first.unwrap_or_else(|| browser.join(&*url));
+        let mut pair = Self { page, node, url };
+        pair.expect(Route::Direct);
+        pair
+    }
+
+    /// Waits until both ends report this route.
+    #[track_caller]
+    fn expect(&mut self, route: Route) {
+        let path = format!("{route:?}").to_lowercase();
+        self.page.expect(&format!("[...(await node.linkStats()).values()][0]?.path === {path:?}"));
+        assert!(poll(|| self.node.route().filter(|it| *it == route)).is_some(), "not {route:?}");
+    }
+
+    /// Has both ends send four lines a second, and checks that all arrive.
+    #[track_caller]
+    fn talk(&mut self, seconds: u32) {
+        let lines = Vec::from_iter((0..4 * seconds).map(|_| {
+            thread::sleep(Duration::from_millis(250));
+            // The node's lines fill several packets.
+            [self.page.say(), self.node.say(&"x".repeat(4000))]
+        }));
+        for [from_page, from_node] in lines {
+            assert!(self.node.hear(&from_page).is_some(), "the node misses {from_page}");
+            self.page.hear(&from_node);
+        }
+        assert_eq!(self.page.count("missed"), 0);
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn on_one_lan_they_link_directly_and_talk_while_the_internet_line_is_down() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    hosted.add_client(10, Access::Home);
+    hosted.net.add_to_lan(10, 12);
+    let browser = Browser::start(hosted.net.host(10));
+    // The two links also show that one browser accepts two nodes' certificates at once.
+    let mut pairs = [true, false].map(|is_first| MixedPair::link(&hosted, &browser, 12, is_first));
+    let shown = || hosted.metric(1, "links_by_path{path=\"direct\"}");
+    eventually_eq("the status page has both paths", shown, 2.0);
+    hosted.net.unplug(10);
+    pairs.iter_mut().for_each(|pair| pair.talk(5));
+    pairs.iter_mut().for_each(|pair| pair.expect(Route::Direct));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn nothing_is_lost_when_the_direct_path_fails_and_returns_or_either_end_moves() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    for site in [10, 11] {
+        hosted.add_client(site, Access::Home);
+        hosted.net.limit_mtu(site, 1280);
+    }
+    let browser = Browser::start(hosted.net.host(10));
+    let mut pair = MixedPair::link(&hosted, &browser, 11, true);
+    pair.talk(1);
+
+    hosted.net.separate(10, &[11]);
+    pair.talk(1);
+    pair.expect(Route::Relayed);
+    [10, 11].into_iter().for_each(|site| hosted.net.heal(site));
+    pair.talk(1);
+    pair.expect(Route::Direct);
+
+    hosted.net.renumber(11, 77);
+    pair.talk(1);
+    pair.expect(Route::Direct);
+
+    let id = pair.page.run("node.id");
+    pair.page.ask("reload", ());
+    assert_eq!(pair.page.join(&*pair.url), id);
+    pair.expect(Route::Direct);
+    pair.talk(1);
+}
