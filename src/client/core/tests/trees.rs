@@ -114,6 +114,7 @@ fn members_without_direct_links_or_with_only_the_relay_are_part_of_a_tree() {
 /// Checks the limits for large rooms, and prints the table of the performance page.
 #[test]
 #[ignore = "long"]
+#[expect(clippy::print_stderr, reason = "it prints the figures")]
 fn a_member_of_a_room_of_any_size_receives_a_broadcast_about_once() {
     for (members, slowest) in [(16, 20), (17, 80), (20, 80), (32, 80), (100, 100)] {
         let mut area = large_room(members);

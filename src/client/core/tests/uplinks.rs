@@ -32,6 +32,7 @@ fn a_sender_with_room_reaches_each_member_in_one_hop_and_nobody_forwards() {
 
 #[test]
 #[ignore = "slow"]
+#[expect(clippy::print_stderr, reason = "it prints the figures")]
 fn a_sender_on_a_narrow_line_adapts_within_three_seconds_and_recovers_with_its_line() {
     for is_reliable in [false, true] {
         let (mut area, all) = room(12);
@@ -41,7 +42,7 @@ fn a_sender_on_a_narrow_line_adapts_within_three_seconds_and_recovers_with_its_l
         // This time includes a probe for more capacity.
         let game = snapshots(is_reliable, 12).play(&mut area);
         let (share, delay) = (game.share(), game.delay(99));
-        eprintln!("reliable {is_reliable}: {share:.3}, p99 {delay} ms, {:.1?}", game.uploads[0]);
+        eprintln!("reliable {is_reliable}: {share:.3}, p99 {delay} ms");
         assert!(share >= 0.99 && delay <= 250, "{share}, {delay} ms");
 
         limit_uplink(&mut area, 0, None);
