@@ -46,14 +46,18 @@ fn a_seventeenth_member_adds_no_step_to_the_cost_and_one_hop_returns_when_it_lea
         })
     };
     let small = costs(&mut area);
-    join(&mut area);
-    area.pass(5 * SECOND);
+    // Neither the change to the trees nor the change back loses a message.
+    let small_room = Vec::from_iter(0..16);
+    stream(&SENDERS, false, 5)
+        .play_with(&mut area, |area, number| (number == 4).then(|| join(area)).unwrap_or_default())
+        .assert_delivered(&SENDERS, &small_room, 85);
     let large = costs(&mut area);
     assert!(large[0] <= 4.0 && large[1] <= 6.0, "{large:?}");
     assert!(large[0] <= 2.0 * small[0] && large[1] <= 2.0 * small[1], "{small:?} {large:?}");
 
     area.give(16, close(CloseMode::Leave));
-    stream(&SENDERS, false, 4).play(&mut area);
+    // The chain carries a message or two, until the members have reported their neighbours.
+    stream(&SENDERS, false, 4).play(&mut area).assert_delivered(&SENDERS, &small_room, 300);
     for is_reliable in [false, true] {
         let game = stream(&SENDERS, is_reliable, 1).play(&mut area);
         assert_eq!((game.share(), game.delay(100)), (1.0, 20));
