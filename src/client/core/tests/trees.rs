@@ -49,7 +49,11 @@ fn a_seventeenth_member_adds_no_step_to_the_cost_and_one_hop_returns_when_it_lea
     // Neither the change to the trees nor the change back loses a message.
     let small_room = Vec::from_iter(0..16);
     stream(&SENDERS, false, 5)
-        .play_with(&mut area, |area, number| (number == 4).then(|| join(area)).unwrap_or_default())
+        .play_with(&mut area, |area, number| {
+            if number == 4 {
+                join(area);
+            }
+        })
         .assert_delivered(&SENDERS, &small_room, 85);
     let large = costs(&mut area);
     assert!(large[0] <= 4.0 && large[1] <= 6.0, "{large:?}");

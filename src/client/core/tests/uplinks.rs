@@ -31,8 +31,8 @@ fn a_sender_with_room_reaches_each_member_in_one_hop_and_nobody_forwards() {
 }
 
 #[test]
-#[ignore = "slow"]
 #[expect(clippy::print_stderr, reason = "it prints the figures")]
+#[ignore = "slow"]
 fn a_sender_on_a_narrow_line_adapts_within_three_seconds_and_recovers_with_its_line() {
     for is_reliable in [false, true] {
         let (mut area, all) = room(12);
