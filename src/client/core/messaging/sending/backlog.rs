@@ -12,28 +12,22 @@
 //! No message is dropped silently. The sender counts it as failed, and the last of each dropped run
 //! leaves a withdrawal in the log, which is a gap for any process that is owed it.
 
-use std::time::Duration;
-
 use super::{
     super::{
         clock::LocalTime,
         logs::WaitingMessage,
         timing::{HISTORY_TIME, TRANSIT_TIME},
         transport::{Keying, MessageTransport},
-        trust::SealPurpose,
     },
     OutgoingMessages,
     probe::{BacklogStep, ProbeFinding, auxiliary},
-    recipient::{AddressedMessage, RecipientQueue},
+    recipient::{AddressedMessage, RecipientQueue, log_number},
 };
 use crate::{
     base::ids::MemberId,
     client::core::channel::FrameLinks,
     wire::direct::{ENVELOPE_BYTES, encode_withdrawal},
 };
-
-/// How far an envelope is backdated so that a restarted recipient certainly skips it.
-const BACKDATING: Duration = Duration::from_secs(24 * 3600);
 
 /// Why messages of a backlog are dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -211,7 +205,7 @@ impl OutgoingMessages {
         count: usize,
         cause: DropCause,
     ) -> BacklogStep {
-        let MessageTransport { logs, keyring, .. } = transport;
+        let logs = &mut transport.logs;
         let queue = &self.recipients[&member];
         let order = queue.order_of(&queue.messages[count - 1], logs);
         let is_named = Some(queue.messages[0].number) <= queue.named;
@@ -238,13 +232,9 @@ impl OutgoingMessages {
         // old to read it. A broadcast withdrawal ends that wait with a gap, which a restarted
         // recipient must not get. It learns the number from an envelope that it skips.
         if is_named
-            && cause == DropCause::Restarted
-            && let Some(envelope) =
-                keyring.seal(member, SealPurpose::Reliable, order, &[], logs.now())
+            && !(cause == DropCause::Restarted && log_number(transport, member, order, since))
         {
-            logs.send(auxiliary(to, envelope, since - BACKDATING));
-        } else if is_named {
-            logs.send(auxiliary(None, withdrawal, since));
+            transport.logs.send(auxiliary(None, withdrawal, since));
         }
         let after = self.note_logged(transport, order.number);
         if let Some(queue) = self.recipients.get_mut(&member) {

@@ -140,6 +140,8 @@ impl OutgoingMessages {
             follows: self.broadcast_count,
             broadcast_bytes: self.broadcast_bytes,
             process,
+            ack_due_at: None,
+            is_named_late: false,
             permit,
         });
         queue.bytes += cost;
@@ -148,15 +150,18 @@ impl OutgoingMessages {
 
     /// Returns the contents of the next barrier: each recipient with the number of its newest
     /// queued message. Messages that an earlier barrier has named are left out.
-    fn name_unsettled(&mut self) -> Vec<(MemberId, MessageNumber)> {
+    fn name_unsettled(&mut self, broadcast: &WaitingMessage) -> Vec<(MemberId, MessageNumber)> {
+        // A broadcast that waits for a newcomer gets its date later.
+        let date = if broadcast.is_for_newcomer { LocalTime::MAX } else { broadcast.since };
         let mut named = Vec::new();
         for member in &self.active {
             if let Some(queue) = self.recipients.get_mut(member)
-                && let Some(last) = queue.messages.back().map(|it| it.number)
-                && queue.named != Some(last)
+                && let Some(last) = queue.messages.back_mut()
+                && queue.named != Some(last.number)
             {
-                queue.named = Some(last);
-                named.push((*member, last));
+                queue.named = Some(last.number);
+                last.is_named_late = last.ack_due_at.is_some_and(|due| due < date);
+                named.push((*member, last.number));
             }
         }
         named
@@ -247,7 +252,7 @@ impl OutgoingMessages {
     }
 
     fn broadcast(&mut self, transport: &mut MessageTransport, message: WaitingMessage) {
-        let named = self.name_unsettled();
+        let named = self.name_unsettled(&message);
         if !named.is_empty() && !transport.logs.is_planted(PlantedFault::NoBarrier) {
             let kind = MessageKind::Barrier;
             let bytes = encode_barrier(&named);

@@ -5,7 +5,7 @@
 //! acknowledges it, so a link that fails only delays it. Only one link carries a queue at a time.
 //! Large amounts enter the log only by the rules of [`super::backlog`].
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use super::{
     super::{
@@ -16,7 +16,7 @@ use super::{
         trust::SealPurpose,
     },
     OutgoingMessages, QueuePermit,
-    probe::{BacklogState, BacklogStep},
+    probe::{BacklogState, BacklogStep, auxiliary},
     transfer::TransferWait,
 };
 use crate::{
@@ -40,6 +40,9 @@ const IMPATIENT_BYTES: usize = 16 * 1024;
 /// the message again, so links that keep failing would never complete a long message.
 const INTERRUPTIONS_MAX: u8 = 2;
 
+/// How far an envelope is backdated so that a restarted recipient certainly skips it.
+const BACKDATING: Duration = Duration::from_secs(24 * 3600);
+
 /// The tracing target. It is this module's path in an earlier release, so that users' log filters
 /// still match.
 const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
@@ -55,6 +58,11 @@ pub(super) struct AddressedMessage {
     pub(super) broadcast_bytes: u64,
     /// The recipient's latest process that this node knew of at the message's date.
     pub(super) process: Option<MessageLogId>,
+    /// When the acknowledgement is due, if the whole message has been written to a link.
+    pub(super) ack_due_at: Option<LocalTime>,
+    /// Whether a barrier named the message when its acknowledgement was overdue. The recipient may
+    /// have acknowledged the message and restarted before that barrier's date.
+    pub(super) is_named_late: bool,
     pub(super) permit: QueuePermit,
 }
 
@@ -66,6 +74,9 @@ pub(super) struct RecipientQueue {
     /// The length of this node's log up to the last message for this recipient that went into the
     /// log. The recipient must process that much before it delivers a later message from a link.
     pub(super) after: LogLength,
+    /// Like `after`, for the last [number-only envelope](log_number). No flush of this recipient
+    /// waits for such an envelope, because it holds no message.
+    number_logged: LogLength,
     /// The number of the latest message to this recipient that a barrier has told it to wait for.
     pub(super) named: Option<MessageNumber>,
     /// Whether this queue's messages may have to enter the log unsealed, because no key of the
@@ -99,7 +110,7 @@ impl RecipientQueue {
     }
 
     pub(super) fn order_of(&self, queued: &AddressedMessage, logs: &ChainLogs) -> MessageOrder {
-        let after = queued.follows.max(self.after);
+        let after = queued.follows.max(self.after).max(self.number_logged);
         let after_age = logs.age_of(logs.sent_at(after));
         let AddressedMessage { number, follows, .. } = *queued;
         let precedes = if Some(number) <= self.named { follows } else { logs.accepted() };
@@ -107,7 +118,7 @@ impl RecipientQueue {
     }
 
     /// Appends the next frame for the link, and returns whether there was one.
-    fn write_next(&mut self, logs: &ChainLogs, out: &mut Vec<u8>) -> bool {
+    fn write_next(&mut self, logs: &ChainLogs, round_trip: Duration, out: &mut Vec<u8>) -> bool {
         let Some(queued) = self.messages.get_mut(self.sent) else { return false };
         // The recipient's current process may now get the message. So the message must keep its
         // date if it later enters the log, or a restarted recipient would get it a second time.
@@ -118,8 +129,9 @@ impl RecipientQueue {
         let start = (self.offset == 0).then(|| (self.order_of(queued, logs), bytes.len()));
         DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
         if end == bytes.len() {
-            self.sent += 1;
             self.written_until = self.written_until.max(queued.number.next());
+            self.messages[self.sent].ack_due_at = Some(logs.now() + round_trip);
+            self.sent += 1;
             self.offset = 0;
         } else {
             self.offset = end;
@@ -127,6 +139,19 @@ impl RecipientQueue {
         self.progress_at = logs.now();
         true
     }
+}
+
+/// Logs an envelope that holds only the number of a message to the recipient's earlier process. A
+/// new process skips the envelope without a gap, and stops waiting at barriers up to that number.
+/// Returns `false` if the envelope cannot be sealed.
+pub(super) fn log_number(
+    MessageTransport { logs, keyring, .. }: &mut MessageTransport,
+    member: MemberId,
+    order: MessageOrder,
+    date: LocalTime,
+) -> bool {
+    let envelope = keyring.seal(member, SealPurpose::Reliable, order, &[], logs.now());
+    envelope.map(|it| logs.send(auxiliary(Some(member), it, date - BACKDATING))).is_some()
 }
 
 impl OutgoingMessages {
@@ -317,7 +342,10 @@ impl OutgoingMessages {
             if let Some(queue) = self.recipients.get_mut(member)
                 && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
             {
-                channel.send(OutStream::Direct, &mut |out| queue.write_next(&transport.logs, out));
+                let round_trip = channel.round_trip();
+                channel.send(OutStream::Direct, &mut |out| {
+                    queue.write_next(&transport.logs, round_trip, out)
+                });
             }
         }
     }
@@ -343,6 +371,15 @@ impl OutgoingMessages {
         queue.transfer = TransferWait::after_ack(queue.heard.filter(|_| peer.link.has_grace));
         let settled =
             queue.messages.range(..queue.sent).take_while(|it| it.number < ack.next).count();
+        // A sender that wakes from a pause may broadcast before it reads the acknowledgement of a
+        // process that has ended meanwhile. The next process would wait at the barrier in vain.
+        if let Some(named) = queue.messages.range(..settled).rfind(|it| it.is_named_late)
+            && let (order, date) = (queue.order_of(named, &transport.logs), named.message.since)
+            && log_number(transport, member, order, date)
+        {
+            queue.number_logged = transport.logs.accepted();
+            self.note_logged(transport, order.number);
+        }
         for _ in 0..settled {
             self.take_oldest(member);
         }

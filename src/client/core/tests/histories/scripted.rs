@@ -68,6 +68,15 @@ fn a_sender_that_was_offline_keeps_its_messages_until_it_has_a_link() {
     check("ab", "2 b cut 17; 2 b slow 22; 3..24/2 b send all 20");
 }
 
+/// The acknowledgement of `b`'s first process waits in the socket of `a`, which broadcasts before
+/// it reads that acknowledgement.
+#[test]
+fn a_restarted_member_waits_for_no_message_that_its_earlier_process_has_acknowledged() {
+    let restart = "1.38 a send b 20; 1.4 a pause 10.41; 5.91 b kill; 6.28 b start";
+    check("ab", &format!("{restart}; 11.81 a send all 20"));
+    check("ab", &format!("{restart}; 11.81 a send all 20; 11.81 a send b 20; 11.81 a send all 20"));
+}
+
 #[test]
 fn a_restarted_member_gets_no_addressed_message_after_a_later_broadcast() {
     check("abc", "2 c send a 20; 3 a kill; 3.1 c send a 20; 3.1..5/0.1 c send all 20; 3.7 a start");
