@@ -32,8 +32,8 @@ ENV EMNETCHAIN_CHAIN_ADDR=[::]:8081 \
     EMNETCHAIN_HTTP_ADDR=[::]:9180 \
     EMNETCHAIN_METRICS_CHAIN_NAMES=off \
     EMNETCHAIN_DATA_DIR=/data/emnetchain
-# 8081: chain server and TCP relay. 8080: repair server. 3478: STUN and UDP relay. 7000: Raft. 9180:
-# HTTP API and metrics.
+# 8081 is for clients and the relay over TCP, 8080 for repairs by plain JSON clients, and 3478 for
+# STUN and the relay over UDP. 7000 is for Raft, and 9180 for the HTTP API and the metrics.
 EXPOSE 8081 8080 3478/udp 7000 9180
 VOLUME /data
 HEALTHCHECK --interval=10s --timeout=3s --start-period=60s \

@@ -4,9 +4,9 @@
 #
 # All containers use the host's network and listen on loopback only. Published ports would hide the
 # clients' source addresses, and the instances would not recognise the operator's requests as local.
-# See ../README.md for addresses and commands.
+# See compose.md for addresses and commands.
 #
-# With these settings, a web page on localhost can join ws://127.0.0.1:8081/CHAIN, and learns the
+# With these settings, a web page on localhost can join ws://127.0.0.1:8081/ROOM, and learns the
 # URLs of all three instances. For another origin, set EMNETCHAIN_WEB_ORIGINS in x-environment.
 # Behind a proxy, also set EMNETCHAIN_WEB_PROXIES, and EMNETCHAIN_WEB_URLS with a URL for each
 # instance (../web.md).
@@ -14,7 +14,8 @@
 x-instance: &instance
   image: emnetchain
   pull_policy: never
-  # With `unless-stopped`, a container that was ever sent SIGHUP would stay down after a reboot.
+  # Do not use `unless-stopped`: a container that was ever reloaded with SIGHUP would then stay down
+  # after a reboot.
   restart: always
   read_only: true
   cap_drop: [ALL]
@@ -27,7 +28,8 @@ x-instance: &instance
 
 x-environment: &environment
   EMNETCHAIN_INITIAL_CLUSTER: 1=emnetchain-1:7000,2=emnetchain-2:7000,3=emnetchain-3:7000
-  # These bounds fit mem_limit; change them together (../README.md#sizing).
+  # With these bounds, an instance stays within mem_limit even in the worst case. If you raise a
+  # bound, raise mem_limit too (../sizing.md#memory).
   EMNETCHAIN_CLIENTS_MAX: "150000"
   EMNETCHAIN_CONNECTIONS_MAX: "20000"
   EMNETCHAIN_REPAIRS_MAX: "20000"

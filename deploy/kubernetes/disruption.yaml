@@ -1,4 +1,5 @@
-# The quorum needs two of three pods. `kubectl drain` and restart.sh both obey this budget.
+# Lets Kubernetes evict only one pod at a time, because losing two of three loses the quorum.
+# `kubectl drain` and restart.sh both obey this budget.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

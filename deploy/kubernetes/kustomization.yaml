@@ -1,4 +1,4 @@
-# kubectl apply -k deploy/kubernetes
+# Install these resources with `kubectl apply -k deploy/kubernetes`. See README.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

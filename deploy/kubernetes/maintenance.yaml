@@ -1,4 +1,5 @@
-# Mounts the volume of a stopped instance for `kubectl cp`, which needs tar. See README.md.
+# Mounts the volume of a stopped instance, so that `kubectl cp` can read and write it. That command
+# needs tar, which the instance's own image does not have. See backup.md.
 apiVersion: v1
 kind: Pod
 metadata:

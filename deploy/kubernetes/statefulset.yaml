@@ -38,7 +38,7 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # Two voters on one node would make that node's failure an outage.
+      # Put each pod on its own node, because losing a node with two pods would lose the quorum.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -48,7 +48,7 @@ spec:
       containers:
         - name: emnetchain
           image: emnetchain:0.6.0-dev
-          # `kubectl describe pod` then shows why the instance has exited.
+          # With this policy, `kubectl describe pod` shows why the instance has exited.
           terminationMessagePolicy: FallbackToLogsOnError
           env:
             - name: EMNETCHAIN_NODE_ID
@@ -70,7 +70,9 @@ spec:
               value: json
             # Web pages need EMNETCHAIN_WEB_ORIGINS, and EMNETCHAIN_WEB_URLS with a URL for each pod;
             # behind an ingress also EMNETCHAIN_WEB_PROXIES. See README.md.
-            # These bounds fit the memory limit below; change them together (../README.md#sizing).
+
+            # With these bounds, an instance stays within the memory limit below even in the worst
+            # case. If you raise a bound, raise that limit too (../sizing.md#memory).
             - name: EMNETCHAIN_CLIENTS_MAX
               value: "150000"
             - name: EMNETCHAIN_CONNECTIONS_MAX
@@ -87,7 +89,7 @@ spec:
             - {name: udp, containerPort: 3478, protocol: UDP}
             - {name: raft, containerPort: 7000}
             - {name: http, containerPort: 9180}
-          # Liveness ignores the quorum, because a restart cannot bring a lost quorum back.
+          # The liveness probe ignores the quorum, because a restart cannot restore the quorum.
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 5

@@ -14,10 +14,10 @@ scrape_configs:
       - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
         regex: emnetchain;http
         action: keep
-      # A pod that is replaced keeps its name, but gets a new address.
+      # Name each instance after its pod, because a replaced pod keeps its name but not its address.
       - source_labels: [__meta_kubernetes_pod_name]
         target_label: instance
-      # Two clusters in one job would hide each other's outages.
+      # Make each namespace a job, because two clusters in one job would hide each other's outages.
       - source_labels: [__meta_kubernetes_namespace]
         target_label: job
         replacement: emnetchain-$1

@@ -1,4 +1,4 @@
-# The local cluster of deploy/README.md, scraped every second.
+# Scrapes the three instances of ../local-cluster.md or ../docker/compose.yml every second.
 
 global:
   scrape_interval: 1s

@@ -6,7 +6,7 @@
 # Scrape each cluster as one job: all expressions are per job. The job may have any name
 # and may scrape other programs too, as `kubernetes-pods` does.
 # Alerts on the registry ignore instances that are not ready, because their copy may be stale.
-# `runbook` is a path in the repository; "Alerts" in that file shows how to turn it into a link.
+# `runbook` is a path in the repository; ../monitoring.md shows how to turn it into a link.
 
 groups:
   - name: emnetchain-cluster
@@ -77,7 +77,7 @@ groups:
           runbook: deploy/RUNBOOK.md#members-down
 
       - alert: EMNetChainFailureToleranceZero
-        # Below 0 the quorum is lost already, which other alerts report.
+        # A negative tolerance means that the quorum is already lost, which other alerts report.
         expr: |
           max by (job) (emnetchain_raft_failure_tolerance) == 0
           and on (job) max by (job) (emnetchain_raft_members{kind="voter"}) > 1
@@ -116,7 +116,8 @@ groups:
           runbook: deploy/RUNBOOK.md#the-leader-keeps-changing
 
       - alert: EMNetChainPeerUnreachable
-        # An instance exports this only for a peer that is running.
+        # An instance exports this metric only for a peer that is running, so a stopped peer does not
+        # fire this alert.
         expr: emnetchain_raft_peer_fault{fault="unreachable"} == 1
         for: 1m
         labels: {severity: warning}
@@ -126,7 +127,7 @@ groups:
 
       - alert: EMNetChainPeerNameFails
         expr: emnetchain_raft_peer_fault{fault="dns"} == 1
-        # DNS caches keep a restarted pod's old address for half a minute.
+        # Wait, because DNS caches keep a restarted pod's old address for half a minute.
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -267,7 +268,8 @@ groups:
           runbook: deploy/RUNBOOK.md#a-certificate-ends
 
       - alert: EMNetChainAccessKeysDiffer
-        # The median is the checksum of the majority, if there is one.
+        # Compare each instance with the median. If most instances have the same checksum, the median
+        # is that checksum.
         expr: |
           emnetchain_access_checksum
             != on (job) group_left () quantile by (job) (0.5, emnetchain_access_checksum)

@@ -1,5 +1,5 @@
 //! Checks that the table limits in each deployment manifest fit its memory limit, according to the
-//! sizing table in `deploy/README.md`.
+//! sizing table in `deploy/sizing.md`.
 
 use std::{fmt::Debug, fs, path::Path, str::FromStr};
 
@@ -20,7 +20,7 @@ fn number_after<'a>(text: &'a str, marker: &str) -> (u64, &'a str) {
 
 /// Returns a column of a row of the sizing table.
 fn documented<T: FromStr<Err: Debug>>(row: &str, column: usize) -> T {
-    let page = read("README.md").replace(['`', ','], "");
+    let page = read("sizing.md").replace(['`', ','], "");
     let line = page.lines().find(|line| line.starts_with(&format!("| {row} |"))).unwrap();
     line.split('|').nth(column + 1).unwrap().trim().parse().unwrap()
 }
@@ -44,7 +44,7 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
         needed += documented::<u64>("watch streams", 4) * with_copies("watch streams");
         for key in BOUNDS {
             let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
-            assert_eq!(bound, documented::<u64>(key, 4), "{name} and the README differ on {key}");
+            assert_eq!(bound, documented::<u64>(key, 4), "{name} and sizing.md differ on {key}");
             let beside = match key {
                 "clients_max" => with_copies("user and data"),
                 "connections_max" => with_copies("unfinished write"),

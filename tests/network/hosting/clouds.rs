@@ -1,4 +1,4 @@
-//! The hosting guide's recipes for hosts that do not have their public address.
+//! The recipes of `deploy/relay.md` for hosts that do not have their public address.
 
 use std::{fs, net::TcpStream, path::Path, process::Command};
 
@@ -17,7 +17,7 @@ use crate::{
     terminal::Terminal,
 };
 
-const GUIDE: &str = "deploy/HOSTING.md";
+const GUIDE: &str = "deploy/relay.md";
 const SERVICE: u8 = 1;
 const COTURN: u8 = 2;
 const PRIVATE_IP: &str = "172.31.0.9";

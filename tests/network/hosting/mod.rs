@@ -1,4 +1,4 @@
-//! The procedures of the runbook and the recipes of the hosting guide, on that guide's cluster.
+//! The operators' procedures and recipes, on the cluster of `deploy/HOSTING.md`.
 
 mod backend;
 mod clouds;

@@ -7,9 +7,20 @@ use emnetchain::config::{Config, InitialCluster, Setting};
 use super::{read, words};
 
 /// Flags that are no keys of the configuration.
-const OTHER_FLAGS: [&str; 12] = [
-    "origin", "at", "broken", "config", "from", "help", "json", "limit", "name", "stdin",
-    "timeout", "version",
+const OTHER_FLAGS: [&str; 13] = [
+    "origin",
+    "at",
+    "broken",
+    "config",
+    "from",
+    "help",
+    "json",
+    "limit",
+    "name",
+    "stdin",
+    "timeout",
+    "token-file",
+    "version",
 ];
 
 /// Every file of `deploy/` that is text, by its name there.

@@ -1,4 +1,4 @@
-//! Debian's nginx and haproxy in front of an instance, set up as `deploy/README.md` says: what a
+//! Debian's nginx and haproxy in front of an instance, as in `deploy/status-page.md`: what a
 //! stranger gets behind them, and what an operator with the token.
 
 use std::{
@@ -68,9 +68,9 @@ impl Proxy {
     }
 }
 
-/// The block of `deploy/README.md` in this language, leading to this instance.
+/// The block of `deploy/status-page.md` in this language, leading to this instance.
 fn recipe(language: &str, behind: SocketAddr) -> String {
-    let page = read("README.md");
+    let page = read("status-page.md");
     let block = page.split(&format!("```{language}\n")).nth(1).expect("there is a recipe");
     let block = block.split("```").next().unwrap();
     assert!(block.contains("127.0.0.1:9180"), "{block}");

@@ -50,7 +50,7 @@ fn page_commands_and_failover_work_from_the_host() {
             assert!(get(&format!("http://127.0.0.1:{port}/status")).is_some());
         }
     });
-    machine.run(&commands("README.md", "Compose").join("\n"));
+    machine.run(&commands("docker/compose.md", "Use the cluster").join("\n"));
     let listeners = host.shell("ss -Htuln");
     let is_local = |line: &str| line.split_whitespace().nth(4).unwrap().starts_with("127.");
     assert!(listeners.lines().all(is_local), "{listeners}");

@@ -12,7 +12,7 @@ use crate::support::net::{Access, Net};
 
 /// Returns the command for a task in the manual's table.
 pub(crate) fn task(name: &str) -> String {
-    let page = fs::read_to_string(deploy("README.md")).unwrap();
+    let page = fs::read_to_string(deploy("docker/container.md")).unwrap();
     let (_, row) = page.split_once(&format!("\n| {name}")).expect(name);
     row.split('`').nth(1).unwrap().to_owned()
 }
@@ -20,7 +20,7 @@ pub(crate) fn task(name: &str) -> String {
 fn start_container(net: &mut Net) -> Machine {
     let machine = Machine::boot(net.add(1, Access::Server));
     machine.make_base_images();
-    machine.run(&commands("README.md", "Docker").join("\n"));
+    machine.run(&commands("docker/container.md", "Build and start").join("\n"));
     machine.wait_for(&task("health check"));
     machine
 }

@@ -30,7 +30,7 @@ impl Image {
         let (mut net, root) = (Net::new(), TempDir::new().unwrap());
         let machine = Machine::boot(net.add(1, Access::Server));
         machine.make_base_images();
-        machine.run(&commands("README.md", "Docker")[0]);
+        machine.run(&commands("docker/container.md", "Build and start")[0]);
         let manifest = yaml(&deploy("kubernetes/statefulset.yaml"));
         let tag = text(&manifest["spec"]["template"]["spec"]["containers"][0]["image"]);
         machine.run(&format!("docker export -o /root/image.tar $(docker create {tag})"));

@@ -1,4 +1,4 @@
-//! Replays the commands of `deploy/kubernetes/README.md`. An unknown one fails the test.
+//! Replays the commands of the pages in `deploy/kubernetes`. An unknown command fails the test.
 
 use std::{fs, path::PathBuf};
 
@@ -39,7 +39,12 @@ impl Operator {
 
     /// Runs the commands of a section. Each must succeed.
     pub(crate) fn follow(&mut self, heading: &str) {
-        for line in commands("kubernetes/README.md", heading) {
+        let page = match heading {
+            "Install" | "Give each relay an address" => "kubernetes/README.md",
+            "Restore" => "kubernetes/backup.md",
+            _ => "kubernetes/maintenance.md",
+        };
+        for line in commands(page, heading) {
             let line = line
                 .replace(" CLUSTER", &format!(" {}", self.cluster))
                 .replace("=CLUSTER", &format!("={}", self.cluster));

@@ -1,4 +1,4 @@
-//! The procedures of `deploy/kubernetes/README.md`.
+//! The procedures of the pages in `deploy/kubernetes`.
 
 use std::{fs, path::Path};
 

@@ -34,7 +34,8 @@ const FIREWALL: &str = "table inet firewall { chain in {
 #[test]
 #[ignore = "needs root, bwrap, machines"]
 fn a_server_with_tls_and_a_page_survives_a_renewal_and_a_power_cut() {
-    let [certificate, service, page, check] = scripts("single-server.md");
+    // `COPY_FILES` stands in for the first two blocks, which need release files or a web build.
+    let [_, _, certificate, service, page, check] = scripts("single-server.md");
     let mut net = Net::new();
     let mut server = Machine::boot(net.add(1, Access::Server));
     let visitor = Machine::boot(net.add(2, Access::Home));

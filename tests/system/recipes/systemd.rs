@@ -26,7 +26,7 @@ impl Machine {
 
     /// Follows the manual, with the cluster's settings before the first start.
     fn install_member(&self, id: u8, certs: &Path) {
-        let mut steps = commands("README.md", "systemd");
+        let mut steps = commands("systemd.md", "Install");
         let start = steps.pop().unwrap();
         self.run(&steps.join("\n"));
         shell(certs, &format!("cp ca.pem node-{id}.* '{}'", self.home().display()));
@@ -62,7 +62,7 @@ fn relay_grant(instance: std::net::SocketAddr) -> Value {
 fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
-    machine.run(&commands("README.md", "systemd").join("\n"));
+    machine.run(&commands("systemd.md", "Install").join("\n"));
     machine.run("EMNetChain health; systemctl reload emnetchain");
     let first = Process::node(net.add(2, Access::Home).command(PROGRAM), "host1.test", "first");
     let _second = Process::node(net.add(3, Access::Home).command(PROGRAM), "host1.test", "second");
@@ -83,7 +83,7 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
 fn port_443_needs_the_drop_in_of_the_hosting_guide() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
-    machine.run(&commands("README.md", "systemd").join("\n"));
+    machine.run(&commands("systemd.md", "Install").join("\n"));
     let said = machine.run(
         "setpriv --reuid emnetchain EMNetChain --chain-addr [::]:443 --dis-addr [::]:0 2>&1 || :",
     );
@@ -132,7 +132,7 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
 
     second.run("systemctl stop emnetchain; rm -r /var/lib/emnetchain");
     thread::sleep(LOST_AFTER);
-    let replace = &commands("README.md", "Replace a lost instance")[0];
+    let replace = &commands("instances.md", "Replace a lost instance")[0];
     let mut replace = Process::spawn(&mut first.command(replace));
     replace.expect("waiting for 1000002");
     second.run("systemctl start emnetchain");
@@ -145,7 +145,7 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
 fn an_invalid_file_fails_the_reload_and_the_journal_lists_the_error() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
-    machine.run(&commands("README.md", "systemd").join("\n"));
+    machine.run(&commands("systemd.md", "Install").join("\n"));
     for (line, error) in [
         ("colour = 1", "unknown key colour"),
         ("admin_token_file = \"/etc/emnetchain/token\"", "chown -R"),
@@ -171,7 +171,7 @@ fn the_watchdog_restarts_a_frozen_instance_but_not_one_without_a_quorum() {
     shell(certs.path(), &format!("EMNetChain cluster certs . --initial-cluster {MEMBERS}"));
     let [waiting, frozen] = [1, 4].map(|site| Machine::boot(net.add(site, Access::Server)));
     waiting.install_member(1, certs.path());
-    frozen.run(&commands("README.md", "systemd").join("\n"));
+    frozen.run(&commands("systemd.md", "Install").join("\n"));
     frozen.run(
         "pid=$(systemctl show -P MainPID emnetchain)
          kill -STOP $pid

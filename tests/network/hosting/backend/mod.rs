@@ -1,5 +1,5 @@
-//! "A back end on another host" of the hosting guide: the example back end, standard EventSources,
-//! the command line and curl, behind the guide's nginx while instances fail.
+//! `deploy/back-end-proxy.md`: the example back end, standard EventSources, the command line and
+//! curl, behind the page's nginx while instances fail.
 
 mod site;
 

@@ -1,4 +1,4 @@
-//! The hosting guide's cluster with its nginx on each host, and a host for the back end.
+//! The cluster of `deploy/HOSTING.md` with nginx on each host, and a host for the back end.
 
 use std::{fs, path::Path, process::Command};
 
@@ -153,7 +153,7 @@ fn enable_tokens(hosted: &Hosted, id: u8, keys: &str) {
 }
 
 fn start_nginx(hosted: &Hosted, id: u8) -> Terminal {
-    let [recipe] = blocks(&page("deploy/HOSTING.md"), "nginx");
+    let [recipe] = blocks(&page("deploy/back-end-proxy.md"), "nginx");
     let recipe = recipe
         .replace(&format!("server host{id}."), "server host1.")
         .replace("/etc/ssl/certs/ca-certificates.crt", "/etc/nginx/emnetchain/cert.pem");

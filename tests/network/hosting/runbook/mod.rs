@@ -1,5 +1,5 @@
-//! `deploy/RUNBOOK.md`, executed: every block as it stands on the page, on the cluster of the
-//! hosting guide. Several procedures share a cluster, as they do in an operator's hands.
+//! The operators' procedures, executed: every block as it stands on its page, on the cluster of
+//! `deploy/HOSTING.md`. Several procedures share a cluster, as they do in an operator's hands.
 
 mod migration;
 mod recovery;
@@ -15,43 +15,51 @@ use crate::{
     support::{Client, Member, chain, eventually, operator::read_status, told},
 };
 
-const RUNBOOK: &str = "deploy/RUNBOOK.md";
+/// The pages under `deploy/` that have procedures.
+const PAGES: [&str; 8] =
+    ["links", "backup", "restart", "upgrade", "instances", "certificates", "failures", "RUNBOOK"];
 
-/// The sections that have commands. Each is followed by a function in this module's children.
+/// The sections that have commands. Each is followed by a function in this module's children,
+/// except "Replace a lost instance", which `recipes::systemd` follows.
 const SECTIONS: [&str; 16] = [
-    "First look",
     "What a socket is linked to",
     "Back up",
     "Restore",
+    "Restart one after the other",
+    "Stop and start all",
+    "Upgrade",
     "Add an instance",
     "Replace a lost instance",
+    "Move a lost instance to another machine",
     "Remove an instance",
-    "Restart one after the other",
-    "Upgrade",
-    "Migrate from 0.2.0",
-    "Certificates",
+    "Rotate a certificate",
+    "First look",
     "When a majority is lost",
-    "When replicas differ",
     "The disk is full",
     "When a data directory is refused",
-    "Stop and start all",
+    "When replicas differ",
 ];
 
 const MEMBERS: [Member; 5] = [Member(0), Member(1), Member(2), Member(3), Member(4)];
 
+/// Returns the text of all pages with procedures.
+fn procedures() -> String {
+    PAGES.map(|name| page(&format!("deploy/{name}.md"))).concat()
+}
+
 /// Returns all command blocks of a section.
 fn section<const N: usize>(heading: &str) -> [String; N] {
-    let page = page(RUNBOOK);
-    let text = page.split("\n## ").find(|text| text.lines().next() == Some(heading));
+    let pages = procedures();
+    let text = pages.split("\n## ").find(|text| text.lines().next() == Some(heading));
     blocks(text.expect(heading), "shell")
 }
 
 #[test]
 fn every_section_with_commands_is_followed() {
-    let page = page(RUNBOOK);
-    let with_commands = page.split("\n## ").filter(|text| text.contains("```"));
+    let pages = procedures();
+    let with_commands = pages.split("\n## ").filter(|text| text.contains("```"));
     assert_eq!(Vec::from_iter(with_commands.filter_map(|text| text.lines().next())), SECTIONS);
-    assert_eq!(page.matches("```").count(), 2 * page.matches("```shell\n").count());
+    assert_eq!(pages.matches("```").count(), 2 * pages.matches("```shell\n").count());
 }
 
 /// Starts the cluster, with a chain of legacy clients.

@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Hosted {
-    /// Backs up instance 1, which must be ready, and follows the runbook's "Restore". Afterwards
+    /// Backs up instance 1, which must be ready, and follows "Restore". Afterwards
     /// all three instances serve, as a new cluster.
     pub(crate) fn restore_from_backup(&mut self) {
         let (file, content) = back_up(self, 1);

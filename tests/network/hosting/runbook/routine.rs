@@ -37,7 +37,7 @@ fn first_look(hosted: &mut Hosted) {
 
 /// The restarts that follow make new connections with it.
 fn rotate_a_certificate(hosted: &mut Hosted) {
-    let [issue, install] = section("Certificates");
+    let [issue, install] = section("Rotate a certificate");
     hosted.run_in_checkout(&issue.replace("CLUSTER", &cluster_id(hosted)));
     hosted.follow(2, &install);
     let reloaded = "the certificates were reloaded; they have changed";
@@ -109,7 +109,7 @@ fn a_lost_instance_is_replaced_by_another_host() {
     let said = hosted.follow(3, &format!("{start} || echo exit $?"));
     assert!(said.contains("exit 78") && said.contains("cluster remove 3"), "{said}");
     add_fourth(&mut hosted);
-    let [remove] = section("Replace a lost instance");
+    let [remove] = section("Move a lost instance to another machine");
     hosted.follow(1, &remove);
     expect_voters(&hosted, &[1, 2, 4]);
     assert_same_links(&hosted, 4);
