@@ -89,7 +89,7 @@ fn the_offline_commands_accept_every_old_flag_and_list_only_their_own() {
 fn the_upgrade_notes_name_an_existing_successor_of_each_lost_label() {
     let home = TempDir::new().unwrap();
     let metrics = serve(home.path(), &[]).get("/metrics").1;
-    let notes = include_str!("../../proto-docs/upgrades.md");
+    let notes = include_str!("../../proto-docs/older-versions.md");
     for reason in ["clients_full", "repairs_full", "source_full"] {
         let row = notes.lines().find(|line| line.starts_with(&format!("| `{reason}`"))).unwrap();
         let successors: Vec<_> =

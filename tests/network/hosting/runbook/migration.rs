@@ -2,9 +2,10 @@
 
 use std::fs;
 
-use super::{copy, section, status};
+use super::{copy, section_of, status};
 use crate::{
     hosted::{Hosted, INSTANCES},
+    manual::page,
     support::{Client, Member, legacy, reconnect},
 };
 
@@ -51,7 +52,8 @@ fn install_old_cluster(hosted: &mut Hosted) {
 fn a_cluster_of_0_2_0_is_migrated() {
     let mut hosted = Hosted::with(0, &legacy::FLAGS, None);
     install_old_cluster(&mut hosted);
-    let [check, export, import] = section("Migrate from 0.2.0");
+    let notes = page("proto-docs/older-versions.md");
+    let [check, export, import] = section_of(&notes, "Migrate from 0.2.0");
     for id in INSTANCES {
         let said = hosted.follow(id, &check);
         assert!(said.contains("version:  0.2.0") && said.contains("migrate --help"), "{said}");

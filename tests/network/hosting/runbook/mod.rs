@@ -47,9 +47,13 @@ fn procedures() -> String {
     PAGES.map(|name| page(&format!("deploy/{name}.md"))).concat()
 }
 
-/// Returns all command blocks of a section.
+/// Returns all command blocks of a procedure.
 fn section<const N: usize>(heading: &str) -> [String; N] {
-    let pages = procedures();
+    section_of(&procedures(), heading)
+}
+
+/// Returns all command blocks of a section of these pages.
+fn section_of<const N: usize>(pages: &str, heading: &str) -> [String; N] {
     let text = pages.split("\n## ").find(|text| text.lines().next() == Some(heading));
     blocks(text.expect(heading), "shell")
 }
