@@ -1,4 +1,4 @@
-//! The migration of a cluster of version 0.2.0.
+//! The migration of a cluster of version 0.2.0, by the commands of `proto-docs/older-versions.md`.
 
 use std::fs;
 
