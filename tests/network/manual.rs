@@ -11,7 +11,7 @@ pub(crate) fn page(path: &str) -> String {
 }
 
 /// Returns the README's commands, with the program under test in place of `cargo run`.
-pub(crate) fn quick_start() -> [String; 5] {
+pub(crate) fn quick_start() -> [String; 6] {
     blocks(&page("README.md").replace("cargo run -- ", "EMNetChain "), "shell")
 }
 

@@ -14,7 +14,8 @@ use crate::{
     terminal::{Language, Terminal},
 };
 
-const GUIDE: &str = "proto-docs/guide.md";
+/// The path of the URL at which the README's chat and program meet.
+pub(crate) const CHAT_ROOM: &str = "/chat";
 
 fn wait_for_clients(host: &Host, count: u32) {
     eventually(&format!("the service has {count} clients"), || {
@@ -32,24 +33,45 @@ fn the_readme_works_from_top_to_bottom() {
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
     let readme = page("README.md");
-    let [run, test, chat, _legacy, install] = quick_start();
-    // They install the clients, which this test takes from the checkout.
-    blocks::<3>(&page(GUIDE), "shell");
-    let by_hand = blocks(&page("proto-docs/protocol/messages.md"), "shell");
-    let operations = page("deploy/README.md");
-    let section = operations
-        .split(
-            "
-## ",
-        )
-        .find(|it| it.starts_with("A cluster on one machine"));
-    let [cluster, at_first, failover] = blocks(section.unwrap(), "shell");
-    // CI runs the second; the first would only build the program under test again.
-    assert_eq!([install, test], ["cargo install --locked --path .\n", "cargo test\n"]);
-    let service = open(&run);
+    let [run, test, dev, chat, connects, reconnects] = quick_start();
+    // CI runs this command.
+    assert_eq!(test, "cargo test\n");
+    // These blocks install the clients, which the tests take from the checkout.
+    for client in ["build/rust.md", "clients/native/README.md", "clients/web/README.md"] {
+        blocks::<1>(&page(&format!("proto-docs/{client}")), "shell");
+    }
+    // With `exec`, closing the terminal waits for the command, and so for its ports.
+    let service = open(&format!("exec {run}"));
     service.expect("HTTP Server listening on 127.0.0.1:9180");
+    interrupt(service);
+    let start_cluster = || {
+        let cluster = open(&format!("exec {dev}"));
+        cluster.expect("The cluster is ready");
+        cluster
+    };
 
+    let cluster = start_cluster();
     follow_chat(host, open, &readme, &chat);
+    follow_failover(host, open, &cluster, &chat);
+    follow_connects(host, open, &connects);
+    interrupt(cluster);
+    let _cluster = start_cluster();
+    follow_reconnects(host, open, &readme, &reconnects);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, nc"]
+fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
+    require(&["nc", "curl"]);
+    let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+    let host = net.add(1, Access::Server);
+    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let [run, ..] = quick_start();
+    let by_hand = blocks(&page("proto-docs/plain-json.md"), "shell");
+    let [cluster, at_first, failover] = blocks(&page("deploy/local-cluster.md"), "shell");
+    let service = open(&run);
+    service.expect("HTTP Server listening");
+
     follow_by_hand(host, open, &by_hand);
 
     let mut instances = open(&cluster);
@@ -57,7 +79,7 @@ fn the_readme_works_from_top_to_bottom() {
     let mut ada = open(&at_first);
     ada.expect(Language::Rust.welcomed());
     instances.type_line(failover.trim_end());
-    ada.expect("linked with bob");
+    ada.expect("* bob ");
     ada.type_line("still here");
     instances.expect("ada: still here");
 }
@@ -69,53 +91,108 @@ fn the_first_command_serves_a_node_and_a_legacy_client() {
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
     let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
-    let [run, _, chat, legacy, _] = quick_start();
+    let [run, _, _, chat, connects, _] = quick_start();
     let service = open(&run);
     service.expect("HTTP Server listening");
-    let node = open(&chat);
+    let node = open(&chat.replace(CHAT_ROOM, ""));
     node.expect(Language::Rust.welcomed());
-    open(&legacy).expect(r#"{"msg":"CONNECT","part":"tail","ip":"127.0.0.1:"#);
+    let legacy = connects.lines().next().unwrap();
+    open(legacy).expect(r#"{"msg":"CONNECT","part":"tail","ip":"127.0.0.1:"#);
 }
 
 fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat: &str) {
-    let [mut first, mut middle, last] = [1, 2, 3].map(|count| {
+    let [mut first, middle, last] = [1, 2, 3].map(|count| {
         let terminal = open(chat);
         wait_for_clients(host, count);
         terminal
     });
-    middle.expect_times("linked with", 2);
-    middle.signal("INT");
-    middle.close();
-    first.expect_times("linked with", 2);
+    last.expect_times("ada is here", 2);
+    interrupt(middle);
+    last.expect("ada left");
     first.type_line("hello");
     last.expect("ada: hello");
 
     let [example] = blocks(readme, "python");
     let mut command = host.command(wheel_python());
     command.args(["-Iu", "-c", &example]);
-    let mut program = Terminal::start(command);
+    let program = Terminal::start(command);
     first.expect("hello, ada");
     first.type_line("thanks");
     program.expect("b'ada: thanks'");
-    program.signal("INT");
-    program.close();
+    interrupt(program);
 
     let mut command = host.command(wheel_python());
-    command.args(["-I", &format!("{PAGES}/examples/greet.py"), "emnet://127.0.0.1"]);
-    let mut program = Terminal::start(command);
+    let url = format!("emnet://127.0.0.1{CHAT_ROOM}");
+    command.args(["-I", &format!("{PAGES}/examples/greet.py"), &url]);
+    let program = Terminal::start(command);
     first.expect("hello, you");
     first.type_line("welcome");
     program.expect("b'ada: welcome'");
-    program.signal("INT");
-    program.close();
+    interrupt(program);
 
-    let pass = open(page(GUIDE).lines().find_map(|line| line.strip_prefix("$ ")).unwrap());
+    let debugging = page("proto-docs/build/debugging.md");
+    let pass = open(debugging.lines().find_map(|line| line.strip_prefix("$ ")).unwrap());
     pass.expect("3 nodes there and back");
-    for mut terminal in [first, last, pass] {
-        terminal.signal("INT");
-        terminal.close();
-    }
+    [first, last, pass].into_iter().for_each(interrupt);
     wait_for_clients(host, 0);
+}
+
+/// Chats before, during and after the death of the leader.
+fn follow_failover(host: &Host, open: impl Fn(&str) -> Terminal, cluster: &Terminal, chat: &str) {
+    let [mut ada, mut bob] = ["ada", "bob"].map(|name| open(&chat.replace("ada", name)));
+    wait_for_clients(host, 2);
+    let mut talk = |line: &str| {
+        ada.type_line(line);
+        bob.expect(&format!("ada: {line}"));
+        bob.type_line(line);
+        ada.expect(&format!("bob: {line}"));
+    };
+    talk("before");
+
+    let output = cluster.output();
+    let pid = output.split_once("kill -9 ").unwrap().1.split_whitespace().next().unwrap();
+    open(&format!("kill -9 {pid}")).succeed();
+    talk("during");
+    cluster.expect_times("is the leader", output.matches("is the leader").count() + 1);
+    // The first match is the whole cluster's start.
+    cluster.expect_times(" is ready", 2);
+    talk("after");
+
+    [ada, bob].into_iter().for_each(interrupt);
+    wait_for_clients(host, 0);
+}
+
+fn follow_connects(host: &Host, open: impl Fn(&str) -> Terminal, connects: &str) {
+    let clients = Vec::from_iter((1..).zip(connects.lines()).map(|(count, line)| {
+        let client = open(line);
+        wait_for_clients(host, count);
+        client
+    }));
+    assert_eq!(clients.len(), 3);
+    clients[0].expect(&told("head", "127.0.0.1:1225"));
+    clients[1].expect(&told("tail", "127.0.0.1:1222"));
+    clients[1].expect(&told("head", "127.0.0.1:1227"));
+    clients[2].expect(&told("tail", "127.0.0.1:1224"));
+}
+
+/// The repair ids differ, so only a chain that has survived the restart can link the two sockets.
+fn follow_reconnects(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, requests: &str) {
+    let [replies] = blocks(readme, "text");
+    let clients = Vec::from_iter(requests.lines().map(&open));
+    assert_eq!([clients.len(), replies.lines().count()], [2, 2]);
+    for (client, reply) in clients.iter().zip(replies.lines()) {
+        client.expect(reply);
+    }
+
+    let command = readme.split_once("Afterwards, `cargo run -- ").unwrap().1;
+    open(&format!("EMNetChain {}", command.split_once('`').unwrap().0)).succeed();
+    wait_for_clients(host, 0);
+}
+
+/// Presses Ctrl-C, and waits for the exit.
+fn interrupt(mut terminal: Terminal) {
+    terminal.signal("INT");
+    terminal.close();
 }
 
 fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String; 5]) {

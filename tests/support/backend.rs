@@ -1,4 +1,4 @@
-//! An application's back end and its players, written from `proto-docs/rooms.md` alone.
+//! An application's back end and its players, written from the manual alone.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},

@@ -279,7 +279,7 @@ fn the_libraries_export_only_the_header_and_link_into_any_program() {
 #[test]
 #[ignore = "needs g++, cmake, pkg-config"]
 fn the_package_has_the_pages_that_its_manual_names() {
-    let pages = "guide.md rooms.md clients/README.md";
+    let pages = "build/messages.md build/tokens.md clients/README.md reference/c-library.md";
     CProject::with_debug_build().run(&format!("cd {DOCS}/proto-docs; ls {pages}"));
 }
 

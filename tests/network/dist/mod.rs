@@ -67,7 +67,7 @@ fn the_files_of_a_release_run_the_tutorial() {
     let mut net = Net::new();
     let host = net.add(1, Access::Home);
     host.shell(WITHOUT_RUST);
-    let [install, ..] = blocks::<6>(&page("proto-docs/tutorial.md"), "shell");
+    let [install, _] = blocks(&page("proto-docs/install.md"), "shell");
     let check = "sha256sum --check SHA256SUMS
         ls program/{EMNetChain.1,completions/_EMNetChain,deploy/systemd/emnetchain.service}
         [ $(command -v EMNetChain) = /usr/local/bin/EMNetChain ]";

@@ -24,8 +24,10 @@ use crate::{
 /// Returns a site with the release's pages twice: in `old` on its package, and in `new` on today's.
 fn site(release: &Path) -> TempDir {
     let (site, old) = (TempDir::new().unwrap(), release.join("proto-docs/clients/web"));
-    let guide = fs::read_to_string(release.join("proto-docs/guide.md")).unwrap();
-    let [example] = blocks(&guide, "html");
+    // Up to release 0.5.0, the first page was in a guide.
+    let guide = fs::read_to_string(release.join("proto-docs/guide.md"));
+    let manual = guide.or_else(|_| fs::read_to_string(old.join("README.md"))).unwrap();
+    let [example] = blocks(&manual, "html");
     for (name, package) in [("old", old.as_path()), ("new", Path::new(PACKAGE))] {
         let dir = site.path().join(name);
         fs::create_dir_all(dir.join("node_modules")).unwrap();

@@ -12,6 +12,7 @@ use super::{
 use crate::{
     links::node::Node,
     manual::{blocks, page, quick_start},
+    readme::CHAT_ROOM,
     support::Finish as _,
     terminal::Terminal,
 };
@@ -24,9 +25,9 @@ fn shell(directory: &Path, script: &str) -> String {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn the_packed_package_runs_the_guides_example_plainly_and_with_vite() {
+fn the_packed_package_runs_its_readmes_example_plainly_and_with_vite() {
     build_package();
-    let [example] = blocks(&page("proto-docs/guide.md"), "html");
+    let [example] = blocks(&page("proto-docs/clients/web/README.md"), "html");
     assert!(example.lines().count() <= 15);
     let (desk, project) = (Desk::new(""), TempDir::new().unwrap());
     let (host, project) = (desk.net.host(1), project.path());
@@ -70,7 +71,8 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
     build_package();
     let desk = Desk::new("");
     let host = desk.net.host(1);
-    let [_, _, chat, ..] = quick_start();
+    let [_, _, _, chat, ..] = quick_start();
+    let chat = chat.replace(CHAT_ROOM, "");
     let browser = Browser::start(host);
     let open = |name| {
         let tab = browser.open(&format!("{SITE}/demo/?name={name}"));
@@ -80,7 +82,7 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
     let text = |id| format!("document.getElementById('{id}').textContent");
     let [bob, cy] = ["bob", "cy"].map(open);
     let mut ada = Terminal::shell(host, desk.dir.path(), &chat);
-    ada.expect("linked with cy");
+    ada.expect("cy is here");
     cy.ask("type", "Hello from a tab.\n");
     cy.ask("point", json!([250, 230]));
     ada.expect("cy: Hello from a tab.");

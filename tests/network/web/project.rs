@@ -47,7 +47,7 @@ impl Project {
         let install = "npm install --prefer-offline --ignore-scripts --no-audit --no-fund";
         project.write("package.json", r#"{"type": "module"}"#);
         project.run(&format!("npm pack '{}'; {install} ./*.tgz {tools}", package.display()));
-        let [hook] = blocks(&page("proto-docs/clients/web/README.md"), "jsx");
+        let [hook] = blocks(&page("proto-docs/build/react.md"), "jsx");
         project.write("app/hook.js", &hook);
         project.write("app/page.js", COMPONENT);
         project.write("src/index.js", SCRIPT);

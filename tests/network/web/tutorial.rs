@@ -38,7 +38,7 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
     symlink(wheel_python().ancestors().nth(2).unwrap(), dir.join("venv")).unwrap();
     let mut net = Net::new();
     let host = net.add(1, Access::Home);
-    let [_, install, ..] = blocks::<6>(&page("proto-docs/tutorial.md"), "shell");
+    let [_, install] = blocks(&page("proto-docs/install.md"), "shell");
     let rest = install.strip_prefix(BUILDS).expect("the test knows the builds");
     Terminal::shell(host, &dir, rest).succeed();
     follow_after_install(host, &dir);
@@ -48,7 +48,7 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
 pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     require(&["curl"]);
     let tutorial = page("proto-docs/tutorial.md");
-    let [_, _, run, run_bot, serve, kill_leader] = blocks(&tutorial, "shell");
+    let [run, run_bot, serve, kill_leader] = blocks(&tutorial, "shell");
     let [[program], [html], [all_instances]] =
         ["python", "html", "js"].map(|language| blocks::<1>(&tutorial, language));
     let url = tutorial.split_once("Open <").unwrap().1.split_once('>').unwrap().0;

@@ -80,7 +80,7 @@ fn each_credential_may_do_what_the_manual_says_and_no_more() {
         ("a user's token", user(json!({}))),
         ("`moderate: true`", user(json!({"moderate": true}))),
         ("`moderate: false`", user(json!({"moderate": false}))),
-        ("`manage`, one chain", json!({"chain": "blue", "emnet": {"manage": true}})),
+        ("`manage`, one room", json!({"chain": "blue", "emnet": {"manage": true}})),
         ("`manage`, `*`", json!({"chain": "*", "emnet": {"manage": true}})),
     ];
     let mut table = String::new();
@@ -99,7 +99,8 @@ fn each_credential_may_do_what_the_manual_says_and_no_more() {
         let routes = routes_of(&service, &description, &sign(claims)).join(" | ");
         writeln!(table, "| {name} | {writes} | {removes} | {ousts} | {routes} |").unwrap();
     }
-    assert!(include_str!("../../../proto-docs/rooms.md").contains(&table), "\n{table}");
+    let manual = include_str!("../../../proto-docs/reference/tokens.md");
+    assert!(manual.contains(&table), "\n{table}");
     assert_eq!(routes_of(&service, &description, ADMIN), ["yes"; 3]);
     let expired = sign(json!({"chain": "*", "emnet": {"manage": true}, "exp": 1}));
     for token in ["", &expired, &sign(user(json!({"manage": true}))), &(manage("*") + "A")] {

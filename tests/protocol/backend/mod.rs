@@ -1,4 +1,4 @@
-//! An application's back end, as `proto-docs/rooms.md` describes it.
+//! An application's back end, as `proto-docs/reference/back-end.md` describes it.
 
 mod credentials;
 mod description;

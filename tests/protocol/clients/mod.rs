@@ -50,7 +50,7 @@ mod hello {
     }
 }
 
-/// The Rust program of `proto-docs/guide.md`.
+/// The Rust program of `proto-docs/build/rust.md`.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod greet {
     include!("../../../proto-docs/clients/examples/greet.rs");
@@ -490,9 +490,11 @@ fn a_passed_token_visits_both_ends_of_the_chain_and_returns() {
 }
 
 #[test]
-fn the_guide_quotes_the_greet_examples_in_full() {
-    let page = std::fs::read_to_string(format!("{PAGES}/../guide.md")).unwrap();
-    for (language, program) in [("rust", "greet.rs"), ("python", "greet.py")] {
+fn the_manual_quotes_the_greet_examples_in_full() {
+    for (page, language, program) in
+        [("../build/rust.md", "rust", "greet.rs"), ("native/README.md", "python", "greet.py")]
+    {
+        let page = std::fs::read_to_string(format!("{PAGES}/{page}")).unwrap();
         let text = std::fs::read_to_string(format!("{PAGES}/examples/{program}")).unwrap();
         assert!(page.contains(&format!("```{language}\n{text}```\n")), "{program} is another one");
         assert!(text.lines().count() <= 20, "{program} has more than 20 lines");

@@ -74,6 +74,12 @@ fn a_slow_member_delays_only_itself_and_a_grace_keeps_its_seat() {
 }
 
 #[test]
+#[ignore = "needs python3, maturin, python3-backend"]
+fn the_recipes_of_the_manual_work() {
+    run("test_recipes");
+}
+
+#[test]
 #[ignore = "needs python3, maturin, nm"]
 fn the_wheel_leaves_its_process_alone() {
     run("test_guest");

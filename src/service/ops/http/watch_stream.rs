@@ -90,7 +90,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         .description(
             "With the header `Last-Event-ID`, any instance continues after that event. Otherwise, \
              or if it cannot, the stream begins with `reset`, then the current state as events, \
-             then `listed`. proto-docs/rooms.md describes the events.",
+             then `listed`. proto-docs/reference/back-end.md describes the events.",
         )
         .query::<WatchQuery>();
     let route = super::openapi::with_events::<WatchEvent>(route);

@@ -138,14 +138,14 @@ fn install_eventsource(dir: &Path) {
     for name in ["package.json", "package-lock.json", "watcher.js"] {
         fs::copy(format!("{ROOT}/tests/network/hosting/backend/{name}"), dir.join(name)).unwrap();
     }
-    let [recipe] = blocks(&page("proto-docs/rooms.md"), "js");
+    let [recipe] = blocks(&page("proto-docs/reference/back-end.md"), "js");
     fs::write(dir.join("recipe.js"), recipe).unwrap();
     let install = ["ci", "--ignore-scripts", "--no-audit", "--prefer-offline"];
     run_build_command(Command::new("npm").args(install).current_dir(dir));
 }
 
 fn enable_tokens(hosted: &Hosted, id: u8, keys: &str) {
-    let [settings] = blocks(&page("proto-docs/rooms.md"), "toml");
+    let [settings] = blocks(&page("proto-docs/build/tokens.md"), "toml");
     hosted.run(id, &format!("install -m 640 -g emnetchain -t /etc/emnetchain '{keys}'"));
     hosted.run(id, &format!("echo '{settings}' >> /etc/emnetchain/emnetchain.toml"));
     hosted.signal(id, "HUP");
