@@ -1,8 +1,8 @@
 //! The only reasons for which an oracle accepts a late or missing message, or an error.
 //!
-//! Each excuse quotes the sentence of `proto-docs/guide.md` that allows it, and a test checks that
-//! the guide has that sentence. Adding an excuse therefore weakens the promise to users: when a
-//! history fails, look for the bug in the product first.
+//! Each excuse quotes the sentence of `proto-docs/reference/delivery.md` that allows it, and a test
+//! checks that the page has that sentence. Adding an excuse therefore weakens the promise to users:
+//! when a history fails, look for the bug in the product first.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ macro_rules! excuses {
         }
 
         impl Excuse {
-            /// Every excuse, with its sentence of the guide.
+            /// Every excuse, with its sentence of the manual.
             pub const ALL: &[(Self, &str)] = &[$((Self::$name, $sentence),)*];
         }
     };
@@ -36,7 +36,7 @@ excuses! {
     CannotLink: "Two members cannot link.",
     HoldDown: "Two members wait before they try again, because their link has failed twice in a \
         row",
-    SlowDetection: "3 to 8 s | A crashed or frozen member is reported as `Left`",
+    SlowDetection: "A crashed or frozen member is reported as `Left` after 3 to 8 s",
     UnseenFailure: "No neighbour sees a member fail, so the service notices the failure late.",
     UnawareOfBeingOffline: "A node without a neighbour may take 25 s to notice that it was \
         offline.",

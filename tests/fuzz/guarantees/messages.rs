@@ -128,7 +128,7 @@ impl Oracle<'_> {
         })
     }
 
-    /// Returns whether a message predates a reader by more than the guide allows.
+    /// Returns whether a message predates a reader by more than the manual allows.
     pub(super) fn is_too_old(&self, id: MessageId, reader: usize) -> bool {
         let sent = self.sent(id);
         let age = self.lives[reader].start.start.saturating_sub(sent.at + self.record.lag);

@@ -1,5 +1,5 @@
 //! Histories of a chain: what is done to its members, what their programs see, and whether that
-//! keeps the guide's delivery guarantees. The client's simulator and the network tests both use
+//! keeps the manual's delivery guarantees. The client's simulator and the network tests both use
 //! this module, so it knows nothing of the library.
 
 mod calls;

@@ -1,4 +1,4 @@
-//! Judges a record by the guide. This file has the guide's times and terms; `messages` applies them
+//! Judges a record by the manual. This file has its times and terms; `messages` applies them
 //! to what addressees read, and `calls` to what senders are told.
 //!
 //! The oracle knows only the injected faults and what programs saw. It expects every message to
@@ -425,7 +425,7 @@ impl<'a> Oracle<'a> {
         self.is_held_up(id, reader, &apart.bridged(REPAIR), ABSENCE)
     }
 
-    /// Returns whether the guide lets a reader miss a message that it was owed.
+    /// Returns whether the manual lets a reader miss a message that it was owed.
     pub(super) fn may_lapse(&self, id: MessageId, reader: usize) -> bool {
         let unread = self.faults_of(reader, &[Fault::Deaf]).collect();
         self.accepts(Excuse::OutOfReach) && self.is_out_of_reach(id, reader)

@@ -1,4 +1,4 @@
-//! Who is owed a message, on real sockets: the rules of the guide in the smallest chains.
+//! Who is owed a message, on real sockets: the rules of the manual in the smallest chains.
 
 use std::time::Duration;
 

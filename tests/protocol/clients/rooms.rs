@@ -1,4 +1,4 @@
-//! Member data, room state and removal, as the guide states them.
+//! Member data, room state and removal, as the manual states them.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Access tokens, as the guide states them.
+//! Access tokens, as the manual states them.
 
 use std::{fs, path::PathBuf, time::Duration};
 

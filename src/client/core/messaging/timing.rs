@@ -1,4 +1,4 @@
-//! The timeouts and intervals of messaging. They are chosen to fit two promises of the guide: a
+//! The timeouts and intervals of messaging. They are chosen to fit two promises of the manual: a
 //! member may be absent for 30 s without missing messages, and a link may take 15 s to come up.
 
 use std::time::Duration;

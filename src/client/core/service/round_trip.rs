@@ -8,7 +8,7 @@ use crate::base::clock::Instant;
 /// A reply may take this many round trips: one of its own, one for TLS, and one to spare.
 const ROUND_TRIPS_PER_REPLY: u32 = 3;
 
-/// A longer sample counts as this. It is the longest round trip that the guide promises to bear.
+/// A longer sample counts as this. It is the longest round trip that the manual promises to bear.
 const SAMPLE_MAX: Duration = Duration::from_secs(4);
 
 /// Unanswered requests that are timed.

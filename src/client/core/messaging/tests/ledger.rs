@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{base::keys::MemberKey, client::core::tests::histories::guarantees::excuses::Excuse};
 
-/// The times of the guide: how long an absent member is owed messages, and a node without a
+/// The times of the manual: how long an absent member is owed messages, and a node without a
 /// neighbour keeps them for a newcomer.
 const ABSENCE: u64 = 30 * SECOND;
 const KEPT: u64 = 15 * SECOND;
@@ -243,7 +243,7 @@ impl Ledger {
     }
 
     /// Checks that each survivor has all flushed messages, and that no sender had a false alarm. If
-    /// `is_benign`, the buffers had their real sizes, and no fault exceeded the times of the guide.
+    /// `is_benign`, the buffers had their real sizes, and no fault exceeded the manual's times.
     pub(super) fn check_losses(&mut self, is_benign: bool) {
         for sender in 0..self.nodes.len() {
             for number in 0..self.nodes[sender].flushed {

@@ -96,7 +96,7 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
 
 fn inject_fault(world: &mut World, node: usize, is_benign: bool) {
     let tick = world.tick;
-    // In a benign run, all absences together stay within the 30 s of the guide.
+    // In a benign run, all absences together stay within the 30 s of the manual.
     let away = if is_benign { 30 * SECOND - tick } else { 45 * SECOND };
     let back_at = tick + world.chance.between(1, away);
     let until = tick + world.chance.between(1, if is_benign { 7 } else { 25 } * SECOND);

@@ -1,4 +1,4 @@
-//! The commonest cases, each with the times of the guide.
+//! The commonest cases, each with the times of the manual.
 
 use super::{
     super::logs::{LogLimits, LossTally},

@@ -119,11 +119,11 @@ fn a_printed_script_plays_the_same_history() {
 }
 
 #[test]
-fn every_excuse_quotes_the_guide() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/guide.md");
-    let guide = std::fs::read_to_string(path).unwrap();
-    let guide = Vec::from_iter(guide.split_whitespace()).join(" ");
+fn every_excuse_quotes_the_manual() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/reference/delivery.md");
+    let manual = std::fs::read_to_string(path).unwrap();
+    let manual = Vec::from_iter(manual.split_whitespace()).join(" ");
     for (excuse, sentence) in Excuse::ALL {
-        assert!(guide.contains(sentence), "the guide no longer allows {excuse:?}: {sentence}");
+        assert!(manual.contains(sentence), "the manual no longer allows {excuse:?}: {sentence}");
     }
 }

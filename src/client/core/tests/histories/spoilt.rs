@@ -89,7 +89,7 @@ fn a_flush_may_wait_for_a_returned_member_only_until_that_member_has_a_link() {
 }
 
 /// `f` knows the id of `b` from elsewhere, and `b` leaves before `f` has joined. So the node of `f`
-/// never hears of `b`, and the guide does not count its error as expected.
+/// never hears of `b`, and the manual does not count its error as expected.
 #[test]
 #[ignore = "slow"]
 fn an_error_may_be_unexpected_only_if_the_sender_could_not_hear_of_its_recipient() {
