@@ -462,15 +462,16 @@ impl ChainLogs {
         let is_kept = self.apply(|logs, view| {
             logs.receiver.handle_early(frame, proof, served, &mut logs.store, view)
         });
-        self.append_fanned_out(frame.log);
+        self.append_bypassed(frame.log);
         is_kept
     }
 
-    /// Appends the entries that their sender has fanned out, as far as they continue its log. They
-    /// must not wait for the chain's copy like other early entries, because normally none comes.
-    fn append_fanned_out(&mut self, id: MessageLogId) {
-        while let Some((entry, served)) = self.receiver.take_fanned_out(id, &self.store) {
-            self.note_fanned_out(id, entry.span.clone(), served);
+    /// Appends the entries that the mesh or a tree has brought, as far as they continue their log.
+    /// They must not wait for the chain's copy like other early entries, because normally none
+    /// comes.
+    fn append_bypassed(&mut self, id: MessageLogId) {
+        while let Some((entry, served)) = self.receiver.take_bypassed(id, &self.store) {
+            self.note_served(id, entry.span.clone(), served);
             self.apply(|logs, view| logs.store.append(id, entry, view));
         }
     }
@@ -505,11 +506,11 @@ impl ChainLogs {
     pub(crate) fn handle_entry(&mut self, part: Part, entry: ProvenEntry) {
         let id = entry.0.log;
         self.apply(|logs, view| logs.exchanges[part].handle_entry(entry, &mut logs.store, view));
-        self.append_fanned_out(id);
+        self.append_bypassed(id);
     }
 
-    /// Notes that the newest entries of a log were fanned out, and which neighbours were served.
-    pub(crate) fn note_fanned_out(
+    /// Notes which neighbours get the newest entries of a log from the mesh or a tree.
+    pub(crate) fn note_served(
         &mut self,
         id: MessageLogId,
         span: Range<LogOffset>,

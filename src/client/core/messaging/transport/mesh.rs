@@ -309,7 +309,7 @@ impl MessageTransport {
             }
         }
         let sides = self.served_sides(&frame.unserved);
-        self.logs.note_fanned_out(proof.batch.log, proof.batch.span.clone(), sides);
+        self.logs.note_served(proof.batch.log, proof.batch.span.clone(), sides);
         plan.members()
     }
 

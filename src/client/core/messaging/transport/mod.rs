@@ -197,7 +197,7 @@ impl MessageTransport {
             if self.note_first_copy(frame.log, part.into()) && is_pruned {
                 let mut lazy = self.pruned_sides(frame.log);
                 lazy[part] = false;
-                self.logs.note_fanned_out(frame.log, frame.span.clone(), lazy);
+                self.logs.note_served(frame.log, frame.span.clone(), lazy);
             }
             self.forward(frame, proof, Vec::new(), true);
         } else if is_pruned {
@@ -229,7 +229,7 @@ impl MessageTransport {
             for frame in &urgent {
                 if !self.is_small_room() && self.is_chain_pruned(frame) {
                     let lazy = self.pruned_sides(frame.log);
-                    self.logs.note_fanned_out(frame.log, frame.span.clone(), lazy);
+                    self.logs.note_served(frame.log, frame.span.clone(), lazy);
                 }
                 self.forward(frame, &proof, fanned_out.clone(), true);
             }

@@ -27,7 +27,7 @@ const WAITING_BYTES_MAX: usize = 2 << 20;
 struct EarlyEntry {
     entry: StoredEntry,
     arrived_at: LocalTime,
-    /// If the sender has fanned the entry out: whether it has served the neighbour on each side.
+    /// If the chain is not going to bring the entry: whether each neighbour gets it otherwise.
     served: Option<Sides<bool>>,
 }
 
@@ -70,7 +70,7 @@ impl EarlyEntries {
         self.sweep_at.get_or_insert(now + RETRY_INTERVAL);
     }
 
-    pub(super) fn take_fanned_out(
+    pub(super) fn take_bypassed(
         &mut self,
         id: MessageLogId,
         position: LogOffset,

@@ -223,9 +223,9 @@ impl LogReceiver {
             && self.early.get(frame.log, position).is_none()
     }
 
-    /// Takes a whole, verified message that has bypassed the chain. If its sender has fanned it
-    /// out, `served` says which neighbours were sent it too. Returns whether it was new and was
-    /// kept.
+    /// Takes a whole, verified message that has bypassed the chain. If the chain is not going to
+    /// bring it, `served` says which neighbours get it by the mesh or a tree too. Returns whether
+    /// it was new and was kept.
     pub(super) fn handle_early(
         &mut self,
         frame: &EntryFrame,
@@ -254,13 +254,13 @@ impl LogReceiver {
         is_kept
     }
 
-    /// Removes the early entry that continues a log, if its sender has fanned it out.
-    pub(super) fn take_fanned_out(
+    /// Removes the early entry that continues a log, if the chain is not going to bring it.
+    pub(super) fn take_bypassed(
         &mut self,
         id: MessageLogId,
         store: &MessageStore,
     ) -> Option<(StoredEntry, Sides<bool>)> {
-        self.early.take_fanned_out(id, store.get(id)?.end)
+        self.early.take_bypassed(id, store.get(id)?.end)
     }
 
     pub(super) fn sweep_early(&mut self, store: &mut MessageStore, view: &NodeView) {
