@@ -84,6 +84,27 @@ trait Service {
     }
 }
 
+/// An instance whose requests first pass through a function.
+struct Intercepted<F>(Instance, F);
+
+impl<F: Fn(&str) -> String> Service for Intercepted<F> {
+    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+        self.0.handle_request(from, &self.1(request))
+    }
+
+    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
+        self.0.handle_disconnect(open)
+    }
+
+    fn end(&mut self) -> Vec<Open> {
+        self.0.end()
+    }
+
+    fn pass(&mut self, time: Duration) -> Vec<Answer> {
+        self.0.pass(time)
+    }
+}
+
 /// Every test holds with each of them.
 const SERVICES: [fn() -> Box<dyn Service>; 3] = [
     || Box::new(Original::default()),

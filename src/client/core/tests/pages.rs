@@ -94,30 +94,11 @@ fn two_pages_talk_through_a_pipe_and_close_it() {
     world.until("both ends are closed", |world| world.pipes.ends.is_empty());
 }
 
-/// Hides a page's `rtc` from its peer, which then acts like a native node without WebRTC.
-struct WithoutRtc(Instance);
-
-impl Service for WithoutRtc {
-    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
-        self.0.handle_request(from, &request.replace("rtc", "xyz"))
-    }
-
-    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
-        self.0.handle_disconnect(open)
-    }
-
-    fn end(&mut self) -> Vec<Open> {
-        self.0.end()
-    }
-
-    fn pass(&mut self, time: Duration) -> Vec<Answer> {
-        self.0.pass(time)
-    }
-}
-
 #[test]
 fn a_page_is_told_that_a_node_without_webrtc_needs_the_relay() {
-    let mut world = two(WithoutRtc(Instance::new(true)), &[0]);
+    // Without the page's `rtc`, its peer acts like a native node without WebRTC.
+    let without_rtc = |request: &str| request.replace("rtc", "xyz");
+    let mut world = two(Intercepted(Instance::new(true), without_rtc), &[0]);
     world.until("it is told", |world| {
         let trouble = world.nodes[0].as_ref().unwrap().status().trouble;
         trouble.is_some_and(|it| it.text.contains("need the built-in relay"))

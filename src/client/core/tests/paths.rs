@@ -1,37 +1,19 @@
 //! What a node reports of its link's path.
 
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, channel};
 
 use super::*;
-
-/// An instance that passes on the PATH reports.
-struct Recorder(Instance, Sender<String>);
-
-impl Service for Recorder {
-    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
-        if request.contains("\"PATH\"") {
-            self.1.send(request.to_owned()).unwrap();
-        }
-        self.0.handle_request(from, request)
-    }
-
-    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
-        self.0.handle_disconnect(open)
-    }
-
-    fn end(&mut self) -> Vec<Open> {
-        self.0.end()
-    }
-
-    fn pass(&mut self, time: Duration) -> Vec<Answer> {
-        self.0.pass(time)
-    }
-}
 
 /// Returns two nodes that have reported their link, and the later reports.
 fn linked() -> (World, Receiver<String>) {
     let (sender, reports) = channel();
-    let mut world = World::new(Box::new(Recorder(Instance::new(true), sender)), 1, 0);
+    let record = move |request: &str| {
+        if request.contains("\"PATH\"") {
+            sender.send(request.to_owned()).unwrap();
+        }
+        request.to_owned()
+    };
+    let mut world = World::new(Box::new(Intercepted(Instance::new(true), record)), 1, 0);
     world.room = 0;
     (0..2).for_each(|_| world.join());
     world.pass(Duration::from_secs(1));
