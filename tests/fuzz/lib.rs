@@ -183,9 +183,12 @@ impl Drop for Case {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Self { name, seed, input } = self;
+            // The test harness names each thread after its test.
+            let thread = std::thread::current();
+            let test = thread.name().unwrap_or("fuzz");
             eprintln!(
                 "fuzz {name} fails on {} bytes: {}\nrepeat with\n  EMNETCHAIN_TEST_SEED={seed} \
-                 EMNETCHAIN_FUZZ_CASES=1 cargo test --lib fuzz::{name} -- --include-ignored",
+                 EMNETCHAIN_FUZZ_CASES=1 cargo test --lib {test} -- --include-ignored",
                 input.len(),
                 input.escape_ascii()
             );
