@@ -121,11 +121,23 @@ impl Oracle<'_> {
     /// them. But no program sees them: "A node that is ending reports no further messages."
     fn had_before_restart(&self, id: MessageId, reader: usize) -> bool {
         let is_same = |it: &usize| self.lives[*it].id == self.lives[reader].id;
-        (0..reader).filter(is_same).any(|earlier| {
+        let was_seen = (0..reader).filter(is_same).any(|earlier| {
             let life = &self.lives[earlier];
             let detach = life.calls.iter().find(|call| call.act == Act::Detach);
             self.arrival(id, earlier).is_some_and(|at| detach.is_none_or(|call| at <= call.at))
-        })
+        });
+        was_seen && !self.may_seem_new(id, reader)
+    }
+
+    /// Returns whether slow lines can make a broadcast from before a reader's start seem later,
+    /// because each hop adds its delay to the date. Ordinary lines excuse nothing.
+    fn may_seem_new(&self, id: MessageId, reader: usize) -> bool {
+        let sent = self.sent(id);
+        let hops = BTreeSet::from_iter(self.lives.iter().map(|it| it.member)).len() as u64 - 1;
+        let age = self.lives[reader].start.start.saturating_sub(sent.at);
+        sent.to.is_none()
+            && age < hops * self.record.slow_trip
+            && age <= self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR)
     }
 
     /// Returns whether a message predates a reader by more than the manual allows.

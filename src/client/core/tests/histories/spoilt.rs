@@ -69,6 +69,20 @@ fn a_message_is_a_duplicate_if_the_last_run_saw_it_before_it_began_to_detach() {
     }
 }
 
+/// `b` restarts 0.6 s after the message. A date errs by at most the delay of the one hop.
+#[test]
+fn a_restarted_member_may_get_a_broadcast_again_only_within_the_error_of_its_date() {
+    for (to, trip, is_duplicate) in [("all", 601, false), ("all", 600, true), ("b", 601, true)] {
+        let steps = format!("0 a start; 0 b start; 2 a send {to} 9; 2.2 b kill; 2.6 b start");
+        let mut record = expect_kept(&Script::parse(&steps)).record;
+        let (id, from) = ((0, 0), record.lives[0].id);
+        let message = Seen::Message { id, from, is_broadcast: to == "all", is_verified: true };
+        record.lives[2].seen.insert(0, (3 * SECOND, message));
+        record.slow_trip = trip;
+        assert_eq!(has_breach(&record, Breach::Twice), is_duplicate);
+    }
+}
+
 fn has_breach(record: &Record, breach: Breach) -> bool {
     Oracle::new(record).judge().iter().any(|it| it.breach == breach)
 }
