@@ -121,6 +121,9 @@ pub(super) trait FrameLinks {
     /// Returns the link's frames, unless its peer is too old for them.
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel>;
 
+    /// Returns whether the link's peer has stopped answering, so that the link may end soon.
+    fn is_silent(&mut self, id: LinkId) -> bool;
+
     /// Asks for a link to a member, or keeps it in use. Returns whether one is worth waiting for.
     fn want(&mut self, member: MemberId) -> bool;
 

@@ -83,6 +83,10 @@ impl FrameLinks for Links {
         Some(self.table.ice(id)?.open_transport()?)
     }
 
+    fn is_silent(&mut self, id: LinkId) -> bool {
+        self.table.ice(id).is_some_and(|link| link.is_silent())
+    }
+
     fn end_backoff(&mut self, member: MemberId) {
         Self::end_backoff(self, member);
     }

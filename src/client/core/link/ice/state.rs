@@ -249,6 +249,10 @@ impl IceLink {
         self.path
     }
 
+    pub(crate) fn is_silent(&self) -> bool {
+        self.liveness.is_counting()
+    }
+
     pub(crate) fn peer_has_grace(&self) -> bool {
         self.paths.remote.as_ref().is_some_and(|remote| remote.grace)
     }

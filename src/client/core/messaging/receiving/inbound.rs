@@ -5,7 +5,7 @@
 use super::{
     InboundMessage, MessageTransport, ReaderState, SenderFilter,
     order::{ArrivedMessage, IncomingMessages},
-    timing::{ABSENCE_MAX, HISTORY_TIME, REFRESH_INTERVAL},
+    timing::{ABSENCE_MAX, HISTORY_TIME, REFRESH_INTERVAL, TRANSIT_TIME},
 };
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
@@ -41,9 +41,15 @@ impl IncomingMessages {
         // Barriers time out when their sender is silent. An incomplete message shows activity only
         // when a piece arrives. A complete message is waiting for this node, so its sender does not
         // count as silent.
-        let heard_at = if is_complete { now } else { peer.inbound.message.as_ref()?.active_at };
+        let active_at = peer.inbound.message.as_ref()?.active_at;
+        let heard_at = if is_complete { now } else { active_at };
         let message = peer.inbound.message.take_if(|_| is_complete);
+        // A piece that is read just after a pause may have waited in the socket all that time.
+        let is_prompt = transport.logs.resumed_at() + TRANSIT_TIME <= active_at;
         let order = self.sender_order(transport, sender.log);
+        if is_prompt {
+            order.alive_at = order.alive_at.max(active_at);
+        }
         if order.heard_at < heard_at {
             order.heard_at = heard_at;
             order.expected_until = heard_at + ABSENCE_MAX;

@@ -88,6 +88,10 @@ impl IncomingMessages {
                 None if !was_gap_due => {}
                 None => {
                     let id = self.unread_links.pop_front()?;
+                    // The messages that wait on a link are lost with it. If its peer may have
+                    // crashed, they must not wait for that peer's admission any longer.
+                    let is_silent = links.is_silent(id);
+                    let admits = &mut |sender, log| admits(sender, log) || is_silent;
                     let Some(channel) = links.frames(id) else { continue };
                     if self.settle_next(transport, id, reader, admits, channel).is_some() {
                         self.unread_links.push_back(id);
@@ -320,7 +324,7 @@ impl IncomingMessages {
                 // arrival. A member that returns may get a barrier long after its sender has
                 // crashed.
                 let is_absent =
-                    transport.logs.newest_date(log).max(sender.heard_at) + ABSENCE_MAX <= now;
+                    transport.logs.newest_date(log).max(sender.alive_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
                 let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
                 // Even if the sender has ended, another member may still hold the awaited message.

@@ -114,6 +114,8 @@ pub(super) struct SenderOrder {
     pub(super) active_at: LocalTime,
     /// When an addressed message from this sender was last arriving, or waiting, on a link.
     pub(super) heard_at: LocalTime,
+    /// When a piece of such a message last showed that the sender was running.
+    pub(super) alive_at: LocalTime,
     pub(super) signed_at: Option<u64>,
 }
 

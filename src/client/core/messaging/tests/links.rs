@@ -127,6 +127,11 @@ impl FrameLinks for SimLinks {
         Some(self.ends.get_mut(&id)?)
     }
 
+    /// Simulated links end without a warning.
+    fn is_silent(&mut self, _: LinkId) -> bool {
+        false
+    }
+
     /// Simulated links are retried in every tick.
     fn end_backoff(&mut self, _: MemberId) {}
 

@@ -82,6 +82,21 @@ fn a_restarted_member_gets_no_addressed_message_after_a_later_broadcast() {
     check("abc", "2 c send a 20; 3 a kill; 3.1 c send a 20; 3.1..5/0.1 c send all 20; 3.7 a start");
 }
 
+/// With this seed, `b` hears that `c` has gone before it reads the message on their link.
+#[test]
+fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {
+    let steps = "mode chain-only; seed 31042304; 0 a start; 0.37 b start; 0.46 c start;
+        6.71 c send b 20; 6.71 c send all 20; 6.75 b pause 5.89; 6.88 c kill";
+    assert!(arrival(steps, 1, (2, 0)).is_some());
+}
+
+#[test]
+fn a_piece_that_is_read_after_a_pause_does_not_prolong_the_wait_for_its_sender() {
+    let steps = "mode chain-only; 0 a start; 0.37 b start; 0.46 c start; 5 c uplink 1000;
+        6 c send b 400000; 6 c send all 20; 6.75 b pause 9; 6.88 c kill";
+    assert!(arrival(steps, 1, (2, 1)).is_some_and(|at| at < 38_000));
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_broadcast_waits_for_a_crashed_senders_message_no_longer_than_it_may_return() {
