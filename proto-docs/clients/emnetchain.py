@@ -2032,8 +2032,9 @@ def _read_url(url: str) -> Tuple[Tuple[Address, Address, Address], str, str]:
 def _parse_url(url: str) -> Tuple[Tuple[Address, Address, Address], str, str]:
     scheme, rest = url.split("://", 1) if "://" in url else ("emnet", url)
     scheme = scheme.lower()
+    scheme, web_port = {"ws": ("emnet", 80), "wss": ("emnets", 443)}.get(scheme, (scheme, 0))
     if scheme not in ("emnet", "emnets", "emnet+seed"):
-        raise ValueError("does not begin with emnet://")
+        raise ValueError("does not begin with emnet://, emnets://, ws:// or wss://")
     rest, _, fragment = rest.removeprefix("@").partition("#")
     if "@" in rest:
         raise ValueError("has user info before an @ (pass a token as `token`)")
@@ -2041,11 +2042,13 @@ def _parse_url(url: str) -> Tuple[Tuple[Address, Address, Address], str, str]:
         raise ValueError("has a fragment after a #")
     rest, _, query = rest.partition("?")
     authority, _, name = rest.partition("/")
+    if web_port and "/" in name:
+        raise ValueError("has the path of an HTTP proxy, which only the web client can use")
     if not set(name) <= set(_CHAIN_SIGNS) or len(name) > 64:
         raise ValueError("has a chain name that is not up to 64 letters, digits, dots and dashes")
     if name and scheme == "emnet+seed":
         raise ValueError("names a chain, and the legacy protocol has only one")
-    host, port = _parse_host_port(authority, ("", 8081))
+    host, port = _parse_host_port(authority, ("", web_port or 8081))
     if not port:
         raise ValueError("has port 0")
     defaults = {"dis": (host, port - 1), "udp": (host, 3478)}

@@ -26,6 +26,10 @@ const REFLECTOR_PORT: u16 = 3478;
 /// | `…?dis=repair.example:8080&udp=stun.example:3478` | repair server and reflector elsewhere |
 /// | `emnets://chain.example` | protocol 2 over TLS, without fallback |
 /// | `emnet+seed://chain.example` | the legacy protocol only |
+/// | `ws://chain.example:8081/blue`, `wss://…` | a web page's URL; as `emnet://` and `emnets://` |
+///
+/// As in a web page, `ws://` and `wss://` default to the ports 80 and 443. But the node does not
+/// speak WebSocket, so such a URL must lead to an instance, and not to an HTTP proxy.
 ///
 /// `emnet://` is optional, `dis=:8080` means another port on the same host, and IPv6 addresses need
 /// brackets. A name may resolve to several instances, of which the node uses any one. Only the
@@ -75,8 +79,10 @@ pub struct UrlError {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum UrlErrorKind {
-    #[error("does not begin with emnet://")]
+    #[error("does not begin with emnet://, emnets://, ws:// or wss://")]
     Scheme,
+    #[error("has the path of an HTTP proxy, which only the web client can use")]
+    ProxyPath,
     #[error("names a chain with an invalid name (letters, digits, `-`, `.` and `_` only)")]
     ChainName,
     #[error("names a chain, but the legacy protocol has no named chains")]
@@ -163,21 +169,26 @@ impl ServiceUrl {
         if rest.contains('#') {
             return Err(UrlErrorKind::Fragment);
         }
-        let scheme = match scheme.to_ascii_lowercase().as_str() {
-            "emnet" => Scheme::Plain,
-            "emnet+seed" => Scheme::Legacy,
-            "emnets" => Scheme::Secure,
+        let (scheme, web_port) = match scheme.to_ascii_lowercase().as_str() {
+            "emnet" => (Scheme::Plain, None),
+            "emnet+seed" => (Scheme::Legacy, None),
+            "emnets" => (Scheme::Secure, None),
+            "ws" => (Scheme::Plain, Some(80)),
+            "wss" => (Scheme::Secure, Some(443)),
             _ => return Err(UrlErrorKind::Scheme),
         };
         let (address, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, name) = address.split_once('/').unwrap_or((address, ""));
+        if web_port.is_some() && name.contains('/') {
+            return Err(UrlErrorKind::ProxyPath);
+        }
         if !is_chain_name(name) {
             return Err(UrlErrorKind::ChainName);
         }
         if scheme == Scheme::Legacy && !name.is_empty() {
             return Err(UrlErrorKind::LegacyChain);
         }
-        let chain = HostPort::parse(address, "", CHAIN_PORT)?;
+        let chain = HostPort::parse(address, "", web_port.unwrap_or(CHAIN_PORT))?;
         let below = chain.port.checked_sub(1).ok_or(UrlErrorKind::PortZero)?;
         let (mut dis, mut udp) = (None, None);
         for option in options.split('&').filter(|option| !option.is_empty()) {
