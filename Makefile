@@ -26,7 +26,8 @@ Documentation, in target/docs/site
 
 Before a commit
   make verify        check formatting, lints, doc comments and dependencies, and run the tests
-  make fix           format, apply clippy's fixes, and regenerate the example configuration
+  make fix           format, apply clippy's fixes, and regenerate the example configuration and the
+                     manual's pages of commands and configuration keys
   make header        regenerate the C header (needs cbindgen 0.29)
 
 Before a release
@@ -141,6 +142,7 @@ fix:
 	$(CARGO) fmt --all
 	$(CARGO) run --quiet -- config print -chain-addr '[::]:8081' -dis-addr '[::]:8080' > $(EXAMPLE).new
 	mv $(EXAMPLE).new $(EXAMPLE)
+	UPDATE_GOLDENFILES=1 $(CARGO) test --quiet --lib cli::reference
 
 header:
 	cbindgen --quiet --config src/bindings/c/cbindgen.toml --output $(HEADER) src/bindings/c/src/lib.rs

@@ -37,13 +37,13 @@ pub(super) enum CliCommand {
     /// Run a cluster of three instances on this machine, for development
     #[command(long_about = help::DEV)]
     Dev,
-    /// Join a chain as a client, to chat or measure round trips
+    /// Join a room as a client, to chat or measure round trips
     #[command(long_about = help::NODE, after_long_help = help::NODE_APPENDIX)]
     Node(NodeArgs),
-    /// Send files to all receivers in a chain
+    /// Send files to all receivers in a room
     #[command(long_about = help::SEND)]
     Send(SendArgs),
-    /// Save the files that are sent in a chain
+    /// Save the files that are sent in a room
     #[command(long_about = help::RECEIVE)]
     Receive(ReceiveArgs),
     /// Check a service from this machine, and suggest fixes
@@ -52,9 +52,9 @@ pub(super) enum CliCommand {
     /// Print an access token for a user or a back end
     #[command(args = flags::token())]
     Token(TokenArgs),
-    /// Inspect chains, and manage their join policies and rooms
+    /// Inspect and manage rooms: their members, state and join policies
     #[command(subcommand, arg_required_else_help = false, args = flags::client())]
-    #[command(help_template = help::CHAIN_TEMPLATE)]
+    #[command(name = "room", visible_alias = "chain", help_template = help::CHAIN_TEMPLATE)]
     Chain(ChainCommand),
     /// Show what a socket is linked to and why, or what it is waiting for
     #[command(args = flags::client())]
@@ -94,7 +94,7 @@ pub(super) enum CliCommand {
     /// Validate or print the configuration
     #[command(subcommand, arg_required_else_help = false, args = flags::server())]
     Config(ConfigCommand),
-    /// Print a random repair id, for a legacy RECONNECT request
+    /// Print a random repair id, for a RECONNECT request
     Id,
     /// Print a shell completion script
     #[command(after_help = help::COMPLETIONS_EXAMPLES)]
@@ -128,10 +128,10 @@ pub(super) struct FormatArgs {
     pub(super) json: bool,
 }
 
-/// What a client needs for a private chain, or a service with a private CA.
+/// What a client needs for a private room, or a service with a private CA.
 #[derive(Debug, Args)]
 pub(super) struct AccessArgs {
-    /// File with the chain's shared token
+    /// File with the room's shared token
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::NODE_TOKEN_FILE)]
     pub(super) token_file: Option<PathBuf>,
@@ -145,11 +145,14 @@ pub(super) struct AccessArgs {
     pub(super) ca: Option<PathBuf>,
 }
 
-/// The arguments of every command that joins a chain.
+/// The arguments of every command that joins a room.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
-    /// URL of the service, such as emnet://chain.example
+    /// URL of the service, such as emnet://chain.example/lobby
     pub(super) url: OsString,
+    /// Room to join, if the URL names none [default: the unnamed room]
+    #[arg(long, alias = "chain", value_name = "NAME")]
+    pub(super) room: Option<String>,
     /// Name shown to other nodes [default: node-PID]
     #[arg(long)]
     pub(super) name: Option<OsString>,
@@ -162,7 +165,7 @@ pub(super) struct JoinArgs {
     #[arg(long)]
     pub(super) strict: bool,
     /// Link only to the two neighbours, to hide this IP from the rest
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(super) no_direct_links: bool,
     /// Log to stderr: `info` shows why links fail, `debug` each attempt
     // An id of its own, because `log_level` is the instance's setting.
@@ -179,20 +182,20 @@ pub(super) struct NodeArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::SECRET_FILE)]
     pub(super) secret_file: Option<PathBuf>,
-    /// Broadcast each line of stdin; leave the chain at EOF
+    /// Chat: broadcast each line of stdin, and leave at EOF
     #[arg(long, long_help = help::STDIN)]
     pub(super) stdin: bool,
     /// Send a probe through the whole chain every second
     #[arg(long, conflicts_with = "stdin", long_help = help::PASS)]
     pub(super) pass: bool,
-    /// Print the members of the chain and its host as they change
+    /// Print the members of the room and its host as they change
     #[arg(long)]
     pub(super) members: bool,
     /// Stay a member while unreachable for this long; at most 30s
     #[arg(long, value_name = "TIME", value_parser = Duration::parse, long_help = help::GRACE)]
     #[arg(allow_negative_numbers = true)]
     pub(super) grace: Option<Duration>,
-    /// Also print keys, paths to members, and rejected frames
+    /// Also print links, keys, paths to members, and rejected frames
     #[arg(long, long_help = help::DETAILS)]
     pub(super) details: bool,
     /// Print one JSON object per event, for scripts
@@ -262,7 +265,7 @@ pub(super) struct DoctorArgs {
     /// Origin of the page to check, such as `https://game.example`
     #[arg(long, value_name = "ORIGIN")]
     pub(super) origin: Option<String>,
-    /// Join the URL's chain, not a temporary chain; members will see it
+    /// Join the URL's room, not a temporary room; members will see it
     #[arg(long)]
     pub(super) join: bool,
     #[command(flatten)]
@@ -273,28 +276,28 @@ pub(super) struct DoctorArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ChainCommand {
-    /// List the chains, largest first
+    /// List the rooms, largest first
     #[command(args = flags::client())]
     List(ChainListArgs),
-    /// List the clients of a chain, oldest first
-    #[command(args = flags::client())]
+    /// List the clients of a room and their links, oldest first
+    #[command(long_about = help::CHAIN_SHOW, args = flags::client())]
     Show(ChainShowArgs),
-    /// Create a chain with a join policy: token, size limit, legacy access
-    #[command(args = flags::client())]
+    /// Create a room with a join policy: token, size limit, legacy access
+    #[command(long_about = help::CHAIN_CREATE, args = flags::client())]
     Create(JoinPolicyArgs),
-    /// Change a chain's join policy; omitted options keep their values
+    /// Change a room's join policy; omitted options keep their values
     #[command(args = flags::client())]
     Change(JoinPolicyArgs),
-    /// Remove a chain's token and size limit; its clients stay
+    /// Remove a room's token and size limit; its clients stay
     #[command(long_about = help::CHAIN_DELETE, args = flags::client())]
     Delete(ChainNameArgs),
-    /// Remove a chain's clients and state, and reopen it; keep its join policy and bans
+    /// Remove a room's clients and state, and reopen it; keep its join policy and bans
     #[command(args = flags::client())]
     Drop(ChainNameArgs),
-    /// Remove one member from a chain, and ban it for a time
+    /// Remove one member from a room, and ban it for a time
     #[command(args = flags::client())]
     Remove(RemovalArgs),
-    /// Print the members, hosts and rooms, and then every change
+    /// Print the members and hosts of rooms, and then every change
     #[command(long_about = help::CHAIN_WATCH, args = flags::client())]
     Watch(WatchArgs),
     #[command(flatten)]
@@ -350,7 +353,7 @@ pub(super) enum RoomSubcommand {
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {
-    /// Name of the chain [default: all]
+    /// Name of the room [default: all]
     #[arg(value_parser = parse::chain_name)]
     pub(super) name: Option<String>,
     #[command(flatten)]
@@ -379,7 +382,7 @@ pub(super) struct BanTargetArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct TokenArgs {
-    /// Name of the chain; `default` is the unnamed chain
+    /// Name of the room; `default` is the unnamed room
     #[arg(value_parser = parse::chain_name_or_all)]
     pub(super) name: String,
     /// Name of the user, which the other members see
@@ -391,7 +394,7 @@ pub(super) struct TokenArgs {
     /// May remove members and close the room [default: if host]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
     pub(super) moderate: Option<bool>,
-    /// On joining, replace the user's other nodes in the chain
+    /// On joining, replace the user's other nodes in the room
     #[arg(long)]
     pub(super) exclusive: bool,
     /// How long the token is valid
@@ -407,7 +410,7 @@ pub(super) struct TokenArgs {
 pub(super) struct RemovalArgs {
     #[command(flatten)]
     pub(super) chain: ChainNameArgs,
-    /// Id of the member, such as n17, or its serial from `chain show`
+    /// Id of the member, such as n17, as `room show` lists it
     #[arg(value_name = "ID", value_parser = parse::member_id)]
     pub(super) member: MemberId,
     /// Ban time for the node and its user; at most 24h
@@ -421,17 +424,17 @@ pub(super) struct RemovalArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ChainNameArgs {
-    /// Name of the chain; `default` is the unnamed chain
+    /// Name of the room; `default` is the unnamed room
     #[arg(value_parser = parse::chain_name)]
     pub(super) name: String,
 }
 
 #[derive(Debug, Args)]
 pub(super) struct ChainListArgs {
-    /// List only chains with broken links, most broken first
+    /// List only rooms with broken links, most broken first
     #[arg(long)]
     pub(super) broken: bool,
-    /// Maximum number of chains [default: 100]
+    /// Maximum number of rooms [default: 100]
     #[arg(long, value_name = "COUNT", value_parser = parse::limit, allow_negative_numbers = true)]
     pub(super) limit: Option<u64>,
     #[command(flatten)]
@@ -440,14 +443,14 @@ pub(super) struct ChainListArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct ChainShowArgs {
-    /// Name of the chain [default: the unnamed chain]
+    /// Name of the room [default: the unnamed room]
     #[arg(value_parser = parse::chain_name)]
     pub(super) name: Option<String>,
     /// List the client that has this socket, and the clients near it
     #[arg(long, value_name = "IP:PORT", value_parser = parse::socket)]
     pub(super) at: Option<String>,
-    /// Serial number to start at [default: the oldest client]
-    #[arg(long, value_name = "SERIAL", value_parser = parse::serial, conflicts_with = "at")]
+    /// Id of the client to start at [default: the oldest client]
+    #[arg(long, value_name = "ID", value_parser = parse::serial, conflicts_with = "at")]
     #[arg(allow_negative_numbers = true)]
     pub(super) from: Option<u64>,
     /// Maximum number of clients [default: 50]
@@ -591,6 +594,23 @@ mod tests {
     #[test]
     fn the_definition_is_consistent() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn room_is_accepted_wherever_chain_is() {
+        for word in ["room", "chain"] {
+            let list = command(&format!("{word} list"));
+            assert!(matches!(list, CliCommand::Chain(ChainCommand::List(_))));
+            let CliCommand::Node(node) = command(&format!("node a --{word} blue")) else {
+                panic!("wrong command");
+            };
+            assert_eq!(node.join.room.as_deref(), Some("blue"));
+            let line = format!("EMNetChain --{word}-addr a --{word}s b --metrics-{word}-names c");
+            let matches = Cli::command().get_matches_from(line.split(' '));
+            for key in ["chain_addr", "chains", "metrics_chain_names"] {
+                assert!(matches.contains_id(key), "{word}: {key}");
+            }
+        }
     }
 
     #[test]

@@ -21,7 +21,7 @@ use super::{
     endpoint::AdminEndpoint,
     failure::{Failure, confirm},
     replace,
-    table::{OrDash as _, table},
+    table::{OrDash as _, counted, table},
 };
 
 pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Fail
     match command {
         ClusterCommand::Status(format) => {
             let response = client()?.get("/status")?;
-            let StatusReport { status, warnings } = response.read()?;
+            let StatusReport { status, warnings, .. } = response.read()?;
             let mut text = format_status(&status, true);
             text.extend(warnings.iter().map(|warning| format!("\nWarning: {warning}.\n")));
             try_say(&if format.json { format!("{}\n", response.json()) } else { text })?;
@@ -149,14 +149,13 @@ fn summary(status: &Status) -> String {
         ),
         ("applied", format!("{} of {}", status.applied_index, status.last_log_index)),
         (
-            "chains",
+            "rooms",
             format!(
-                "{} with {} clients, {} links, {} broken, {} waiting, {} cut off",
+                "{} with {}, {}, {} broken, {} cut off",
                 chains.count,
-                chains.clients,
-                chains.links,
+                counted(chains.clients, "client"),
+                counted(chains.links, "link"),
                 chains.broken_links,
-                chains.asks,
                 chains.cut_off
             ),
         ),

@@ -17,7 +17,7 @@ const CONFIG: &str = "config";
 /// The settings that `serve -h` lists, with their one-line help.
 const COMMON: [(&str, &str); 4] = [
     ("chain_addr", "Address at which nodes join (required)"),
-    ("dis_addr", "Address at which legacy clients repair links (required)"),
+    ("dis_addr", "Address for RECONNECT requests (required)"),
     ("http_addr", "Status page and admin API [default: 127.0.0.1:9180]"),
     ("data_dir", "Data directory [default: ./emnetchain-data]"),
 ];
@@ -136,6 +136,8 @@ fn flag(key: &'static Key) -> Arg {
         .value_hint(hint)
         .value_parser(value_parser!(OsString))
         .action(if key.is_list { ArgAction::Append } else { ArgAction::Set });
+    // The released names say "chain" for a room.
+    let arg = arg.aliases(key.name.contains("chain").then(|| key.flag().replace("chain", "room")));
     if key.is_switch {
         arg.num_args(0..=1).require_equals(true).default_missing_value("true")
     } else {

@@ -5,14 +5,14 @@
 
 /// The top-level `-h`. Written by hand, because one line per command does not fit 24 lines.
 pub(super) const SUMMARY: &str = "\
-A persistent, clustered coordination service for peer-to-peer programs
+Rooms for peer-to-peer programs, with hosts, relays and failover
 
 Usage: EMNetChain [OPTIONS] [COMMAND]
 
 Commands:
   serve, dev                       Run an instance (default), or a local cluster
   node, send, receive, doctor      Chat, transfer files, check a service
-  chain, explain, token            Inspect and manage chains, admit users
+  room, explain, token             Inspect and manage rooms, admit users
   cluster, health                  Inspect and manage a running cluster
   backup, restore, check, migrate  Save, restore, verify and migrate data
   config                           Validate or print the configuration
@@ -20,7 +20,7 @@ Commands:
 
 Common options:
   --chain-addr <ADDR>  Address at which nodes join (required)
-  --dis-addr <ADDR>    Address at which legacy clients repair links (required)
+  --dis-addr <ADDR>    Address for RECONNECT requests (required)
   --data-dir <DIR>     Data directory [default: ./emnetchain-data]
   --config <FILE>      Configuration file (TOML)
 
@@ -30,30 +30,38 @@ Example (or try `EMNetChain dev`, which needs no options):
 See `EMNetChain --help` for all options, `EMNetChain COMMAND -h` for a command.
 ";
 
-pub(super) const ABOUT: &str =
-    "A persistent, clustered coordination service for peer-to-peer programs";
+pub(super) const ABOUT: &str = "Rooms for peer-to-peer programs, with hosts, relays and failover";
 
 pub(super) const DESCRIPTION: &str = "\
-EMNetChain is a coordination service for peer-to-peer programs. It arranges the programs that
-join (nodes) in a chain, tells each node the UDP addresses of its two neighbours, and repairs the
-chain when a node leaves. The service is one server process (an instance), or a Raft cluster of
-several. It stores the chains on disk, so they survive a restart.
+EMNetChain connects programs and web pages in peer-to-peer rooms. It lists each room's members,
+names one of them as the host, and links them directly, or through its relay if they have no direct
+path. The service is one server process (an instance), or a Raft cluster of several. It stores the
+rooms on disk, so they survive a restart. To try it, run `EMNetChain dev`.
 
-Legacy clients are programs written for the first EMNetChain protocol. The current client
-libraries use protocol 2. The service accepts both.";
+A program that joins a room is a node. The nodes of a room form a chain: each is linked to two
+neighbours, and the service repairs the chain when a node leaves. Some flags say `chain` for a room;
+the command line accepts both words.
+
+The client libraries use protocol 2. Any other program can use the plain JSON protocol (CONNECT and
+RECONNECT), whose clients are called legacy clients in flags and metrics.";
 
 pub(super) const MORE_SETTINGS: &str = "Use `--help` to list all settings.";
 
 /// The sections that follow the options, by title.
-pub(super) const SECTIONS: [(&str, &str); 3] =
-    [("Configuration", CONFIGURATION), ("Examples", EXAMPLES), ("Exit codes", EXIT_CODES)];
+pub(super) const SECTIONS: [(&str, &str); 5] = [
+    ("Configuration", CONFIGURATION),
+    ("Signals and threads", PROCESS),
+    ("Examples", EXAMPLES),
+    ("Exit codes", EXIT_CODES),
+    ("When a change fails", FAILED_CHANGES),
+];
 
 /// Returns [`SECTIONS`] as `--help` prints them.
 pub(super) fn appendix() -> String {
     SECTIONS.map(|(title, text)| format!("{title}:\n{text}")).join("\n\n")
 }
 
-const CONFIGURATION: &str = "  \
+pub(super) const CONFIGURATION: &str = "  \
   Flags take one dash or two; the value follows a space or `=`.
   Each setting is a flag (--chain-addr), an environment variable
   (EMNETCHAIN_CHAIN_ADDR) and a TOML key (chain_addr), in that order of
@@ -62,7 +70,16 @@ const CONFIGURATION: &str = "  \
   seconds. A list is separated by commas, or is a TOML array. You can write true
   or yes for on, and false or no for off. An IP without a port gets the standard
   port: 8081 (chain), 8080 (repair), 3478 (STUN) or 9180 (HTTP).
+  A file with keys, tokens or certificates may have up to 16 MiB, and the
+  configuration file up to 1 MiB.
   Without arguments, EMNetChain prompts for the two required addresses.";
+
+const PROCESS: &str = "  \
+  SIGTERM and SIGINT shut an instance down gracefully. SIGHUP reloads the
+  configuration file, and the tokens, keys and certificates that it names. If a
+  changed key needs a restart, the log says so.
+  TOKIO_WORKER_THREADS (1 to 1024) sets the number of worker threads. The default
+  is half the number of CPUs, rounded up.";
 
 const EXAMPLES: &str = "  \
   EMNetChain dev
@@ -78,13 +95,13 @@ const EXAMPLES: &str = "  \
   EMNetChain cluster status
       Show the instances and the leader. Scripts can read http://127.0.0.1:9180/status.
   EMNetChain node 127.0.0.1 --stdin
-      Join the unnamed chain of the service on this machine, and chat.
+      Join the unnamed room of the service on this machine, and chat.
   EMNetChain receive 127.0.0.1/files ./inbox
   EMNetChain send 127.0.0.1/files photos.zip
-      Send a file to every receiver in the chain `files`.
-  EMNetChain chain show
+      Send a file to every receiver in the room `files`.
+  EMNetChain room show
   EMNetChain explain 203.0.113.7:4000
-      Show a chain, and why a socket is or is not linked.
+      Show a room, and why a socket is or is not linked.
   EMNetChain backup chain.backup
   EMNetChain restore chain.backup --data-dir ./restored
       Back up the running instance, and create a new data directory from the file.";
@@ -95,14 +112,28 @@ const EXIT_CODES: &str = "   \
   69  the instance is unreachable or refused the command, or a transfer failed;
       the message says so if the outcome of a change is unknown or incomplete
   70  internal error
-  71  an address or port is not available yet; retry
+  71  an address or port is not available (an instance waits up to 10 s); retry
   74  the disk failed or is full, or the output cannot be written
-  78  the data directory is corrupt or belongs to another instance";
+  78  the data directory is corrupt, in use, or belongs to another instance";
+
+const FAILED_CHANGES: &str = "  \
+  If a command under `room` or `cluster` fails, the service is unchanged, unless
+  standard error has one of these phrases. Scripts may rely on them.
+  the outcome is unknown
+      The request was sent, and no definite answer came. Check the current state
+      before you repeat the command. The same holds if you kill a command.
+  the change was made
+      Only printing the result failed (exit code 74). Do not repeat the command.
+  the replacement is incomplete
+      Repeat `cluster replace`; it continues where it stopped.
+  `restore`, `migrate` and `cluster certs` work on local files. If a write fails,
+  they may already have written some or all of their files.";
 
 pub(super) const HTTP_ADDR: &str = "\
 HTTP address of the instance to contact. A wildcard address means this machine.
-With several addresses, separated by commas or behind one name, the command uses an
-instance that responds. `health` and `cluster drain` take the address of one instance.
+With several addresses, separated by commas or behind one name, the command uses the
+first instance that responds. It sends a change to a second instance only if the first
+certainly did nothing. `health` and `cluster drain` take the address of one instance.
 Write https://HOST:PORT for a proxy with TLS; SSL_CERT_FILE can name its CA.
 Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";
@@ -110,8 +141,8 @@ Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 pub(super) const ADMIN_TOKEN_FILE: &str = "\
 File with the admin token. The token is sent unencrypted unless the address is https://.
 If the instance has a token, it is needed for changes, for backups and for most requests
-from other machines. The room commands and `chain watch` also accept a token from
-`EMNetChain token --manage`.
+from other machines. The `room` commands for members, state, closing, bans and the watch
+also accept a token from `EMNetChain token --manage`.
 Falls back to EMNETCHAIN_ADMIN_TOKEN_FILE, then to the configuration file.";
 
 pub(super) const CERTS_CLUSTER_ID: &str = "\
@@ -132,7 +163,10 @@ no settings, and ignores EMNETCHAIN_* variables. The instances listen on 127.0.0
   instance  chain  repair  STUN (UDP)  HTTP  Raft
   1         8081   8080    3478        9180  7181
   2         8083   8082    3479        9181  7182
-  3         8085   8084    3480        9182  7183";
+  3         8085   8084    3480        9182  7183
+
+If a port is taken, the command says so and takes a port that is 100 higher, up to eight times. Only
+the Raft ports cannot move once the directory has data.";
 
 pub(super) const BACKUP: &str = "\
 Save the registry to a new file.
@@ -154,8 +188,14 @@ Replace an instance that has lost its data.
 The command removes the instance from the cluster, adds it again as a non-voting learner under a
 new Raft id (2 becomes 1000002, then 2000002), and promotes it to voter once it has caught up.
 Start the instance with an empty data directory and its old configuration and certificate; the
-cluster assigns the new id. An instance that still responds to the leader is not replaced. If the
-command is interrupted, run it again.";
+cluster assigns the new id. This needs a quorum of the other instances.
+
+An instance is replaced only if the leader has been unable to reach it for about 6 s. The command
+cannot distinguish a lost disk from a host that is switched off, so empty the data directory of such
+a host before it returns. ID=HOST:PORT also brings back a member that has already been removed.
+
+If the command is interrupted or times out, run it again; that never removes the replacement. To
+replace the replacement, name its new id.";
 
 /// With its options, which each command repeats, the list would not fit a terminal.
 pub(super) const CHAIN_TEMPLATE: &str = "\
@@ -166,20 +206,33 @@ pub(super) const CHAIN_TEMPLATE: &str = "\
 Commands:
 {subcommands}
 
-See `EMNetChain chain COMMAND -h` for the options.";
+See `EMNetChain room COMMAND -h` for the options. `chain` is an alias of `room`.";
 
 pub(super) const CHAIN_WATCH: &str = "\
-Print the members, hosts and rooms, and then every change, until interrupted.
+Print the members and hosts of rooms, and then every change, until interrupted.
 
 When an instance fails, the watch continues at another instance without missing a change. If that
 is not possible, it says so and prints the full list again. For this failover, give --http-addr
 several addresses separated by commas, or a DNS name that has several addresses.";
 
+pub(super) const CHAIN_SHOW: &str = "\
+List the clients of a room and their links, oldest first.
+
+TAIL and HEAD are the sockets that face a client's earlier and later neighbour; `EMNetChain explain`
+takes either. The last column gives the path and the encryption of the link to the next client, or
+says why there is no link. --json also has each client's key, and the age of each link.";
+
+pub(super) const CHAIN_CREATE: &str = "\
+Create a room with a join policy. Without a policy, anybody who knows a room's name can join it.
+
+The service checks the policy whenever a node connects. So a connected node that the policy excludes
+stays in the room until it reconnects.";
+
 pub(super) const CHAIN_DELETE: &str = "\
-Remove a chain's join policy, including its token and size limit. Its clients stay in the chain.
+Remove a room's join policy, including its token and size limit. Its clients stay in the room.
 
 If the instances run with `--chains open`, anyone can then join. With `--chains listed`, the
-chain is no longer listed, so new nodes are refused, and so are current nodes when they
+room is no longer listed, so new nodes are refused, and so are current nodes when they
 reconnect. Nodes with a valid access token are still admitted.";
 
 pub(super) const CHAIN_TOKEN_FILE: &str = "\
@@ -191,7 +244,7 @@ have this token or a valid access token.";
 pub(super) const CHAIN_ENCRYPTION: &str = "\
 Admit only nodes that encrypt their links. This excludes legacy clients and the one-file
 Python client. Excluded clients that are already connected stay until they reconnect;
-`chain drop` removes all clients at once. Needs server 0.4.0 on all instances.
+`room drop` removes all clients at once. Needs server 0.4.0 on all instances.
 [default: no]";
 
 pub(super) const CHAIN_STRICT: &str = "\
@@ -199,22 +252,24 @@ Admit only nodes that have keys, and run them in strict mode. A strict node refu
 every message whose sender is not verified, and every addressed message that is not
 encrypted for its recipient. This excludes legacy clients, the one-file Python client
 and nodes older than 0.4. Clients that are already connected are unaffected until they
-reconnect; `chain drop` removes all clients at once. Needs server 0.4.0 on all
+reconnect; `room drop` removes all clients at once. Needs server 0.4.0 on all
 instances.
 [default: no]";
 
 pub(super) const GRACE: &str = "\
 Keep this node's membership, and its role as host, while it is unreachable for up to
 this long; at most 30s. Idle links between two nodes that both have a grace use less
-data. With this option, even as 0s, --members also prints when a member is away and when
-it is back. Needs server 0.5.0.";
+data. With this option, even as 0s, --members and a chat also print when a member is away
+and when it is back. Needs server 0.5.0.";
 
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so `yes` lets them join without it.
+`room change` keeps this setting, so add `--legacy no` when you make a room private. A
+refused legacy client gets no response, because its protocol has no error messages.
 [default: no if there is a token]";
 
 pub(super) const NODE: &str = "\
-Join a chain as its newest node and stay until Ctrl-C.
+Join a room as its newest node and stay until Ctrl-C.
 
 The node links to the node before it (at its tail) and the node after it (at its head), directly
 or through the service's relay. When a neighbour leaves or crashes, the next node replaces it.
@@ -227,7 +282,7 @@ Links are encrypted and messages are signed, unless the other node is too old fo
 refuses such messages, and --details shows which messages are verified.";
 
 pub(super) const SEND: &str = "\
-Send files, folders or standard input to every `EMNetChain receive` in a chain. The sender does
+Send files, folders or standard input to every `EMNetChain receive` in a room. The sender does
 not upload a copy for each receiver: every node forwards the data while it receives it. Symbolic
 links in folders are skipped.
 
@@ -240,12 +295,12 @@ Exits with 0 if all those receivers have confirmed the files, with 74 if a FILE 
 and otherwise with 69.";
 
 pub(super) const RECEIVE: &str = "\
-Save the files that `EMNetChain send` offers in a chain, and forward them, until Ctrl-C.
+Save the files that `EMNetChain send` offers in a room, and forward them, until Ctrl-C.
 
 A file gets its final name only after its SHA-256 digest is verified. The command never writes
 outside DIR, and never overwrites a file. It escapes a name that would be hidden or invalid on
 this system: .env becomes %2Eenv. An incomplete file is kept for a week, so that its transfer can
-be resumed. Any member of the chain can send, so use a chain with a token, or name the sender's
+be resumed. Any member of the room can send, so use a room with a token, or name the sender's
 key with --from.
 
 With --once, exits with 0 if all files were saved, with 74 if the disk is full or fails, and
@@ -255,26 +310,27 @@ pub(super) const DOCTOR: &str = "\
 Check whether a node on this machine can use a service, and suggest a fix for each problem.
 
 It checks DNS, each instance, TLS, STUN, this machine's NAT, and the relay over UDP and TCP or TLS.
-It joins a temporary chain and leaves it again, so the members of other chains notice nothing.
+It joins a temporary room and leaves it again, so the members of other rooms notice nothing.
 
 Exits with 69 if a check fails. Warnings do not change the exit code.";
 
 pub(super) const SECRET_FILE: &str = "\
 Keep the node's identity in this file across restarts. The file is created if missing.
-Ctrl-C then disconnects without leaving the chain, so that the node can come back.";
+Ctrl-C then disconnects without leaving the room, so that the node can come back.";
 
 pub(super) const NODE_TOKEN_FILE: &str = "\
-File with the chain's shared token, readable only by its owner.
+File with the room's shared token, readable only by its owner.
 Use emnets://, or the token is sent in plaintext.";
 
 pub(super) const STDIN: &str = "\
-Broadcast each line of stdin. At EOF, wait for the lines to be delivered and leave the
-chain. The command waits up to 15 s for the service, and exits with 69 if a line was not
-delivered.";
+Chat: broadcast each line of stdin. At EOF, wait for the lines to be delivered and leave
+the room. The command waits up to 15 s for the service, and exits with 69 if a line was
+not delivered. Without --json, it prints who joins and leaves instead of the links.";
 
 pub(super) const DETAILS: &str = "\
 Also print this node's key, the key of each sender and member, each change of the path
-to a member, and the count of frames with an invalid signature or encryption.";
+to a member, and the count of frames with an invalid signature or encryption. In a
+chat, also print the links to the neighbours.";
 
 pub(super) const PASS: &str = "\
 Every second, send a probe to both ends of the chain and back, and print the round-trip
@@ -282,14 +338,17 @@ time. The other nodes must forward it, as `EMNetChain node` does.";
 
 pub(super) const NODE_APPENDIX: &str = "\
 URL:
-  emnet://HOST[:PORT][/CHAIN][?udp=[HOST]:PORT]
+  emnet://HOST[:PORT][/ROOM][?udp=[HOST]:PORT]
       PORT is the port of the service's --chain-addr, by default 8081. Without
-      CHAIN, the node joins the unnamed chain. `udp` is the address of the STUN
-      server, by default port 3478 of HOST.
+      ROOM or --room, the node joins the unnamed room. `udp` is the address of
+      the STUN server, by default port 3478 of HOST.
   emnets://HOST
       The same over TLS, on the same port.
+  ws://HOST:PORT, wss://HOST:PORT
+      A web page's URL means the same as emnet:// and emnets://, but the default
+      ports are 80 and 443. It must lead to an instance, not to an HTTP proxy.
   emnet+seed://HOST
-      Use only the legacy protocol. A legacy service has one unnamed chain; its
+      Use only the legacy protocol. A legacy service has one unnamed room; its
       repair server is one port below the chain server, or at ?dis=[HOST]:PORT.
 
 Examples:
@@ -300,7 +359,7 @@ Examples:
   EMNetChain node emnet://chain.example:9001/blue --json --secret-file blue.secret
       Feed events to a script, with the same identity on every run.
   EMNetChain node emnets://chain.example/red --token-file red.token
-      Join a private chain.";
+      Join a private room.";
 
 pub(super) const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -363,8 +422,17 @@ mod tests {
     }
 
     #[test]
+    fn the_help_opens_with_what_the_product_is() {
+        for flag in ["-h", "--help"] {
+            let text = help(&format!("EMNetChain {flag}")).to_lowercase();
+            let opening = text.split("\n\n").next().unwrap();
+            assert!(["rooms", "host", "relay"].iter().all(|it| opening.contains(it)), "{opening}");
+        }
+    }
+
+    #[test]
     fn client_commands_do_not_describe_the_listener() {
-        for command in ["backup", "chain list", "cluster status", "explain", "health"] {
+        for command in ["backup", "room list", "cluster status", "explain", "health"] {
             let text = help(&format!("EMNetChain {command} --help"));
             assert!(text.contains("instance to contact") && !text.contains("SIGHUP"), "{text}");
         }

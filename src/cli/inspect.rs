@@ -1,4 +1,4 @@
-//! `EMNetChain chain list`, `chain show` and `explain`: query an instance, and print the response
+//! `EMNetChain room list`, `room show` and `explain`: query an instance, and print the response
 //! as tables or JSON. Names and ids come from untrusted clients, so control characters are
 //! sanitised.
 
@@ -12,8 +12,8 @@ use emnetchain_common::{
     platform::console::try_say,
 };
 use emnetchain_service::ops::api::{
-    ChainList, ChainReport, Client, Explanation, JoinPolicyReport, KeyReport, LastSent, RoomReport,
-    Side, TransportReport, UserReport,
+    ChainList, ChainReport, Client, Explanation, JoinPolicyReport, RoomReport, Side,
+    TransportReport,
 };
 use serde::de::DeserializeOwned;
 
@@ -21,7 +21,7 @@ use super::{
     admin_client::AdminClient,
     args::{ChainListArgs, ChainShowArgs, FormatArgs},
     failure::Failure,
-    table::{OrDash as _, table},
+    table::{OrDash as _, counted, table},
 };
 
 pub(super) fn list_chains(client: &AdminClient, args: &ChainListArgs) -> Result<(), Failure> {
@@ -74,13 +74,11 @@ fn format_list(list: &ChainList) -> String {
             totals.cut_off.to_string(),
             totals.links.to_string(),
             totals.broken_links.to_string(),
-            totals.asks.to_string(),
         ]
     });
-    let mut text =
-        table(["CHAIN", "CLIENTS", "CUT OFF", "LINKS", "BROKEN", "WAITING"], rows.collect());
+    let mut text = table(["ROOM", "CLIENTS", "CUT OFF", "LINKS", "BROKEN"], rows.collect());
     if list.more {
-        let _ = writeln!(text, "\n{} chains in all; --limit N shows more", list.total);
+        let _ = writeln!(text, "\n{} rooms in all; --limit N shows more", list.total);
     }
     let rows = list.terms.iter().map(
         |JoinPolicyReport { policy: terms, require_encryption, strict, .. }| {
@@ -103,56 +101,31 @@ fn format_list(list: &ChainList) -> String {
     let rows: Vec<_> = rows.collect();
     if !rows.is_empty() {
         text.push('\n');
-        let head = ["MADE", "TOKEN", "LEGACY", "CONNECTED", "AT MOST", "ENCRYPTION"];
+        let head = ["JOIN POLICY", "TOKEN", "LEGACY", "CONNECTED", "AT MOST", "ENCRYPTION"];
         text.push_str(&table(head, rows));
     }
     text
 }
 
-fn format_chain(
-    ChainReport { window: shown, transports, host, keys, users, room, .. }: &ChainReport,
-) -> String {
-    let totals = &shown.totals;
-    let mut text = format!(
-        "chain {}: {} clients, {} links, {} broken, {} waiting, {} cut off; oldest first\n\n",
-        display_name(&shown.name),
-        totals.clients,
-        totals.links,
-        totals.broken_links,
-        totals.asks,
-        totals.cut_off
-    );
-    let clients = &shown.window;
-    if clients.is_empty() {
-        return text + describe_room(users, room.as_ref()).trim_start();
+fn format_chain(report: &ChainReport) -> String {
+    let shown = &report.window;
+    let mut text = summary(report);
+    if !shown.window.is_empty() {
+        let _ = write!(text, "\n{}", client_table(report));
     }
-    let rows = clients.iter().enumerate().map(|(n, client)| {
-        let found = if Some(client.serial) == shown.found { "*" } else { "" };
-        let is_newest = Some(client.serial) == shown.last;
-        let transport = transports.iter().find(|link| link.head_serial == client.serial);
-        [
-            format!("{}{found}", client.serial),
-            plain(&client.tail),
-            plain(&client.head),
-            Age(client.joined_ms).to_string(),
-            client.instance.0.to_string(),
-            describe_link(client, clients.get(n + 1), is_newest) + &describe_transport(transport),
-        ]
-    });
-    let head = ["SERIAL", "TAIL", "HEAD", "AGE", "INSTANCE", "NEXT"];
-    text.push_str(&table(head, rows.collect()));
-    text.push_str(&accounts(clients));
-    text.push_str(&key_table(keys));
-    text.push_str(&describe_room(users, room.as_ref()));
-    if let Some(host) = host {
-        let _ = writeln!(text, "\nhost: {host}");
+    if let Some(RoomReport { version, bytes, closed, bans, .. }) = &report.room {
+        let door = if *closed { "closed" } else { "open" };
+        let state = match version {
+            0 => "no state".to_owned(),
+            _ => format!("{} of state in version {version}", counted(*bytes, "byte")),
+        };
+        let _ = writeln!(text, "\nroom: {door}, {}, {state}", counted(*bans, "ban"));
     }
-    if shown.later {
-        let last = clients.last().map(|client| client.serial).or_dash();
-        let _ =
-            writeln!(text, "\nmore: --from {last}; one client and its neighbours: --at IP:PORT");
+    if let Some(Client { serial, .. }) = shown.window.last().filter(|_| shown.later) {
+        let hint = "one client and its neighbours: --at IP:PORT";
+        let _ = writeln!(text, "\nmore: --from n{serial}; {hint}");
     }
-    let gaps: Vec<String> = shown.gaps.iter().map(ToString::to_string).collect();
+    let gaps: Vec<String> = shown.gaps.iter().map(|serial| format!("n{serial}")).collect();
     if !gaps.is_empty() {
         let more = if shown.more_gaps { ", ..." } else { "" };
         let _ = writeln!(text, "\nbroken after: {}{more}", gaps.join(", "));
@@ -160,68 +133,87 @@ fn format_chain(
     for run in &shown.runs_cut_off {
         let _ = writeln!(
             text,
-            "\ncut off for {}: {} clients, from {} to {}: {}; show them: --from {}",
+            "\ncut off for {}: {}, from n{first} to n{}: {}; show them: --from n{first}",
             Age(run.since_ms),
-            run.clients,
-            run.first,
+            counted(run.clients, "client"),
             run.last,
             plain(&run.why),
-            run.first
+            first = run.first
         );
     }
     text
 }
 
-/// Returns the table of protocol 2 clients; empty if there are none.
-fn accounts(clients: &[Client]) -> String {
-    let known = clients.iter().filter_map(|client| Some((client.serial, client.account.as_ref()?)));
-    let link = |LastSent { link, why }: &LastSent| match why {
-        Some(why) => format!("{link} ({})", plain(why)),
-        None => link.to_string(),
-    };
-    let rows = known.map(|(serial, account)| {
+/// Returns a line with the room's totals and its host.
+fn summary(ChainReport { window: shown, host, .. }: &ChainReport) -> String {
+    let totals = &shown.totals;
+    let mut text = format!(
+        "room {}: {}, {}, {} broken",
+        display_name(&shown.name),
+        counted(totals.clients, "client"),
+        counted(totals.links, "link"),
+        totals.broken_links
+    );
+    if totals.cut_off > 0 {
+        let _ = write!(text, ", {} cut off", totals.cut_off);
+    }
+    if let Some(host) = host {
+        // The host may lie outside the window.
+        let _ = match shown.window.iter().find(|client| client.serial == *host).and_then(name_of) {
+            Some(name) => write!(text, "; the host is {name} (n{host})"),
+            None => write!(text, "; the host is n{host}"),
+        };
+    }
+    text + "\n"
+}
+
+fn name_of(client: &Client) -> Option<String> {
+    Some(plain(&client.account.as_ref()?.name)).filter(|name| !name.is_empty())
+}
+
+fn client_table(report: &ChainReport) -> String {
+    let ChainReport { window: shown, transports, users, .. } = report;
+    let rows = shown.window.iter().enumerate().map(|(index, client)| {
+        let serial = client.serial;
+        let user = users.iter().find(|user| user.serial == serial).map(|it| plain(&it.user));
+        let instance = client.account.as_ref().map_or(Some(client.instance), |it| it.session);
+        let transport = transports.iter().find(|link| link.head_serial == serial);
+        let link = match matches!(client.head_side, Side::Linked { .. }) {
+            true => describe_transport(transport),
+            false => describe_gap(client, shown.window.get(index + 1), Some(serial) == shown.last),
+        };
         [
-            serial.to_string(),
-            account.session.map_or("away".to_owned(), |at| format!("at instance {}", at.0)),
-            link(&account.tail),
-            link(&account.head),
-            // Untrusted text goes last, where it cannot imitate another cell.
-            plain(&account.name),
+            format!("n{serial}{}", if Some(serial) == shown.found { "*" } else { "" }),
+            name_of(client).or_dash(),
+            if users.is_empty() { String::new() } else { user.or_dash() },
+            roles(client, report),
+            instance.map_or("disconnected".to_owned(), |id| id.0.to_string()),
+            Age(client.joined_ms).to_string(),
+            plain(&client.tail),
+            plain(&client.head),
+            link,
         ]
     });
-    let rows: Vec<_> = rows.collect();
-    let head = ["PROTOCOL 2", "SIGNED IN", "TAIL LINK", "HEAD LINK", "NAME"];
-    if rows.is_empty() { String::new() } else { format!("\n{}", table(head, rows)) }
+    let user = if users.is_empty() { "" } else { "USER" };
+    let header =
+        ["ID", "NAME", user, "ROLE", "INSTANCE", "AGE", "TAIL", "HEAD", "LINK TO THE NEXT"];
+    table(header, rows.collect())
 }
 
-/// Returns the table of users and a line about the room, as far as there are any.
-fn describe_room(users: &[UserReport], room: Option<&RoomReport>) -> String {
-    let rows = users.iter().map(|it| [it.serial.to_string(), plain(&it.user)]);
-    let mut text = String::new();
-    if !users.is_empty() {
-        text = format!("\n{}", table(["WITH TOKEN", "USER"], rows.collect()));
-    }
-    if let Some(RoomReport { version, bytes, closed, bans, .. }) = room {
-        let door = if *closed { "closed" } else { "open" };
-        let _ = writeln!(
-            text,
-            "\nroom: {door}, {bans} bans, {bytes} bytes of state in version {version}"
-        );
-    }
-    text
+fn roles(Client { serial, account, .. }: &Client, report: &ChainReport) -> String {
+    let all = [
+        (report.host == Some(*serial), "host"),
+        (report.users.iter().any(|user| user.serial == *serial && user.moderator), "moderator"),
+        (report.absent.contains(serial), "absent"),
+        (report.pages.contains(serial), "web page"),
+        (account.is_none(), "legacy"),
+    ];
+    let roles = Vec::from_iter(all.into_iter().filter_map(|(has, role)| has.then_some(role)));
+    (!roles.is_empty()).then(|| roles.join(", ")).or_dash()
 }
 
-/// Returns the table of clients with keys; empty if there are none.
-fn key_table(keys: &[KeyReport]) -> String {
-    let rows = keys.iter().map(|KeyReport { serial, key, direct_links, .. }| {
-        [serial.to_string(), if *direct_links { "yes" } else { "no" }.to_owned(), plain(key)]
-    });
-    let head = ["WITH KEY", "DIRECT LINKS", "KEY"];
-    if keys.is_empty() { String::new() } else { format!("\n{}", table(head, rows.collect())) }
-}
-
-/// Describes the link between a client and its successor.
-fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
+/// Says why a client has no link to a successor.
+fn describe_gap(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
     let head = &client.head_side;
     let state = |side: &Side| match side {
         Side::Asking(ask) => format!(
@@ -236,9 +228,6 @@ fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> Str
             "no request".to_owned()
         }
     };
-    if let Side::Linked { since_ms, by, .. } = head {
-        return format!("linked for {} ({})", Age(*since_ms), plain(by));
-    }
     let is_first = |client: &Client| plain(&client.standing) == "counts as first";
     match (head, is_newest) {
         (_, true) if plain(&client.standing) == "cut off" => {
@@ -247,8 +236,9 @@ fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> Str
         (_, false) if next.is_some_and(is_first) => {
             format!("not linked, as the next one counts as first; {}", state(head))
         }
-        (Side::Asking(_), true) => format!("waits for a newcomer: {}", state(head)),
-        (_, true) => format!("the newest; {}", state(head)),
+        // The normal end of a chain: the client is ready for a newcomer.
+        (Side::Asking(ask), true) if ask.line == "open" => "none (the newest)".to_owned(),
+        (_, true) => format!("none (the newest); {}", state(head)),
         (_, false) => {
             let next = next.map(|next| format!("; next tail: {}", state(&next.tail_side)));
             format!("BROKEN: {}{}", state(head), next.unwrap_or_default())
@@ -256,12 +246,13 @@ fn describe_link(client: &Client, next: Option<&Client>, is_newest: bool) -> Str
     }
 }
 
-/// Returns the text that follows a link's description; empty if there is no link, or if the
-/// instance is too old to report it.
+/// Describes a link. `transport` is `None` if the instance is too old to report it.
 fn describe_transport(transport: Option<&TransportReport>) -> String {
-    let Some(TransportReport { path, encrypted, .. }) = transport else { return String::new() };
+    let Some(TransportReport { path, encrypted, .. }) = transport else {
+        return "linked".to_owned();
+    };
     let path = plain(path.as_deref().unwrap_or("no path reported"));
-    format!(", {path}, {}", if *encrypted { "encrypted" } else { "unencrypted" })
+    format!("{path}, {}", if *encrypted { "encrypted" } else { "unencrypted" })
 }
 
 fn format_explanation(explanation: &Explanation) -> String {

@@ -48,7 +48,7 @@ fn count_clients(client: &AdminClient, name: &str) -> Option<u64> {
     Some(window.totals.clients)
 }
 
-/// Returns what a new policy will do to the chain's present clients. It is checked at each CONNECT,
+/// Returns what a new policy will do to the room's present clients. It is checked at each CONNECT,
 /// so the effect may come weeks after the command.
 fn warnings(request: &JoinPolicyRequest, clients: u64) -> impl Iterator<Item = String> {
     let has_token = request.token.as_ref().is_some_and(|token| !token.is_empty());
@@ -69,7 +69,7 @@ fn warnings(request: &JoinPolicyRequest, clients: u64) -> impl Iterator<Item = S
     ];
     effects.into_iter().flatten().filter(move |_| clients > 0).map(move |effect| {
         format!(
-            "the chain's present clients ({clients}) stay only until they reconnect, as after a \
+            "the room's present clients ({clients}) stay only until they reconnect, as after a \
              restart of an instance; then {effect}"
         )
     })

@@ -38,6 +38,7 @@ pub(super) fn run_node(
     let builder = Node::builder(&url).options(options).require_encryption(args.require_encryption);
     let builder =
         builder.strict(args.strict).direct_links(!args.no_direct_links).access_token(access_token);
+    let builder = args.room.iter().fold(builder, ChainBuilder::room);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -101,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_token_is_safe_with_tls_and_on_this_machine() {
-        for url in ["emnet://chain.example", "chain.example/blue", "emnet://192.0.2.7:1"] {
+        for url in ["emnet://chain.example", "chain.example/blue", "ws://192.0.2.7:1"] {
             assert!(is_plaintext_remote(url), "{url}");
         }
         for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {

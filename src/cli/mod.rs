@@ -23,6 +23,9 @@ mod manual;
 mod migrate;
 mod node;
 mod parse;
+mod prompt;
+#[cfg(test)]
+mod reference;
 mod replace;
 mod room;
 mod table;
@@ -31,11 +34,7 @@ mod transfer;
 mod usage;
 mod watch;
 
-use std::{
-    ffi::OsString,
-    io::{self, BufRead as _, Read as _},
-    path::PathBuf,
-};
+use std::{ffi::OsString, path::PathBuf};
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use emnetchain_common::{
@@ -122,7 +121,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<Task, Failure> {
                 dev::exit_when_stdin_closes()?;
             }
             if std::env::args_os().len() <= 1 {
-                prompt_for_addresses(&mut sources)?;
+                prompt::ask_for_addresses(&mut sources)?;
             }
             return Ok(Task::Serve { config: Box::new(sources.read()?), sources });
         }
@@ -208,37 +207,6 @@ fn check_config(sources: &Sources) -> Result<(), Failure> {
     sources.check(names.iter().filter_map(|name| name.to_str()))?;
     Ok(try_say("the configuration is good\n")?)
 }
-
-/// Shows the two prompts of the original implementation, for the addresses that neither the
-/// environment nor the file sets.
-fn prompt_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
-    let prompts = [
-        (key("dis_addr"), "insert ipv4:port for emdisi server :"),
-        (key("chain_addr"), "insert ipv4:port for emnetchain server "),
-    ];
-    for (key, prompt) in prompts {
-        if sources.gives(key) {
-            continue;
-        }
-        // Input can still be read if stdout is closed.
-        drop(try_say(&format!("{prompt}\n")));
-        let mut line = Vec::new();
-        let result = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
-        if result.is_err() || line.is_empty() {
-            let (flag, value) = (key.flag(), key.placeholder);
-            return Err(Failure::usage(format!(
-                "--{flag} is missing: the input ended before an address was typed; type one, or \
-                 give --{flag} {value}"
-            )));
-        }
-        let line = String::from_utf8_lossy(&line);
-        sources.give_flag(key, line.trim().into());
-    }
-    Ok(())
-}
-
-/// Bounds the input read at a prompt; many times the longest address.
-const LINE_BYTES_MAX: u64 = 1024;
 
 /// Returns 128 random bits, which are unique without contacting an instance.
 fn random_id() -> Result<u128, Failure> {

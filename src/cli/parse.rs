@@ -35,8 +35,8 @@ pub(super) fn output_path() -> impl TypedValueParser<Value = PathBuf> {
 pub(super) fn chain_name(text: &str) -> Result<String, ValueError> {
     if text.is_empty() || ChainName::parse(text).is_none() {
         return Err(ValueError(format!(
-            "{text:?} is not a chain name; use 1 to 64 letters, digits, dots, dashes and \
-             underscores, or `default` for the unnamed chain"
+            "{text:?} is not a room name; use 1 to 64 letters, digits, dots, dashes and \
+             underscores, or `default` for the unnamed room"
         )));
     }
     Ok(text.to_owned())
@@ -66,8 +66,9 @@ pub(super) fn limit(text: &str) -> Result<u64, ValueError> {
     positive(text, VIEW_ITEMS_MAX as u64)
 }
 
+/// Parses a member's id, with or without its `n`, into the number.
 pub(super) fn serial(text: &str) -> Result<u64, ValueError> {
-    positive(text, u64::MAX)
+    positive(text.strip_prefix('n').unwrap_or(text), u64::MAX)
 }
 
 pub(super) fn receivers(text: &str) -> Result<u64, ValueError> {

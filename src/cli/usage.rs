@@ -2,8 +2,13 @@
 
 use std::error::Error as _;
 
-use clap::error::{ContextKind, ErrorKind};
+use clap::{
+    CommandFactory as _,
+    error::{ContextKind, ErrorKind},
+};
 use emnetchain_common::base::sanitise::shorten;
+
+use super::args::Cli;
 
 pub(super) fn describe(error: &clap::Error) -> String {
     let context = |kind| {
@@ -16,7 +21,7 @@ pub(super) fn describe(error: &clap::Error) -> String {
     let command = context(ContextKind::InvalidSubcommand).unwrap_or_default();
     let suggestion =
         context(ContextKind::SuggestedArg).or_else(|| context(ContextKind::SuggestedSubcommand));
-    let hint = match suggestion {
+    let hint = match command_for(&argument, error).or(suggestion) {
         Some(name) => format!("did you mean {name}?"),
         None => "see EMNetChain --help".to_owned(),
     };
@@ -58,17 +63,30 @@ pub(super) fn describe(error: &clap::Error) -> String {
     }
 }
 
+/// Returns the command that a flag such as `--dev` stands for, if it was given to an instance.
+fn command_for(flag: &str, error: &clap::Error) -> Option<String> {
+    let name = flag.strip_prefix("--")?;
+    let usage = error.get(ContextKind::Usage)?.to_string();
+    let given_to = usage.split_whitespace().nth(2).unwrap_or_default();
+    let root = Cli::command();
+    let is_instance = given_to == "serve" || root.find_subcommand(given_to).is_none();
+    let command = root.find_subcommand(name).filter(|_| is_instance)?;
+    Some(format!("`EMNetChain {}`", command.get_name()))
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::args::Cli;
 
     #[test]
     fn each_error_is_one_line_that_names_its_cause() {
         for (line, expected) in [
             ("config", "config needs a subcommand: check, print"),
+            ("--dev", "unknown argument --dev; did you mean `EMNetChain dev`?"),
+            ("serve --dev", "unknown argument --dev; did you mean `EMNetChain dev`?"),
+            ("node a --token", "unknown argument --token; did you mean --token-file?"),
             ("restore", "FILE is missing; see EMNetChain --help"),
             ("chain list --limit -1", "--limit: \"-1\" is not an integer from 1 to 1000"),
             ("cluster promote 0", "\"0\" is not a node id; ids are integers from 1"),

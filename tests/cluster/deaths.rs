@@ -102,7 +102,7 @@ fn an_instance_is_frozen(leads: bool) {
     cluster.at(frozen).signal("STOP");
     eventually("the others give it up", || {
         let mut others = cluster.ids().filter(|id| *id != frozen);
-        others.any(|id| cluster.at(id).log().contains("ending its incarnation")).then_some(())
+        others.any(|id| cluster.at(id).log().contains("is presumed failed")).then_some(())
     });
     cluster.at(frozen).signal("CONT");
     assert_eq!(tip.hear_for(PATIENCE), "", "it is closed");
@@ -155,7 +155,7 @@ fn a_leader_without_a_quorum_warns_of_a_dead_instance_once() {
     let _waiting = ask(&strangers(0)[0], &cluster, followers[0]);
     wait_for_asks(cluster.at(leader), 1);
     followers.into_iter().for_each(|id| cluster.kill(id));
-    let warning = "ending its incarnation";
+    let warning = "is presumed failed";
     cluster.at(leader).expect_log(warning);
     // Four further checks, which show in nothing else.
     thread::sleep(Duration::from_secs(2));

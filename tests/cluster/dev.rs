@@ -1,5 +1,5 @@
-//! `EMNetChain dev` with real processes. Its ports are fixed, so each test has its own network
-//! namespace.
+//! `EMNetChain dev` with real processes. It takes the standard ports, so each test has its own
+//! network namespace.
 
 use std::{
     fs,
@@ -84,14 +84,20 @@ fn is_any_instance_running(dev: &Process) -> bool {
 fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
     let laptop = Laptop::new();
     let dev = laptop.start_cluster();
-    for url in ["emnet://127.0.0.1\n", "ws://127.0.0.1:8081\n", "http://127.0.0.1:9180/\n"] {
-        dev.expect(url);
+    for (chain, http) in [(8081, 9180), (8083, 9181), (8085, 9182)] {
+        let host = "127.0.0.1";
+        dev.expect(&format!(
+            "emnet://{host}:{chain}  ws://{host}:{chain}  http://{host}:{http}/\n"
+        ));
     }
+    dev.expect("CONNECT to port 8081, 8083 or 8085,\nand RECONNECT to port 8080, 8082 or 8084.");
     laptop.run(&["doctor", "ws://127.0.0.1:8081", "--origin", "http://localhost"]).expect_exit(0);
     let [ada, bob] = ["ada", "bob"].map(|name| {
-        laptop.run(&["node", "emnet://127.0.0.1", "--stdin", "--members", "--name", name])
+        let node = laptop.run(&["node", "emnet://127.0.0.1", "--stdin", "--name", name]);
+        node.expect("you joined");
+        node
     });
-    ada.expect("linked with bob");
+    ada.expect("bob joined");
 
     let (first, _) = leader(&dev);
     for victim in [first, first % 3 + 1, (first + 1) % 3 + 1] {
@@ -107,8 +113,8 @@ fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
     assert_eq!(pid, pid_of(&dev, id));
     let _carol = laptop.run(&["node", "emnet://127.0.0.1", "--stdin", "--name", "carol"]);
     for node in [ada, bob] {
-        node.expect("(carol) is a member");
-        assert!(!node.output().contains("has left"));
+        node.expect("carol joined");
+        assert!(!node.output().contains(" left ("));
     }
 }
 
@@ -153,15 +159,31 @@ fn the_settings_and_the_data_of_a_normal_instance_are_left_alone() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn taken_ports_are_named_before_anything_starts() {
+fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
     let laptop = Laptop::new();
     let host = laptop.net.host(1);
-    let _tcp = host.within(|| TcpListener::bind("127.0.0.1:8083")).unwrap();
-    let _udp = host.within(|| UdpSocket::bind("127.0.0.1:3480")).unwrap();
-    let mut dev = laptop.run(&["dev"]);
-    dev.expect_exit(71);
-    dev.expect("TCP port 8083, UDP port 3480 are in use");
-    assert!(!laptop.path("emnetchain-dev").exists());
+    let tcp = [8080, 8083, 7182]
+        .map(|port| host.within(|| TcpListener::bind(("127.0.0.1", port))).unwrap());
+    let udp = host.within(|| UdpSocket::bind("127.0.0.1:3478")).unwrap();
+    let mut dev = laptop.start_cluster();
+    dev.expect("TCP port 8080 is in use, so instance 1 takes port 8180 for RECONNECT.\n");
+    dev.expect("CONNECT to port 8081, 8183 or 8085,\nand RECONNECT to port 8180, 8082 or 8084.");
+    laptop.run(&["room", "create", "kept"]).expect_exit(0);
+    let [ada, bob] = [("ada", "emnet://127.0.0.1"), ("bob", "ws://127.0.0.1:8183")]
+        .map(|(name, url)| laptop.run(&["node", url, "--stdin", "--name", name]));
+    bob.expect("* ada ");
+    ada.type_line("hello");
+    bob.expect("ada: hello");
+
+    laptop.run(&["dev"]).exits(71, &["TCP port 7181 is in use", "another `EMNetChain dev`"]);
+
+    dev.terminate();
+    dev.expect_exit(0);
+    drop((tcp, udp));
+    let dev = laptop.start_cluster();
+    assert!(!dev.output().contains("is in use"));
+    laptop.run(&["room", "list"]).expect("kept");
+    laptop.run(&["cluster", "members"]).expect("127.0.0.1:7282");
 }
 
 #[test]

@@ -118,5 +118,5 @@ fn the_leader_raises_the_rules_by_itself_when_all_have_known_them_for_long_enoug
     service.stop();
     let service = Service::try_start_through(&hurried, &dir.path().join("1"), Vec::new()).unwrap();
     eventually("they are raised", || (status(&service)["rules"] == 13).then_some(()));
-    eventually("that is logged", || service.log().contains("rules raised").then_some(()));
+    service.expect_log("the cluster has upgraded to rules version");
 }

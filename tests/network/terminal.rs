@@ -33,7 +33,8 @@ impl Language {
         match self {
             Self::Rust => {
                 command = host.command(program());
-                command.args(["node", url, "--stdin", "--name", name]);
+                // Without --details, a chat does not print its links.
+                command.args(["node", url, "--stdin", "--details", "--name", name]);
             }
             Self::Python => {
                 command = python(host);

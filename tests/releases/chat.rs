@@ -19,10 +19,7 @@ impl Program {
     fn start(self, url: &str, number: usize) -> Process {
         let name = format!("node{number}");
         match self {
-            Rust(version) => Process::start(
-                &name,
-                version.command().args(["node", url, "--stdin", "--name", &name]),
-            ),
+            Rust(version) => Process::start(&name, &mut version.chat(url, &name)),
             Python(release, client) => {
                 let mut command = python();
                 command.env("PYTHONPATH", client.python_dir()).arg(release.example("chat.py"));
@@ -117,15 +114,18 @@ pub(crate) fn keep_encryption_long_messages_and_members(old: Version) {
         let (service, _dir) = server.serve_alone();
         let url = format!("emnet://{}", service.chain());
         let mut nodes = Vec::new();
-        for (index, version) in [old, old, Current, old, Current, Current].into_iter().enumerate() {
-            let (name, mut command) = (format!("node{index}"), version.command());
-            command.args(["node", &url, "--stdin", "--members", "--require-encryption"]);
-            let node = Process::start(&name, command.args(["--name", &name]));
+        let versions = [old, old, Current, old, Current, Current];
+        for (index, version) in versions.into_iter().enumerate() {
+            let name = format!("node{index}");
+            let mut command = version.chat(&url, &name);
+            let node = Process::start(&name, command.args(["--members", "--require-encryption"]));
             node.expect(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
             nodes.push(node);
         }
-        for node in &nodes {
-            nodes.iter().for_each(|it| node.expect(&format!("({}) is a member", it.name)));
+        for (node, version) in nodes.iter().zip(versions) {
+            for member in &nodes {
+                node.expect(&version.member_line(&node.name, &member.name));
+            }
             node.expect("is the host");
         }
         // Only end-to-end delivery carries more than 1,200 bytes.
@@ -133,7 +133,8 @@ pub(crate) fn keep_encryption_long_messages_and_members(old: Version) {
 
         nodes.remove(3);
         nodes[2].expect("head linked with node4");
-        nodes.iter().for_each(|node| node.expect("has left"));
+        let remaining = versions[..3].iter().chain(&versions[4..]);
+        nodes.iter().zip(remaining).for_each(|(node, it)| node.expect(&it.departure_line("node3")));
         assert_all_reach_all(&nodes, &"repaired".repeat(500));
     }
 }

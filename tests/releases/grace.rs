@@ -11,14 +11,16 @@ fn freeze_both_ends(server: Version) {
     let mut nodes = Vec::new();
     // Each end has a neighbour of the other version.
     for (index, version) in [Released, Current, Released, Current].into_iter().enumerate() {
-        let (name, mut command) = (format!("node{index}"), version.command());
-        command.args(["node", &url, "--stdin", "--members", "--grace", "30s", "--name", &name]);
-        let node = Process::start(&name, &mut command);
+        let name = format!("node{index}");
+        let mut command = version.chat(&url, &name);
+        let node = Process::start(&name, command.args(["--members", "--grace", "30s"]));
         node.expect(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
         nodes.push(node);
     }
     let (ends, watchers) = ([&nodes[0], &nodes[3]], &nodes[1..3]);
-    watchers.iter().for_each(|node| node.expect("(node3) is a member"));
+    for (node, version) in watchers.iter().zip([Current, Released]) {
+        node.expect(&version.member_line(&node.name, "node3"));
+    }
 
     ends.iter().for_each(|node| node.signal("STOP"));
     watchers.iter().for_each(|node| node.type_line("while you were away"));
@@ -29,7 +31,7 @@ fn freeze_both_ends(server: Version) {
     ends.iter().for_each(|node| node.expect_times("while you were away", 2));
     for node in &nodes {
         let output = node.output();
-        assert!(!output.contains("has left"), "{output}");
+        assert!(!output.contains("has left") && !output.contains(" left (n"), "{output}");
         assert_eq!(output.matches("is the host").count(), 1, "{output}");
     }
 }

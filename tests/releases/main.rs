@@ -19,6 +19,7 @@ mod transfer;
 mod wheel;
 
 use std::{
+    cmp::Ordering,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -64,6 +65,32 @@ impl Version {
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(commit.trim()).join(path);
         assert!(path.exists(), "{} is missing: tests/releases/run makes it", path.display());
         Some(path)
+    }
+
+    /// Returns the command of a chat that prints its links, as released chats always do.
+    fn chat(self, url: &str, name: &str) -> Command {
+        let mut command = self.command();
+        command.args(["node", url, "--stdin", "--name", name]);
+        command.args((self == Self::Current).then_some("--details"));
+        command
+    }
+
+    /// Returns a part of the line in which the chat `own` lists `member`. Names sort in the order
+    /// of joining.
+    fn member_line(self, own: &str, member: &str) -> String {
+        if self != Self::Current {
+            return format!("({member}) is a member");
+        }
+        match member.cmp(own) {
+            Ordering::Less => format!("* {member} is here"),
+            Ordering::Equal => format!("* you joined as {member}"),
+            Ordering::Greater => format!("* {member} joined"),
+        }
+    }
+
+    /// Returns a part of the line in which its chat reports that `member` has left.
+    fn departure_line(self, member: &str) -> String {
+        if self == Self::Current { format!("* {member} left") } else { "has left".to_owned() }
     }
 
     fn command(self) -> Command {

@@ -100,6 +100,29 @@ fn a_start_logs_the_urls_to_join() {
     let service = Service::start(dir.path(), &[]);
     let chain = service.chain();
     service.expect_log(&format!("join at emnet://{chain}, or from a web page at ws://{chain}\n"));
+    service.expect_log(&format!("the status page is at http://{}/\n", service.address("HTTP")));
+}
+
+#[test]
+fn the_log_speaks_in_sentences_and_not_in_rust_values() {
+    let dir = TempDir::new().unwrap();
+    let mut service = Service::start(dir.path(), &[]);
+    service.wait_ready();
+    for line in ["room create red", "room create red", "cluster promote 9"] {
+        crate::support::operator::run(&service, &Vec::from_iter(line.split(' ')));
+    }
+    service.stop();
+    let log = service.expect_log("shutdown complete\n");
+    for line in [
+        "instance 1 leads the cluster",
+        "serving clients\n",
+        "an operator asked to create the join policy of room red; done: room \"red\" accepts",
+        "an operator asked to create the join policy of room red; failed: room \"red\" already",
+        "an operator asked to promote instance 9; failed: ",
+    ] {
+        assert!(log.contains(line), "{line:?} in {log}");
+    }
+    assert!(["Ok(", "Err(", "Some(", "InstanceId"].iter().all(|it| !log.contains(it)), "{log}");
 }
 
 #[test]
@@ -364,6 +387,20 @@ fn a_data_directory_belongs_to_one_process() {
     let (status, log) = Service::try_start(dir.path(), Vec::new()).expect_err("it is taken");
     assert_eq!(status.code(), Some(78), "{log}");
     assert!(log.contains("another process"), "{log}");
+    service.wait_ready();
+}
+
+#[test]
+fn a_second_start_with_the_same_ports_names_the_directory_instead_of_waiting() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let [chain, repair] = [service.chain(), service.repair()].map(|it| it.to_string());
+    let second =
+        Service::try_start_at([&chain, &repair, "127.0.0.1:0"], &[], dir.path(), Vec::new());
+    let (status, log) = second.expect_err("it is taken");
+    assert_eq!(status.code(), Some(71), "{log}");
+    assert!(log.contains("another process holds this data directory"), "{log}");
+    assert!(!log.contains("waiting for it"), "{log}");
     service.wait_ready();
 }
 

@@ -175,6 +175,11 @@ fn an_address_from_the_environment_is_not_prompted_for() {
 fn answers_to_the_prompts_can_be_wrong_or_missing() {
     let address = "is not an address; write ip:port or [ip]:port, such as 127.0.0.1:8081 \
                    (names are not looked up)";
+    let hints = [
+        "EMNetChain: to try the service without any setup, press Ctrl-C and run `EMNetChain dev`\n",
+        "EMNetChain: type the address for RECONNECT requests, such as 127.0.0.1:8080\n",
+        "EMNetChain: type the address at which clients join, such as 127.0.0.1:8081\n",
+    ];
     let cases = [
         ("", "insert ipv4:port for emdisi server :\n", missing_answer("dis")),
         ("127.0.0.1:0\n", PROMPTS, missing_answer("chain")),
@@ -184,7 +189,8 @@ fn answers_to_the_prompts_can_be_wrong_or_missing() {
     for (input, stdout, stderr) in cases {
         let output = run_with(input, &[]);
         assert_eq!(text(&output.stdout), stdout, "{input:?}");
-        assert_eq!(text(&output.stderr), stderr, "{input:?}");
+        let hints = hints[..=stdout.lines().count()].concat();
+        assert_eq!(text(&output.stderr), hints + &stderr, "{input:?}");
         assert_eq!(output.status.code(), Some(2), "{input:?}");
     }
 }
@@ -236,6 +242,7 @@ fn a_bad_command_line_is_refused_with_one_line() {
         );
     }
     assert_refused(&["frobnicate"], "unknown command frobnicate; see EMNetChain --help");
+    assert_refused(&["--dev"], "unknown argument --dev; did you mean `EMNetChain dev`?");
     assert_refused(&["config"], "config needs a subcommand: check, print");
     assert_refused(
         &["--data-dir", "elsewhere", "dev"],

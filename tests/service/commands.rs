@@ -143,9 +143,9 @@ fn invalid_arguments_are_usage_errors_with_or_without_an_instance() {
         (&["chain", "show", "--at", "1.2.3.4:5", "--from", "3"], "--at and --from cannot both"),
         (&["backup", "-"], "give a path"),
         // An unset variable must not open the chain of all legacy clients.
-        (&["chain", "delete", ""], "`default` for the unnamed chain"),
-        (&["chain", "create", "café"], "is not a chain name"),
-        (&["chain", "show", "a b"], "is not a chain name"),
+        (&["chain", "delete", ""], "`default` for the unnamed room"),
+        (&["chain", "create", "café"], "is not a room name"),
+        (&["chain", "show", "a b"], "is not a room name"),
     ];
     for (words, named) in slips {
         for at in [http.as_str(), "127.0.0.1:1"] {

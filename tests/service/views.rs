@@ -62,14 +62,14 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
     everywhere(&|service| {
         let broken = || {
             let page = ask(service, &["chain", "show"]);
-            page.contains("5 clients, 3 links, 1 broken, 2 waiting, 0 cut off").then_some(page)
+            page.contains("room default: 5 clients, 3 links, 1 broken\n").then_some(page)
         };
         let page = eventually("the gap is known", broken);
-        let rows = rows(&page, "SERIAL");
-        let heads: Vec<_> = rows.iter().map(|row| row[2]).collect();
+        let rows = rows(&page, "ID");
+        let heads: Vec<_> = rows.iter().map(|row| row[7]).collect();
         let expected = [0, 1, 2, 3, 4].map(|n| members[n].head());
         assert_eq!(heads, expected, "{page}");
-        assert_says(&page, &["BROKEN: pending for", "waits for a newcomer"]);
+        assert_says(&page, &["BROKEN: pending for", "none (the newest)\n"]);
         assert_says(&page, &["by RECONNECT at instance 1; next tail: no request"]);
         assert_says(
             &ask(service, &["chain", "list", "--broken"]),
@@ -86,7 +86,7 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
         assert_says(
             &waiting,
             &[
-                "is the head of a client in chain \"default\"",
+                "is the head of a client in room \"default\"",
                 "on a RECONNECT with an id that only the admin token reveals (request 1-",
                 &format!("Its neighbour {third} has no pending request: they are linked"),
                 "a new partner was requested for its head by RECONNECT with an id",
@@ -114,10 +114,7 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
             &["It has been cut off from the path of its chain", why, "it expires in"],
         );
         let page = ask(service, &["chain", "show"]);
-        assert_says(
-            &page,
-            &["5 clients, 3 links, 0 broken, 1 waiting, 1 cut off", "cut off for", why],
-        );
+        assert_says(&page, &["5 clients, 3 links, 0 broken, 1 cut off", "cut off for", why]);
         let shown = read(service, &["chain", "show", "--at", &members[3].head(), "--limit", "1"]);
         assert_eq!(shown["window"][0]["tail_side"]["by"], "repair");
         assert_eq!(shown["window"][0]["serial"], shown["found"]);
@@ -140,32 +137,35 @@ fn views_show_the_details_of_protocol_2_clients() {
         });
         client.send(format!("{connect}\n"));
         let words = [(); 4].map(|()| serde_json::from_str::<Value>(&client.object()).unwrap());
-        (client, words[2]["link"].as_u64().unwrap(), words[3]["link"].as_u64().unwrap())
+        (client, words[2]["link"].as_u64().unwrap())
     };
-    let (_first, as_first, _) = sign_in(0, "ada");
+    let _first = sign_in(0, "ada");
     // A name that would clear the screen and turn its line around, and is as long as it may be.
     let long = "x".repeat(22);
-    let (second, link, _) = sign_in(1, &format!("\u{1b}[2J\u{202e}<b>{long}"));
+    let (second, link) = sign_in(1, &format!("\u{1b}[2J\u{202e}<b>{long}"));
     let mut third = Client::say(service.chain(), members[2].connect());
     third.object();
     drop(second);
     let page = eventually("one is away", || {
-        Some(ask(&service, &["chain", "show"])).filter(|page| page.contains("  away"))
+        Some(ask(&service, &["chain", "show"])).filter(|page| page.contains("  disconnected"))
     });
     let all = read(&service, &["chain", "show"]);
     let [first, second, third] = [0, 1, 2].map(|at| &all["window"][at]);
     assert_eq!(third.get("account"), None, "a legacy one looks as before");
-    let expected = [
-        format!("{} at instance 1 {as_first} (first) {link} ada", first["serial"]),
-        format!(
-            "{} away {link} {} \u{fffd}[2J\u{fffd}<b>{long}",
-            second["serial"], second["account"]["head"]["link"]
-        ),
-    ];
-    let shown = rows(&page, "PROTOCOL 2").into_iter().map(|row| row.join(" "));
-    assert_eq!(shown.collect::<Vec<_>>(), expected, "{page}");
+    let [ada, away, legacy] = [first, second, third].map(|client| format!("n{}", client["serial"]));
+    let summary =
+        format!("room default: 3 clients, 2 links, 0 broken; the host is ada ({ada})\n\n");
+    assert!(page.starts_with(&summary) && page.lines().count() == 6, "one table: {page}");
+    let rows = rows(&page, "ID");
+    assert_eq!(rows[0][..4], [&ada, "ada", "host", "1"], "{page}");
+    assert_eq!(rows[1][..2], [away.clone(), format!("\u{fffd}[2J\u{fffd}<b>{long}")], "{page}");
+    assert_eq!(rows[1][3], "disconnected", "{page}");
+    assert_eq!(rows[2][..4], [&legacy, "-", "legacy", "1"], "{page}");
     assert_eq!(all["host"], first["serial"]);
-    assert_says(&page, &[&format!("\nhost: {}\n", first["serial"])]);
+    assert_eq!(
+        &read(&service, &["room", "show", "--from", &away])["window"][0]["serial"],
+        &second["serial"]
+    );
     let page = ask(&service, &["explain", &members[1].tail()]);
     let known = format!("The client's link number for this state is {link}.");
     assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
@@ -190,6 +190,10 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
     let members = [0, 1].map(Member);
     let _legacy = Client::say(service.chain(), members[0].connect());
     wait_for_clients(&service, 1);
+    assert_says(
+        &ask(&service, &["room", "show"]),
+        &["room default: 1 client, 0 links, 0 broken\n"],
+    );
     let _second = join_with_ice(&service, 1, &members[1].head(), &members[1].tail());
     // The address policy refuses the unspecified address.
     let (mut third, link) = join_with_ice(&service, 2, "0.0.0.0:4001", "0.0.0.0:4002");
@@ -213,8 +217,12 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
         eventually(cell, || {
             (read(&service, &["chain", "show"])["transports"] == expected).then_some(())
         });
-        assert_says(&ask(&service, &["chain", "show"]), &["(join), direct, unencrypted", cell]);
+        assert_says(&ask(&service, &["chain", "show"]), &["  direct, unencrypted\n", cell]);
         assert_eq!(read(&service, &["explain", &members[1].head()])["transports"], expected);
+        let relay = json!({
+            "links": u8::from(path == Some("relayed")), "allocations": 0, "allocations_max": 20_000,
+        });
+        assert_eq!(read(&service, &["cluster", "status"])["relay"], relay);
         assert_says(&ask(&service, &["explain", placeholder]), &["is a placeholder", sentence]);
     }
     let page = ask(&service, &["explain", &members[0].head()]);
@@ -225,7 +233,7 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
 fn a_chain_can_require_encryption() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let policy = || rows(&ask(&service, &["chain", "list"]), "MADE")[0].join(" ");
+    let policy = || rows(&ask(&service, &["chain", "list"]), "JOIN POLICY")[0].join(" ");
     let first_reply = |secret: u8| {
         let member = Member(secret.into());
         let connect = json!({

@@ -1,8 +1,12 @@
 //! The directory in which `EMNetChain dev` keeps the data and the logs of its instances.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use emnetchain_common::platform::text::read_text;
+use emnetchain_service::config::DevPlan;
 
 use crate::cli::failure::Failure;
 
@@ -16,6 +20,32 @@ const MARKER_TEXT: &str = "\
 `EMNetChain dev` keeps the data and the logs of its instances here.
 To start afresh, stop it and delete this directory.
 ";
+
+/// The file with the Raft ports of the cluster, separated by spaces.
+const RAFT_PORTS: &str = "raft-ports.txt";
+
+/// Returns the Raft ports of the cluster whose data is in the directory, or `None` without data.
+pub(super) fn raft_ports(directory: &Path) -> Option<[u16; 3]> {
+    let recorded = || {
+        let text = read_text(&directory.join(RAFT_PORTS)).ok()?;
+        let ports: Option<Vec<u16>> = text.split_whitespace().map(|it| it.parse().ok()).collect();
+        ports?.try_into().ok()
+    };
+    let has_data = (1..=3).any(|id| data_dir(directory, id).exists());
+    // Earlier releases wrote no file, and always used the standard ports.
+    has_data.then(|| recorded().unwrap_or(DevPlan::RAFT_PORTS))
+}
+
+pub(super) fn record_raft_ports(directory: &Path, plan: &DevPlan) -> Result<(), Failure> {
+    let ports = plan.instances.map(|instance| instance.raft.port().to_string());
+    let path = directory.join(RAFT_PORTS);
+    fs::write(&path, ports.join(" ") + "\n")
+        .map_err(|error| Failure::disk(format!("cannot write {}: {error}", path.display())))
+}
+
+pub(super) fn data_dir(directory: &Path, id: u64) -> PathBuf {
+    directory.join(format!("instance-{id}"))
+}
 
 /// Creates the directory, or accepts it if it is empty or from an earlier run. Any other directory
 /// is refused, because it may hold the data of a real instance.
@@ -42,6 +72,18 @@ pub(super) fn prepare(directory: &Path) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_directory_with_data_fixes_the_raft_ports() {
+        let directory = tempfile::tempdir().unwrap();
+        let (directory, file) = (directory.path(), directory.path().join(RAFT_PORTS));
+        fs::write(&file, "7181 7282 7183\n").unwrap();
+        assert_eq!(raft_ports(directory), None);
+        fs::create_dir(data_dir(directory, 2)).unwrap();
+        assert_eq!(raft_ports(directory), Some([7181, 7282, 7183]));
+        fs::remove_file(file).unwrap();
+        assert_eq!(raft_ports(directory), Some(DevPlan::RAFT_PORTS));
+    }
 
     #[test]
     fn a_directory_is_reused_only_if_the_command_created_it() {

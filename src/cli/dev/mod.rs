@@ -8,19 +8,22 @@
 mod directory;
 mod process;
 
-use std::{io, path::Path, process::ExitStatus, time::Duration};
+use std::{path::Path, process::ExitStatus, time::Duration};
 
 use emnetchain_common::{
     base::ids::InstanceId,
     platform::{console::try_say, signals},
 };
-use emnetchain_service::{config::DevConfig, ops::api::Status};
+use emnetchain_service::{
+    config::{DevConfig, DevPlan},
+    ops::api::Status,
+};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
 pub(super) use self::process::exit_when_stdin_closes;
 use self::{directory::DIRECTORY, process::InstanceProcess};
-use super::{endpoint::runtime, failure::Failure};
+use super::{endpoint::runtime, failure::Failure, table::table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -40,7 +43,6 @@ pub(super) fn run() -> Result<(), Failure> {
 
 /// Starts the cluster and keeps it running. Dropping this future kills the instances.
 async fn supervise() -> Result<(), Failure> {
-    check_ports()?;
     let mut cluster = DevCluster::start()?;
     loop {
         sleep(POLL_INTERVAL).await;
@@ -51,34 +53,9 @@ async fn supervise() -> Result<(), Failure> {
     }
 }
 
-/// Fails if a port is unavailable. An instance would notice that too, but only after waiting for
-/// the port, while this process might mistake another service for its own.
-fn check_ports() -> Result<(), Failure> {
-    let mut taken = Vec::new();
-    for port in DevConfig::CLUSTER.iter().flat_map(DevConfig::unavailable_ports) {
-        let name = format!("{} port {}", port.protocol, port.port);
-        if port.error.kind() != io::ErrorKind::AddrInUse {
-            return Err(Failure::lacking(format!(
-                "cannot start the cluster: {name} cannot be bound on 127.0.0.1: {}",
-                port.error
-            )));
-        }
-        taken.push(name);
-    }
-    let (verb, pronoun) = match taken.len() {
-        0 => return Ok(()),
-        1 => ("is", "it"),
-        _ => ("are", "them"),
-    };
-    Err(Failure::lacking(format!(
-        "cannot start the cluster: {} {verb} in use on 127.0.0.1; stop the program that uses \
-         {pronoun}, such as another EMNetChain",
-        taken.join(", ")
-    )))
-}
-
 /// The instances, and what the user has been told about them.
 struct DevCluster {
+    plan: DevPlan,
     instances: Vec<InstanceProcess>,
     /// The id and the process id of the leader.
     leader: Option<(InstanceId, u32)>,
@@ -89,24 +66,28 @@ struct DevCluster {
 impl DevCluster {
     fn start() -> Result<Self, Failure> {
         let directory = Path::new(DIRECTORY);
+        // An instance would wait for a taken port, while this process might mistake the service
+        // there for its own.
+        let plan = DevPlan::new(directory::raft_ports(directory))
+            .map_err(|error| Failure::lacking(format!("cannot start the cluster: {error}")))?;
         directory::prepare(directory)?;
+        directory::record_raft_ports(directory, &plan)?;
         say("Starting a cluster of three instances on this machine.")?;
         say(&format!(
             "Data and logs are in {DIRECTORY}. Delete that directory to start afresh.\n"
         ))?;
+        plan.notes.iter().try_for_each(|note| say(note))?;
         let mut instances = Vec::new();
-        for config in DevConfig::CLUSTER {
-            let DevConfig { id: InstanceId(id), chain, http, .. } = config;
-            let mut instance = InstanceProcess::new(config, directory)?;
+        for config in plan.instances {
+            let InstanceId(id) = config.id;
+            let mut instance = InstanceProcess::new(&plan, config, directory)?;
             let pid = instance.start().map_err(|error| {
                 Failure::internal(format!("cannot start instance {id}: {error}"))
             })?;
-            say(&format!(
-                "instance {id} started (pid {pid}): emnet://{chain}, status page http://{http}/"
-            ))?;
+            say(&format!("instance {id} started (pid {pid})"))?;
             instances.push(instance);
         }
-        Ok(Self { instances, leader: None, has_started: false })
+        Ok(Self { plan, instances, leader: None, has_started: false })
     }
 
     /// Reports the instances that have exited, and restarts those whose delay has passed.
@@ -165,7 +146,7 @@ impl DevCluster {
             && let Some((_, leader_pid)) = self.leader
         {
             self.has_started = true;
-            say(&instructions(leader_pid))?;
+            say(&instructions(&self.plan, leader_pid))?;
         }
         Ok(())
     }
@@ -191,15 +172,29 @@ fn handle_exit(
     say(&format!("instance {id} exited ({status}); restarting it in {delay} s{details}"))
 }
 
-fn instructions(leader_pid: u32) -> String {
-    let [DevConfig { chain, http, .. }, ..] = DevConfig::CLUSTER;
-    let (host, kill) = (chain.ip(), signals::KILL_COMMAND);
+fn instructions(DevPlan { instances, .. }: &DevPlan, leader_pid: u32) -> String {
+    let rows = instances.map(|DevConfig { id, chain, http, .. }| {
+        [
+            id.0.to_string(),
+            format!("emnet://{chain}"),
+            format!("ws://{chain}"),
+            format!("http://{http}/"),
+        ]
+    });
+    let urls = table(["INSTANCE", "FROM A PROGRAM", "FROM A WEB PAGE", "STATUS PAGE"], rows.into());
+    let [connect, reconnect] = [instances.map(|it| it.chain), instances.map(|it| it.repair)]
+        .map(|[a, b, c]| format!("{}, {} or {}", a.port(), b.port(), c.port()));
+    let (first, kill) = (instances[0].chain, signals::KILL_COMMAND);
     format!(
         "
-The cluster is ready.
-  Join from a program:   emnet://{host}
-  Join from a web page:  ws://{chain}
-  Watch the status page: http://{http}/
+The cluster is ready. Clients can join at any instance.
+
+{urls}
+Plain JSON clients send CONNECT to port {connect},
+and RECONNECT to port {reconnect}.
+
+To chat, run this in two other terminals, with different names:
+  EMNetChain node emnet://{first} --stdin --name ada
 To see a failover, kill the leader: {kill} {leader_pid}
 Press Ctrl-C to stop the cluster.
 "

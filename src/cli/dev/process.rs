@@ -14,11 +14,12 @@ use std::{
 use axum::{body::Bytes, http::Method};
 use emnetchain_common::base::clock;
 use emnetchain_service::{
-    config::{DevConfig, Sources, key},
+    config::{DevConfig, DevPlan, Sources, key},
     ops::api::Status,
 };
 use tokio::time::timeout;
 
+use super::directory::data_dir;
 use crate::cli::{endpoint::AdminEndpoint, failure::Failure};
 
 /// Long enough for the other instances to elect a leader, so that the user sees the failover.
@@ -50,6 +51,7 @@ pub(super) struct InstanceProcess {
     /// Whether the current process has been ready at any time.
     pub(super) has_been_ready: bool,
     program: PathBuf,
+    flags: [String; 7],
     data_dir: PathBuf,
     endpoint: AdminEndpoint,
     child: Option<Child>,
@@ -60,11 +62,15 @@ pub(super) struct InstanceProcess {
 
 impl InstanceProcess {
     /// Prepares an instance, and empties its log from the previous run.
-    pub(super) fn new(config: DevConfig, directory: &Path) -> Result<Self, Failure> {
+    pub(super) fn new(
+        plan: &DevPlan,
+        config: DevConfig,
+        directory: &Path,
+    ) -> Result<Self, Failure> {
         // Looked up once: on Linux the lookup gives a wrong path after the program is rebuilt.
         let program = env::current_exe()
             .map_err(|error| Failure::internal(format!("cannot find this program: {error}")))?;
-        let data_dir = directory.join(format!("instance-{}", config.id.0));
+        let data_dir = data_dir(directory, config.id.0);
         let log = data_dir.with_extension("log");
         File::create(&log)
             .map_err(|error| Failure::disk(format!("cannot write {}: {error}", log.display())))?;
@@ -75,6 +81,7 @@ impl InstanceProcess {
             log,
             has_been_ready: false,
             program,
+            flags: plan.flags(&config),
             data_dir,
             endpoint: AdminEndpoint::single(&sources)?,
             child: None,
@@ -88,7 +95,7 @@ impl InstanceProcess {
         self.has_been_ready = false;
         let log = File::options().create(true).append(true).open(&self.log)?;
         let mut command = Command::new(&self.program);
-        command.args(["serve", "--exit-when-stdin-closes"]).args(self.config.flags());
+        command.args(["serve", "--exit-when-stdin-closes"]).args(&self.flags);
         command.arg("--data-dir").arg(&self.data_dir);
         // These variables are meant for a normal instance. On Windows their case does not matter.
         for (name, _) in env::vars_os() {

@@ -1,8 +1,10 @@
-//! `EMNetChain node`: a command-line client. It joins a chain, shows its links, broadcasts stdin
-//! and measures round trips. It uses only the public API of [`emnetchain_client::client`].
+//! `EMNetChain node`: a command-line client. It joins a room, shows its members or its links,
+//! broadcasts stdin and measures round trips. It uses only the public API of
+//! [`emnetchain_client::client`].
 
 mod details;
 mod input;
+mod member_lines;
 mod printer;
 mod probe;
 
@@ -28,7 +30,7 @@ use tokio::sync::mpsc;
 use self::{
     details::ShownDetails,
     input::{send_lines, stdin_lines},
-    printer::{EarlyExit, Printer, write},
+    printer::{EarlyExit, Printer, ShownEvents, write},
     probe::{PROBE_INTERVAL, ProbeProgress, RoundTripMeter, RoundTripProbe},
 };
 use super::{
@@ -39,10 +41,13 @@ use super::{
 
 /// Runs a node until a signal stops it, or its standard input ends.
 pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
+    // A script that reads JSON gets only the kinds of event that it has asked for.
+    let is_chat = args.stdin && !args.json;
+    let watches_members = args.members || is_chat;
     let configure = |builder: ChainBuilder| {
         let builder = builder
-            .watch_members(args.members)
-            .watch_away(args.members && args.grace.is_some())
+            .watch_members(watches_members)
+            .watch_away(watches_members && args.grace.is_some())
             .grace(args.grace.unwrap_or_default());
         args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
     };
@@ -53,6 +58,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
             is_json: args.json,
             has_details: args.details,
             has_status_line: io::stdout().is_terminal() && !args.stdin,
+            hides_links: is_chat && !args.details,
         };
         let lines = args.stdin.then(stdin_lines);
         // Process ids are not unique across containers.
@@ -83,7 +89,7 @@ async fn event_loop(
     let mut stop = pin!(signals::stopped());
     let mut ticker = tokio::time::interval(PROBE_INTERVAL);
     let (mut flushed, mut is_stopped) = (None, false);
-    let mut details = ShownDetails::default();
+    let (mut details, mut shown) = (ShownDetails::default(), ShownEvents::default());
     loop {
         tokio::select! {
             () = &mut stop, if !is_stopped => {
@@ -96,7 +102,7 @@ async fn event_loop(
                     Some((part, probe)) => {
                         handle_probe(probe, part, chain, printer, meter.as_mut()).await?;
                     }
-                    None => printer.print_event(&event, chain)?,
+                    None => printer.print_event(&event, chain, &mut shown)?,
                 }
             }
             result = &mut input, if flushed.is_none() => {
@@ -138,7 +144,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
         DeliveryError::NotConfirmed { messages, .. } => (
             messages,
             "confirmed by every node",
-            "a node is unreachable; `EMNetChain chain show` lists the broken links",
+            "a node is unreachable; `EMNetChain room show` lists the broken links",
         ),
         DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
         _ => return error.to_string(), // the type is `non_exhaustive`

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use emnetchain_client::client::{
-    DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender, Status,
-    Trouble,
+    DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender, Part,
+    Status, Trouble,
 };
 use emnetchain_common::{
     base::sanitise::{escaped, plain},
@@ -12,7 +12,7 @@ use emnetchain_common::{
 };
 use serde_json::{Value, json};
 
-use super::probe::RoundTripProbe;
+use super::{member_lines::MemberLines, probe::RoundTripProbe};
 
 /// Moves the cursor to the start of the status line and clears it.
 const CLEAR: &str = "\r\x1b[K";
@@ -41,6 +41,36 @@ pub(super) struct Printer {
     pub(super) is_json: bool,
     pub(super) has_details: bool,
     pub(super) has_status_line: bool,
+    /// Whether to leave out the links to members, whose coming and going is printed anyway.
+    pub(super) hides_links: bool,
+}
+
+/// What later lines need to know about earlier events.
+#[derive(Default)]
+pub(super) struct ShownEvents {
+    members: MemberLines,
+    /// Whether the service has failed to list the members.
+    lacks_members: bool,
+    /// Whether the neighbour at the head, and at the tail, is printed as a member.
+    is_member: [bool; 2],
+}
+
+impl ShownEvents {
+    /// Follows an event, and returns whether it concerns a link to a member.
+    fn is_link_to_member(&mut self, event: &NodeEvent) -> bool {
+        let side = |part: &Part| usize::from(*part == Part::Tail);
+        if let NodeEvent::Up { part, peer } = event {
+            // A legacy client has no id, and is never listed.
+            self.is_member[side(part)] = !self.lacks_members && !peer.id.is_empty();
+        } else if let NodeEvent::WatchFailed(_) | NodeEvent::Host(_) = event {
+            self.lacks_members = matches!(event, NodeEvent::WatchFailed(_));
+        }
+        matches!(
+            event,
+            NodeEvent::Up { part, .. } | NodeEvent::Link { part, .. } | NodeEvent::Down { part, .. }
+                if self.is_member[side(part)]
+        )
+    }
 }
 
 impl Printer {
@@ -57,7 +87,12 @@ impl Printer {
         &self,
         event: &NodeEvent,
         node: &NodeSender,
+        shown: &mut ShownEvents,
     ) -> Result<(), EarlyExit> {
+        if shown.is_link_to_member(event) && self.hides_links {
+            return Ok(());
+        }
+        let members = &mut shown.members;
         match event {
             NodeEvent::Up { part, peer } => self.print(
                 &format!("* {part} linked with {peer}"),
@@ -103,21 +138,12 @@ impl Printer {
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count}),
             ),
-            NodeEvent::Joined(member) => self.print_member(member),
-            NodeEvent::Left(id) => self.print(
-                &format!("* {id} has left"),
-                &json!({
-                    "event": "left",
-                    "id": id.to_string(),
-                    "why": node.why_left(*id).map(DepartureReason::as_str),
-                }),
-            ),
-            NodeEvent::Away(id) => self
-                .print(&format!("* {id} is away"), &json!({"event": "away", "id": id.to_string()})),
-            NodeEvent::Back(id) => self
-                .print(&format!("* {id} is back"), &json!({"event": "back", "id": id.to_string()})),
+            NodeEvent::Joined(member) => self.print_member(member, node, members),
+            NodeEvent::Left(id) => self.print_departure(*id, node.why_left(*id), members),
+            NodeEvent::Away(id) => self.print_presence(*id, "away", members),
+            NodeEvent::Back(id) => self.print_presence(*id, "back", members),
             NodeEvent::Host(Host { id, epoch, .. }) => self.print(
-                &format!("* {id} is the host, in epoch {epoch}"),
+                &members.line(*id, "is the host", &format!(", epoch {epoch}")),
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
             ),
             // The command sends only broadcasts, and does not ask for these.
@@ -130,9 +156,35 @@ impl Printer {
         }
     }
 
+    fn print_departure(
+        &self,
+        id: MemberId,
+        why: Option<DepartureReason>,
+        members: &mut MemberLines,
+    ) -> Result<(), EarlyExit> {
+        let reason = why.map(DepartureReason::as_str);
+        self.print(
+            &members.left(id, why),
+            &json!({"event": "left", "id": id.to_string(), "why": reason}),
+        )
+    }
+
+    /// `state` is `away` or `back`.
+    fn print_presence(
+        &self,
+        id: MemberId,
+        state: &str,
+        members: &MemberLines,
+    ) -> Result<(), EarlyExit> {
+        let text = members.line(id, &format!("is {state}"), "");
+        self.print(&text, &json!({"event": state, "id": id.to_string()}))
+    }
+
     fn print_member(
         &self,
         Member { id, name, key, user, grants, .. }: &Member,
+        node: &NodeSender,
+        members: &mut MemberLines,
     ) -> Result<(), EarlyExit> {
         let key = key.map(|key| key.to_string());
         let detail = match &key {
@@ -140,15 +192,15 @@ impl Printer {
             Some(key) => format!(", with the key {key}"),
             None => ", without a key".to_owned(),
         };
-        // In front of the name, which could imitate it.
-        let who = user.as_ref().map_or(id.to_string(), |user| format!("{id}, user {user:?},"));
+        let notes =
+            user.as_ref().map(|user| format!(", user {user:?}")).unwrap_or_default() + &detail;
         let mut event = json!({
             "event": "joined", "id": id.to_string(), "name": name, "key": key, "user": user,
         });
         if grants.moderate.is_some() || grants.exclusive {
             event["grants"] = json!(grants);
         }
-        self.print(&format!("* {who} ({name}) is a member{detail}"), &event)
+        self.print(&members.joined(*id, name, node.id() == Some(*id), &notes), &event)
     }
 
     fn print_message(

@@ -14,6 +14,7 @@ use super::{
     content::FileContent,
     message::{OfferDetails, TransferOffer},
 };
+use crate::cli::table::counted;
 
 const BAR: &str = "{msg:24!} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
 
@@ -77,10 +78,6 @@ pub(super) fn label(offer: &TransferOffer) -> String {
         Some(OfferDetails::Name(name)) => shown_path(&[name]),
         Some(OfferDetails::List(totals)) => counted(totals.files, "file"),
     }
-}
-
-pub(super) fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 pub(super) fn describe_file(name: &str, content: &FileContent) -> String {

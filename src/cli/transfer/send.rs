@@ -24,7 +24,7 @@ use super::{
     message::{TransferHeader, TransferMessage},
     message_of,
     name::UnsafeName,
-    screen::{TransferScreen, counted, describe_offer, label, show_progress, shown},
+    screen::{TransferScreen, describe_offer, label, show_progress, shown},
     source::TransferSource,
     upload::{Fate, Upload, UploadStep},
 };
@@ -32,6 +32,7 @@ use crate::cli::{
     args::SendArgs,
     failure::Failure,
     joining::{self, STOP_LINGER},
+    table::counted,
 };
 
 /// The most blocks between two offers. The node buffers many seconds of a slow line at once, so by

@@ -18,7 +18,7 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
     section: "Registry",
     help: "How long the registry keeps a protocol 2 client that has neither a session nor a live\n\
            neighbour. With 0, only client_retention applies. `auto` is 1h, or client_retention\n\
-           if that is set. Needs server 0.4.0 on all instances.\n",
+           if that is set. Legacy clients are exempt. Needs server 0.4.0 on all instances.\n",
     placeholder: Duration::PLACEHOLDER,
     is_switch: false,
     is_list: false,
@@ -29,9 +29,10 @@ pub(super) const ABANDONED_RETENTION_KEY: Key = Key {
 pub(super) const MEMBER_LIST_KEY: Key = Key {
     name: "member_list",
     section: "Registry",
-    help: "Whether a node may read who the members and the host of its own chain are. With\n\
-           `off`, a node learns only its neighbours. Give all instances the same value. Needs\n\
-           server 0.4.0 on all instances.\n",
+    help: "Whether a node may read who the members and the host of its own room are. With\n\
+           `off`, a node learns only its neighbours, subscriptions to the list end, and\n\
+           broadcasts lose their shortcuts (the extra links that reduce their latency). Give all\n\
+           instances the same value. Needs server 0.4.0 on all instances.\n",
     placeholder: "on|off",
     is_switch: false,
     is_list: false,
@@ -42,9 +43,9 @@ pub(super) const MEMBER_LIST_KEY: Key = Key {
 pub(super) const METRICS_CHAIN_NAMES_KEY: Key = Key {
     name: "metrics_chain_names",
     section: "Registry",
-    help: "Whether /metrics labels the 50 largest chains with their names. With `off`, all\n\
-           chains are summed as `_other`. Turn it off if the names must stay secret (a name is\n\
-           enough to join an open chain), or if they change often (each new name creates new\n\
+    help: "Whether /metrics labels the 50 largest rooms with their names. With `off`, all\n\
+           rooms are summed as `_other`. Turn it off if the names must stay secret (a name is\n\
+           enough to join an open room), or if they change often (each new name creates new\n\
            series in Prometheus).\n",
     placeholder: "on|off",
     is_switch: false,

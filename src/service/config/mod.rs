@@ -37,7 +37,7 @@ use std::{
 
 pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
-pub use dev::DevConfig;
+pub use dev::{DevConfig, DevPlan};
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;
 pub use raw::key;
@@ -202,12 +202,12 @@ settings! {
         /// Listen address of the chain server, where nodes and web pages join: `ip:port` or
         /// `[ip]:port`. Port 0 picks a free port. For several addresses, separate them with commas
         /// or repeat the flag. With `ip:port=NAME`, a client that connects there without naming a
-        /// chain joins the chain NAME. Use that for legacy clients (those written for the first
-        /// EMNetChain protocol), which cannot name a chain.
+        /// room joins the room NAME. Use that for legacy clients (clients of the plain JSON
+        /// protocol), which cannot name a room.
         chain_addr: ChainAddrs = Required("127.0.0.1:8081");
         /// Listen address of the repair server, where legacy clients ask for a new neighbour after
-        /// they have lost one (RECONNECT). Current clients (protocol 2) do not use it, but the
-        /// setting is always required. By convention its port is one below the chain server's.
+        /// they have lost a link (RECONNECT). The client libraries (protocol 2) do not use it, but
+        /// the setting is always required. By convention its port is one below the chain server's.
         /// "dis" is short for EMDisi, this server's name in the legacy protocol.
         dis_addr: SocketAddr = Required("127.0.0.1:8080");
         /// UDP listen address of the STUN server, from which clients behind a NAT learn their
@@ -231,7 +231,7 @@ settings! {
         @live admin_token_file: Option<PathBuf> = Default("none");
     }
     "Data" {
-        /// Directory for the Raft log, the registry (the stored state of all chains) and this
+        /// Directory for the Raft log, the registry (the stored state of all rooms) and this
         /// instance's identity. It is created if missing, and locked while the instance runs.
         data_dir: PathBuf = Default("./emnetchain-data");
         /// Id of this instance in its cluster, recorded in the data directory. Keep it unchanged
@@ -253,7 +253,9 @@ settings! {
         /// TLS certificate of this instance for Raft traffic (PEM). `EMNetChain cluster certs`
         /// creates all three raft_tls files.
         raft_tls_cert: Option<PathBuf> = Default("none");
-        /// Private key for raft_tls_cert (PEM), readable only by its owner.
+        /// Private key for raft_tls_cert (PEM), without a passphrase: ECDSA P-256 or P-384,
+        /// Ed25519, or RSA of 2048 to 4096 bits. The file must belong to the service's user with
+        /// mode 600, or to root with mode 640 and that user's group.
         raft_tls_key: Option<PathBuf> = Default("none");
         /// CA certificate of the cluster (PEM). Instances authenticate each other against it.
         raft_tls_ca: Option<PathBuf> = Default("none");
@@ -262,7 +264,8 @@ settings! {
     }
     "Logging and shutdown" {
         /// Log level: error, warn, info, debug or trace. It can be set per module:
-        /// `info,emnetchain::cluster=debug`.
+        /// `info,emnetchain::cluster=debug`. Client addresses appear in the log only at debug and
+        /// trace.
         @live log_level: LogLevel = Default("info");
         /// Format of the log on standard error: `text` or `json`.
         log_format: LogFormat = Default("text");
@@ -284,12 +287,14 @@ settings! {
         /// (default port: 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and
         /// the UDP listen addresses of all instances. Legacy clients do not get the list.
         @live client_reflectors: HostPorts = Default("auto");
-        /// Which chains a node may join. `open` allows any name. `listed` allows only the unnamed
-        /// chain, chains created with `EMNetChain chain create`, the chain that chain_addr names
-        /// for the node's port, and the chain for which the node has a valid access token.
+        /// Which rooms a node may join. `open` allows any name. `listed` allows only the unnamed
+        /// room, rooms created with `EMNetChain room create`, the room that chain_addr names for
+        /// the node's port, and the room for which the node has a valid access token. It is checked
+        /// whenever a node connects. Give all instances the same value.
         @live chains: ChainsOpen = Default("open");
         /// TLS certificate chain presented to clients (PEM). With it, the client ports accept TLS
-        /// 1.3 as well as plaintext.
+        /// 1.3 as well as plaintext. Prefer a P-256 key, because an RSA key about doubles the CPU
+        /// time of each reconnect.
         @live client_tls_cert: Option<PathBuf> = Default("none");
         /// Private key for client_tls_cert (PEM), readable only by its owner.
         @live client_tls_key: Option<PathBuf> = Default("none");
@@ -318,10 +323,12 @@ settings! {
         /// the instance closes the oldest idle connection of the address (or IPv6 /48) that has the
         /// most.
         @live silent_connections_max: usize = Default("4096"), 1..=10_000_000;
-        /// Timeout for a new connection to send its first complete request.
+        /// Timeout for a new connection to send its first complete request. The connection is then
+        /// closed.
         @live first_message_deadline: Duration =
             Default("60s"), Duration::from_millis(100)..=hours(1);
-        /// Idle timeout between two requests on an EMNet connection.
+        /// Idle timeout between two requests on a connection to the legacy EMNet server. The
+        /// connection is then closed.
         @live idle_deadline: Duration = Default("10min"), seconds(1)..=days(1);
         /// Timeout for a client to read a response. The connection is then closed, but the response
         /// is kept and sent again when the client retries.
@@ -340,23 +347,26 @@ settings! {
     }
     "Registry" {
         /// How long the clients of a failed instance have to reconnect and keep their positions in
-        /// the chain. Protocol 2 nodes get extra time, two fifths of the setting `gather`: with the
-        /// defaults, 12 s in all.
+        /// the chain. A legacy client that was waiting for a neighbour then loses its request.
+        /// Protocol 2 nodes get extra time, two fifths of the setting `gather`: with the defaults,
+        /// 12 s in all. Like all times of the registry, it counts only while the cluster has a
+        /// leader.
         @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
         /// How long the repair of a broken chain waits for unresponsive clients inside the gap.
         /// After this time it bypasses them, and links the clients on either side.
         @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);
-        /// How long a request for a neighbour may stay pending.
+        /// How long a request for a neighbour may stay pending. The request is then dropped.
         @live ask_max: Duration = Default("24h"), seconds(1)..=days(3650);
-        /// How long the results of completed legacy repairs, and EMNet entries, are kept. It also
-        /// applies to a client that was reported lost and has no neighbour: that client is kept for
-        /// this time or for ask_max, whichever is longer, but never beyond client_retention.
+        /// How long the results of completed legacy repairs, EMNet entries, and the state of a room
+        /// without clients are kept. It also applies to a client that was reported lost and has no
+        /// neighbour: that client is kept for this time or for ask_max, whichever is longer, but
+        /// never beyond client_retention.
         @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
-        /// How long a client is kept after its last request; 0 means forever. If set, it is also
-        /// the default for abandoned_retention.
+        /// How long a client is kept without a session, a request or a new link; 0 means forever.
+        /// If set, it is also the default for abandoned_retention.
         @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
-        /// Maximum clients in the registry, over all chains. At the limit, each new client evicts
-        /// an existing client.
+        /// Maximum clients in the registry, over all rooms. At the limit, each new client evicts an
+        /// existing client.
         @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;
         /// Maximum clients from one public address (IPv6: one /64; a /48 may have four times as
         /// many). The limit applies only while the registry holds more than half of clients_max. A

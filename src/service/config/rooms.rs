@@ -22,9 +22,9 @@ pub(super) const KEYS_FILE: Key = Key {
 
 pub(super) const TOKENS: Key = Key {
     name: "access_tokens",
-    help: "Whether a node needs an access token to join. With `required`, every chain, including\n\
-           the unnamed chain, refuses a new node that has neither an access token nor the\n\
-           chain's shared token (see `chain create`). Legacy clients are then always refused.\n",
+    help: "Whether a node needs an access token to join. With `required`, every room, including\n\
+           the unnamed room, refuses a new node that has neither an access token nor the\n\
+           room's shared token (see `room create`). Legacy clients are then always refused.\n",
     placeholder: "optional|required",
     preset: Preset::Default("optional"),
     ..KEYS_FILE
@@ -50,9 +50,10 @@ pub(super) const AUDIENCE_REQUIRED: Key = Key {
 
 pub(super) const STATE: Key = Key {
     name: "room_state",
-    help: "Whether the host of a chain may store a room state: a document of up to 16 KiB that\n\
-           the members can read. Give all instances the same value. Needs server 0.4.0 on all\n\
-           instances.\n",
+    help: "Whether the host of a room may store a room state: a document of up to 16 KiB that\n\
+           the members can read. `off` refuses reads and writes, but deletes no stored state;\n\
+           removing members, closing rooms and member data keep working. Give all instances the\n\
+           same value. Needs server 0.4.0 on all instances.\n",
     placeholder: "on|off",
     preset: Preset::Default("on"),
     ..KEYS_FILE

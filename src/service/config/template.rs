@@ -15,7 +15,7 @@ const HEADER: &str = "\
 # true and false. Validate the file with `EMNetChain config check --config FILE`.
 #
 # An instance is a server process, and a node is a client. Protocol 2 is the protocol of the
-# current client libraries; legacy clients are those written for the first EMNetChain protocol.
+# client libraries; legacy clients use the plain JSON protocol (CONNECT and RECONNECT).
 ";
 
 pub(super) fn render(raw: &RawConfig) -> String {

@@ -20,6 +20,7 @@ use crate::{
     ops::http::{HttpAddr, HttpOptions, HttpServer},
     platform::console::Exit,
     server::{Addresses, ClientTls, LiveOptions, ServerError, ServerOptions, Servers},
+    storage::{DataDir, StorageError},
     telemetry::logging::LogHandle,
 };
 
@@ -34,6 +35,10 @@ pub(super) struct Listeners {
 /// How long to retry an address: at boot the network may be late, and the previous process may
 /// still hold a port. Longer waits are left to the service manager, which restarts the instance.
 const BIND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to retry while another process also holds the data directory. That is nearly always a
+/// second start by mistake, but a process that was just killed needs a moment to exit.
+const LOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay between attempts to bind.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -81,7 +86,7 @@ pub(super) async fn bind(
     options: &LiveOptions,
     automatic: Automatic,
 ) -> Result<Listeners, Exit> {
-    let deadline = clock::now() + BIND_TIMEOUT;
+    let start = clock::now();
     let mut has_warned = false;
     loop {
         let failure = match bind_now(config, options, automatic) {
@@ -89,11 +94,16 @@ pub(super) async fn bind(
             Err(failure) => failure,
         };
         let BindFailure { flag, why, .. } = &failure;
-        if !failure.is_transient() || clock::now() >= deadline {
+        let waited = clock::now() - start;
+        if failure.kind == io::ErrorKind::AddrInUse && DataDir::is_locked(&config.data_dir) {
+            if waited >= LOCKED_TIMEOUT {
+                log::error!("{}", StorageError::Locked { directory: config.data_dir.clone() });
+                return Err(failure.exit());
+            }
+        } else if !failure.is_transient() || waited >= BIND_TIMEOUT {
             log::error!("{flag}: {why}; {}", failure.remedy());
             return Err(failure.exit());
-        }
-        if !has_warned {
+        } else if !has_warned {
             log::warn!("{flag}: {why}; waiting for it, {} s at most", BIND_TIMEOUT.as_secs());
             has_warned = true;
         }
@@ -165,9 +175,10 @@ impl Listeners {
         lines.extend(addresses.reflectors.iter().map(|address| ("EMUDP", *address)));
         lines.extend(addresses.emnet.map(|address| ("EMNet", address)));
         lines.extend(self.raft_address().map(|address| ("Raft", address)));
-        lines.extend(self.http.as_ref().map(|http| ("HTTP", http.address())));
+        let http = self.http.as_ref().map(HttpServer::address);
+        lines.extend(http.map(|address| ("HTTP", address)));
         let chains = addresses.chains.iter().map(|(address, _)| *address).collect();
-        Banner { lines, chains, default_stun: self.default_stun.clone() }
+        Banner { lines, chains, http, default_stun: self.default_stun.clone() }
     }
 }
 
@@ -177,15 +188,16 @@ pub(super) struct Banner {
     /// lines, so the other fields are only logged.
     lines: Vec<(&'static str, SocketAddr)>,
     chains: Vec<SocketAddr>,
+    http: Option<SocketAddr>,
     default_stun: Vec<SocketAddr>,
 }
 
 impl Banner {
-    /// Writes the banner to standard output, and logs the URLs to join.
+    /// Writes the banner to standard output, and logs the URLs to join and of the status page.
     pub(super) fn print(&self, logs: &LogHandle) {
         for address in &self.default_stun {
             match address.port() == STUN_PORT || address.ip().is_loopback() {
-                true => log::info!(%address, "STUN server listening"),
+                true => log::info!(%address, "the STUN server is listening"),
                 false => log::warn!(
                     %address,
                     "UDP port {STUN_PORT} is taken, so the STUN server listens on a free port; \
@@ -196,6 +208,9 @@ impl Banner {
         for address in &self.chains {
             log::info!("{}", join_hint(*address));
         }
+        if let Some(address) = self.http {
+            log::info!("the status page is at http://{}/", reachable(address));
+        }
         for (server, address) in &self.lines {
             logs.say(&format!("{server} Server listening on {address}"));
         }
@@ -203,14 +218,23 @@ impl Banner {
 }
 
 /// Tells the user how to join the chain server that listens at this address.
-fn join_hint(mut address: SocketAddr) -> String {
-    let mut note = "";
-    if address.ip().is_unspecified() {
-        // `[::]` is dual-stack, so IPv4 loopback reaches either wildcard.
-        address = (Ipv4Addr::LOCALHOST, address.port()).into();
-        note = "; on other machines, replace 127.0.0.1 with this host's name or address";
-    }
+fn join_hint(address: SocketAddr) -> String {
+    let note = match address.ip().is_unspecified() {
+        true => "; on other machines, replace 127.0.0.1 with this host's name or address",
+        false => "",
+    };
+    let address = reachable(address);
     format!("join at emnet://{address}, or from a web page at ws://{address}{note}")
+}
+
+/// Returns an address at which this machine reaches a listener.
+fn reachable(address: SocketAddr) -> SocketAddr {
+    // `[::]` is dual-stack, so IPv4 loopback reaches either wildcard.
+    if address.ip().is_unspecified() {
+        (Ipv4Addr::LOCALHOST, address.port()).into()
+    } else {
+        address
+    }
 }
 
 /// Returns the flag that sets a server's address.

@@ -32,7 +32,7 @@ impl ClientSessions for ServerSessions {
 
     fn open(&self, incarnation: Incarnation) {
         self.outbox.begin(incarnation);
-        log::info!(life = incarnation.0, "serving");
+        log::info!("serving clients");
         self.phase.send_if_modified(|phase| {
             let is_first = *phase == Phase::Starting;
             if is_first {

@@ -29,7 +29,7 @@ const HTTP_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 impl Instance {
     /// Drains, then stops in order: new clients, leadership, sessions, commands, and finally Raft.
     pub(super) async fn stop(mut self, within: Duration) -> Exit {
-        log::info!("stopping");
+        log::info!("shutting down");
         // One deadline covers all steps, because a service manager kills the process after it.
         let deadline = tokio::time::Instant::from_std(clock::now() + within);
         self.metrics.draining.set(1);
@@ -54,20 +54,21 @@ impl Instance {
             }
             self.background.shutdown().await;
             if let Err(error) = self.cluster.shutdown().await {
-                log::warn!(%error, "raft did not stop cleanly");
+                log::warn!(%error, "Raft did not stop cleanly");
             }
             drop(self.cluster);
             self.image.ended().await;
         };
         if timeout_at(deadline, closing).await.is_err() {
             log::warn!(
-                "not finished within the shutdown deadline; every answer that was sent is on disk"
+                "shutdown_deadline has passed, so the instance exits now; every change that it has \
+                 acknowledged is on disk"
             );
         }
         match self.faults.current() {
             Some(fault) => exit::on_fault(&fault),
             None => {
-                log::info!("stopped");
+                log::info!("shutdown complete");
                 Exit::Clean
             }
         }

@@ -63,7 +63,7 @@ impl Instance {
                 if exit == Exit::Clean { next } else { Shutdown::Exit(exit) }
             }
             () = signals.stop() => {
-                log::warn!("stopping at once");
+                log::warn!("a second signal arrived; exiting at once");
                 Shutdown::Exit(Exit::Clean)
             }
         }

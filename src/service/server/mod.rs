@@ -296,10 +296,9 @@ impl Servers {
         let allowed = self.options.borrow().connections_max;
         if allowed > clients {
             log::warn!(
-                allowed,
-                room = clients,
-                "connections_max is higher than the open file limit allows; the instance stops if \
-                 clients use up the file descriptors that storage needs"
+                "connections_max is higher than the open file limit allows ({allowed} instead of \
+                 {clients}); the instance stops if clients use up the file descriptors that \
+                 storage needs"
             );
         }
     }

@@ -174,7 +174,7 @@ fn accept_short_log(dir: &DataDir, log: LogEnds, at: &SnapshotMeta) -> Result<()
             way_out: data_dir::REMEDY,
         });
     }
-    log::warn!(applied, ?last, "the raft log ends before the registry; it begins again there");
+    log::warn!(applied, last, "the raft log ends before the registry; it begins again there");
     Ok(())
 }
 

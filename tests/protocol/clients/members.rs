@@ -86,11 +86,11 @@ fn a_frozen_host_with_a_grace_is_away_and_stays_the_host() {
     let host = c.sees(&["a", "b", "c"]);
 
     a.signal("STOP");
-    b.hears(&format!("{} is away", host.id));
+    b.hears(&format!("* a is away ({})", host.id));
     cluster.at(3).expect_metric("emnetchain_members_away", 1.0);
     eventually("it is listed as away", || c.node.members().unwrap()[0].is_away.then_some(()));
     a.signal("CONT");
-    b.hears(&format!("{} is back", host.id));
+    b.hears(&format!("* a is back ({})", host.id));
     assert_eq!(c.sees(&["a", "b", "c"]), host);
 
     a.leave();

@@ -423,7 +423,7 @@ fn long_lines_and_tabs_arrive_unchanged() {
 #[test]
 fn a_node_whose_output_is_not_read_still_exits() {
     let stage = Stage::new();
-    let mut sender = Node::command(&stage.url, &["--stdin"]);
+    let mut sender = Node::chat_with_links(&stage.url, "ada");
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let mut stuck = command.args(["node", &stage.url]).stdout(Stdio::piped()).spawn().unwrap();
     sender.hears("linked");

@@ -79,7 +79,7 @@ impl Language {
     fn chat(self, url: &str, name: &str) -> Node {
         match self {
             Self::Python => Node::python(url, "chat.py", name),
-            Self::Rust => Node::command(url, &["--stdin", "--name", name]),
+            Self::Rust => Node::chat_with_links(url, name),
         }
     }
 }
@@ -139,6 +139,11 @@ impl Node {
         let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
         command.args(["node", url]).args(words);
         Self::start(command)
+    }
+
+    /// `EMNetChain node --stdin`, which prints its links only with `--details`.
+    fn chat_with_links(url: &str, name: &str) -> Self {
+        Self::command(url, &["--stdin", "--details", "--name", name])
     }
 
     /// A Python program of the pages.
@@ -239,11 +244,11 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
     let mut service = instance(dir.path(), [&chain, &dis]);
     let url = format!("emnet://{chain}?dis={dis}");
 
-    let mut ada = Node::command(&url, &["--stdin", "--name", "ada"]);
+    let mut ada = Node::chat_with_links(&url, "ada");
     eventually("ada has joined", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
     let bob = language.chat(&url, "bob");
     bob.hears("tail");
-    let mut eve = Node::command(&url, &["--stdin", "--name", "eve"]);
+    let mut eve = Node::chat_with_links(&url, "eve");
     eve.hears("tail");
     let mut dan = language.chat(&url, "dan");
     dan.hears("tail");
@@ -274,15 +279,15 @@ fn nodes_of_both_protocols_are_one_chain(language: Language) {
     let service = Service::start(dir.path(), &[]);
     let servers = format!("{}?dis={}", service.chain(), service.repair());
     let [url, legacy] = ["emnet", "emnet+seed"].map(|scheme| format!("{scheme}://{servers}"));
-    let mut ada = Node::command(&url, &["--stdin", "--name", "ada"]);
+    let mut ada = Node::chat_with_links(&url, "ada");
     ada.hears("knows this node as n");
     let bob = language.chat(&legacy, "bob");
     ada.hears("* head linked with 127.0.0.1:");
-    let mut eve = Node::command(&legacy, &["--stdin", "--name", "eve"]);
+    let mut eve = Node::chat_with_links(&legacy, "eve");
     eve.hears("tail");
     let mut dan = language.chat(&url, "dan");
     dan.hears("tail");
-    let mut fay = Node::command(&url, &["--stdin", "--name", "fay"]);
+    let mut fay = Node::chat_with_links(&url, "fay");
     fay.hears("* tail linked with dan (127.0.0.1:");
     dan.hears("fay");
 
@@ -298,6 +303,55 @@ fn nodes_of_both_protocols_are_one_chain(language: Language) {
 }
 
 #[test]
+fn a_chat_says_who_joins_and_leaves_instead_of_its_links() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    // The URL that the service prints for web pages.
+    let url = format!("ws://{}", service.chain());
+    let mut ada = Node::command(&format!("{url}/blue"), &["--stdin", "--name", "ada"]);
+    ada.hears("* ada is the host (n");
+    let mut bob = Node::command(&url, &["--room", "blue", "--stdin", "--name", "bob"]);
+    bob.hears("* ada is here (n");
+    let id = bob.hears("knows this node").rsplit(' ').next().unwrap().to_owned();
+    bob.hears(&format!("* you joined as bob ({id})"));
+    ada.types("hello");
+    bob.hears("ada: hello");
+    bob.leave();
+    ada.hears("* bob left");
+    let lines = ada.lines.lock().unwrap().clone();
+    assert_eq!(lines[3..], [format!("* bob joined ({id})"), format!("* bob left ({id})")]);
+}
+
+#[test]
+fn a_chat_prints_its_links_to_neighbours_that_no_list_names() {
+    for (member_list, scheme) in [("on", "emnet+seed"), ("off", "emnet")] {
+        let dir = TempDir::new().unwrap();
+        let service = Service::start(dir.path(), &["--member-list", member_list]);
+        let servers = format!("{}?dis={}", service.chain(), service.repair());
+        let ada = Node::command(&servers, &["--stdin"]);
+        ada.hears(if member_list == "on" { "you joined" } else { "list" });
+        let mut bob = Node::command(&format!("{scheme}://{servers}"), &[]);
+        ada.hears("* head linked with");
+        bob.hears("* tail linked with");
+        bob.leave();
+        ada.hears("* head lost its neighbour");
+    }
+}
+
+#[test]
+fn a_chat_in_json_has_member_events_only_on_request() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let url = service.chain().to_string();
+    let script = Node::command(&url, &["--stdin", "--json"]);
+    let mut bob = Node::command(&url, &["--stdin", "--name", "bob"]);
+    script.hears(r#""event":"up""#);
+    bob.types("hello");
+    script.hears("bob: hello");
+    assert!(!script.lines.lock().unwrap().concat().contains(r#""event":"joined""#));
+}
+
+#[test]
 fn a_node_that_leaves_is_not_waited_for() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -309,7 +363,7 @@ fn a_node_that_leaves_is_not_waited_for() {
         first.hears("knows this node");
         let mut middle = Node::command(leaving, &["--name", "middle"]);
         middle.hears("tail linked");
-        let mut last = Node::command(&legacy, &["--stdin", "--name", "last"]);
+        let mut last = Node::chat_with_links(&legacy, "last");
         last.hears("tail linked");
         middle.leave();
         last.types("still here");
@@ -338,7 +392,7 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language:
         known["id"].as_str().unwrap().to_owned()
     };
 
-    let mut ada = Node::command(&urls[0], &["--stdin", "--name", "ada"]);
+    let mut ada = Node::chat_with_links(&urls[0], "ada");
     ada.hears("knows this node");
     let mut bob = start_bob(&urls[0]);
     let id = id_of(&bob);
@@ -348,7 +402,7 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language:
 
     // Only a tip whose session is with another instance hears of the newcomer.
     cluster.kill(1);
-    let eve = Node::command(&urls[1], &["--stdin", "--name", "eve"]);
+    let eve = Node::chat_with_links(&urls[1], "eve");
     eve.hears("tail linked with dan");
     ada.types("the first instance is gone");
     all_hear([&bob, &dan, &eve], "ada: the first instance is gone");
@@ -408,7 +462,7 @@ fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
             Node::command(&url, &[&proofs[..], &["--stdin", "--name", "bob"]].concat())
         }
     };
-    ada.hears("head linked with bob");
+    ada.hears("bob joined");
     ada.types("open");
     bob.hears("ada: open");
 

@@ -333,7 +333,7 @@ fn the_command_shows_keys_and_paths() {
     let [key, id] = ["this node's key is", "knows this node"].map(|it| last_word(ada.hears(it)));
     ada.types("hello");
     assert_eq!(text.hears("hello"), format!("[verified {key}] ada: hello"));
-    text.hears(&format!("* {id} (ada) is a member, with the key {key}"));
+    text.hears(&format!("* ada joined ({id}, with the key {key})"));
     text.hears(&format!("* path to {id}: direct"));
     let [message, member] =
         ["hello", r#""event":"joined","id":"ID""#].map(|it| json.hears(&it.replace("ID", &id)));

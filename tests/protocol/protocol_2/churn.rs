@@ -160,10 +160,10 @@ fn drop_removes_the_clients_and_delete_warns_that_the_token_is_gone() {
     let (code, output) = operate(&["drop", "red"]);
     assert!(code == 69 && output.contains("has no clients"), "{output}");
     let (code, output) = operate(&["delete", "blue"]);
-    assert!(code == 69 && output.contains("chain drop"), "{output}");
+    assert!(code == 69 && output.contains("room drop"), "{output}");
 
     let (code, output) = operate(&["delete", "red"]);
-    assert!(code == 0 && output.contains("WARNING: the chain is public now"), "{output}");
+    assert!(code == 0 && output.contains("WARNING: the room is public now"), "{output}");
     assert_eq!(operate(&["create", "red", "--max", "5"]).0, 0);
     assert!(!operate(&["delete", "red"]).1.contains("WARNING"), "it had no token");
 }

@@ -256,7 +256,7 @@ fn a_strict_chain_admits_only_clients_with_keys_and_tells_them() {
     let shown: Value = serde_json::from_str(&service.get("/api/v1/chain?name=").1).unwrap();
     let serial = &shown["window"][0]["serial"];
     assert_eq!(shown["keys"], json!([{"serial": serial, "key": keys.key(), "direct_links": true}]));
-    assert!(chain(&["show", "default"]).1.contains(&keys.key()));
+    assert!(chain(&["show", "default", "--json"]).1.contains(&keys.key()));
 
     assert_eq!(chain(&["change", "default", "--strict", "no"]).0, 0);
     assert_eq!(Visitor::keyless(&service, "", 1, 1).reply["msg"], "WELCOME");

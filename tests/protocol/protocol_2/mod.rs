@@ -274,9 +274,9 @@ fn an_operator_says_which_clients_a_chain_takes() {
     let (_second, answer) = sign_in(1, "blue", "open-sesame", 3);
     assert!(answer.contains("WELCOME"), "{answer}");
     let listed = rule(cluster.at(1), &["chain", "list"]);
-    assert!(listed.contains("blue  yes    no      2          -"), "{listed}");
+    assert!(listed.contains("blue         yes    no      2          -"), "{listed}");
     let (code, told) = run(cluster.at(1), &["chain", "create", "blue"]);
-    assert!(code == 69 && told.contains("chain change"), "{told}");
+    assert!(code == 69 && told.contains("room change"), "{told}");
     rule(cluster.at(1), &["chain", "delete", "blue"]);
     let (_, answer) = sign_in(2, "blue", "open-sesame", 4);
     assert!(answer.contains("BAD_TOKEN"), "{answer}");

@@ -45,7 +45,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.write("input[name=token]", "a word; that operators know");
     browser.click("#sign-in button");
     browser.until_text("#state", &["Serving", "single instance"]);
-    browser.until_text("#chain", &["No chain", "Members appear here when they join"]);
+    browser.until_text("#chain", &["No room", "Members appear here when they join"]);
     browser.assert_readable_everywhere("empty");
 
     let members: Vec<Member> = (1..=5).map(Member).collect();
@@ -54,7 +54,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until(KINDS, &json!(["link", "link", "tip"]));
     browser.until_text(
         "#path",
-        &["linked for", "by join", "instance 1", "ago", "Newest member: waiting for the next"],
+        &["linked for", "by join", "instance 1", "ago", "Newest member: the next member links"],
     );
     browser.until_text(".client:first-child .transport", &["direct", "unencrypted"]);
     browser.until_text("#begin", &["Oldest member"]);
@@ -121,6 +121,10 @@ fn privileged_names_come_first_and_placeholders_read_as_not_verified() {
         &["tail address not verified", "head address not verified"],
     );
     assert!(!browser.text("#path").contains("100::"));
+    browser.until_text("[data-key='relay allocations']", &["0 of 20,000"]);
+    browser.until_text("[data-key='relayed links']", &["0"]);
+    let page = browser.text("main");
+    assert!(!page.contains("waiting"), "a healthy room waits for nothing: {page}");
     browser.assert_readable_everywhere("names");
     browser.click(".client:last-child button.head");
     browser.until_text("#explanation", &["[100::", "is a placeholder"]);

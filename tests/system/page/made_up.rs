@@ -21,7 +21,7 @@ fn privileged_names_of_strangers_stay_text() {
     let mut chain = chain_of(vec![client(1, asking("offered", HOSTILE), open())]);
     chain["name"] = json!(HOSTILE);
     chain["window"][0]["account"] = json!({
-        "name": HOSTILE, "session": 3, "tail": { "link": 7, "why": "first" },
+        "name": HOSTILE, "session": 3, "tail": { "link": 7, "why": "lost" },
         "head": { "link": 9, "why": null },
     });
     stage.play("api/v1/chain", 200, chain);
@@ -35,9 +35,8 @@ fn privileged_names_of_strangers_stay_text() {
     for place in ["#list", "#chain-title", "#path", ".name", "#says", "#events"] {
         browser.until_text(place, &[&plain(HOSTILE)]);
     }
-    let known =
-        ["connected to instance 3 · tail link 7, no partner: first in the chain · head link 9"];
-    browser.until_text(".account", &known);
+    browser
+        .until_text(".account", &["connected to instance 3 · tail unlinked: its partner was lost"]);
     let terms = ["token required · no legacy clients · 3 of 9 connected"];
     browser.until_text("#list", &terms);
     let injected = "return document.body.querySelectorAll('main :is(img, svg[onload])').length";
@@ -98,7 +97,7 @@ fn privileged_each_state_of_a_gap_is_described() {
         &["Head is paired with 10.9.9.9:9 (not a neighbour) for 1 min 1 s"],
         &["neither side has requested a repair"],
         &["linked for 7 s, bypassing unresponsive members"],
-        &["Newest member: not waiting for another member"],
+        &["Newest member: not ready for another member"],
     ];
     for (number, words) in (1..).zip(words) {
         browser.until_text(&format!(".client:nth-child({number}) .join"), words);
@@ -157,7 +156,7 @@ fn privileged_a_web_page_has_its_member_id_and_shows_no_fault() {
     page["head"] = json!("[100::1]:1");
     page["tail"] = json!("[100::1]:2");
     page["account"] = json!({
-        "name": "ada", "session": 1, "tail": { "link": 7, "why": "first" },
+        "name": "ada", "session": 1, "tail": { "link": 7, "why": "lost" },
         "head": { "link": 9, "why": "tip" },
     });
     let mut chain = chain_of(vec![page]);

@@ -377,7 +377,7 @@ impl Handshaker {
             // member must write the bootstrap entry before its gate opens; see `node::bootstrap`.
             Known::Named { store: None, .. } if self.is_empty() => {
                 if !self.0.gate.is_open() {
-                    log::info!(peer = by.0, "the cluster knows this instance; joining");
+                    log::info!(peer = by.0, "the cluster knows this instance; joining it");
                 }
                 self.0.gate.open();
             }

@@ -95,7 +95,8 @@ impl Peers {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         if peer.store.replace(facts.store).is_none() {
-            log::info!(peer = id.0, store = %facts.store, "peer introduced itself");
+            let (peer, store) = (id.0, facts.store);
+            log::info!(peer, %store, "instance {peer} has introduced itself");
         }
         peer.run = Some(facts.run);
         peer.rules = Some(facts.rules);
@@ -128,7 +129,7 @@ impl Peers {
         peer.reasons.clear();
         let before = std::mem::replace(&mut peer.reach, Reachability::Reached);
         if before != Reachability::Reached {
-            log::info!(peer = id.0, "peer found");
+            log::info!(peer = id.0, "connected to instance {}", id.0);
         }
     }
 
@@ -146,7 +147,7 @@ impl Peers {
         peer.reach = Reachability::Lost(why.to_owned());
         if is_missed {
             peer.reasons.insert(why.to_owned());
-            log::info!(peer = id.0, why, "peer lost");
+            log::info!(peer = id.0, "lost the connection to instance {}", id.0);
             self.0.lost.notify_one();
         }
     }
@@ -170,7 +171,7 @@ impl Peers {
         let is_new = peer.reasons.len() < REASONS_MAX && peer.reasons.insert(why.to_owned());
         let before = std::mem::replace(&mut peer.reach, Reachability::Lost(why.to_owned()));
         if is_new && !matches!(before, Reachability::Refused(_)) {
-            log::info!(peer = id.0, why, "peer not reached");
+            log::info!(peer = id.0, why, "cannot connect to instance {}", id.0);
         }
     }
 
@@ -180,7 +181,7 @@ impl Peers {
         let peer = peers.entry(id).or_default();
         peer.reach = Reachability::Refused(refusal.words().to_owned());
         if peer.logged != Some(refusal) {
-            log::warn!(peer = id.0, "peer refused: {}", refusal.words());
+            log::warn!(peer = id.0, "refusing instance {}: {}", id.0, refusal.words());
         }
         peer.logged = Some(refusal);
     }
@@ -191,7 +192,7 @@ impl Peers {
         let peer = peers.entry(id).or_default();
         let why = format!("it refuses this instance: {}", refusal.words());
         if peer.reach != Reachability::Refused(why.clone()) {
-            log::warn!(peer = id.0, "refused by a peer: {}", refusal.words());
+            log::warn!(peer = id.0, "instance {} refuses this instance: {}", id.0, refusal.words());
         }
         peer.reach = Reachability::Refused(why);
     }

@@ -233,7 +233,9 @@ impl Upgrades {
                     log::info!(
                         rules = rules.0,
                         seconds,
-                        "all instances support a newer rules version; upgrading after"
+                        "all instances support rules version {}; the cluster upgrades to it in \
+                         {seconds} s",
+                        rules.0
                     );
                     (rules, clock::now())
                 }
@@ -242,8 +244,11 @@ impl Upgrades {
                 continue;
             }
             match self.write(rules).await {
-                Ok(()) => log::info!(rules = rules.0, "rules raised"),
-                Err(WriteError::Again(why)) => log::info!(why, "rules not raised yet"),
+                Ok(()) => {
+                    let rules = rules.0;
+                    log::info!(rules, "the cluster has upgraded to rules version {rules}");
+                }
+                Err(WriteError::Again(why)) => log::info!(why, "the upgrade is postponed"),
                 Err(error @ WriteError::Stopped(_)) => return Err(error),
             }
         }

@@ -117,7 +117,9 @@ impl<'a> ConsistencyChecker<'a> {
         self.metrics.replicas_differ.set(i64::from(now.trouble().is_some()));
         match (before.trouble(), now.trouble()) {
             (_, Some(why)) => log::error!("leaving service: {why}"),
-            (Some(_), None) => log::info!("the registry agrees with the others: in service"),
+            (Some(_), None) => {
+                log::info!("the registry agrees with the other instances again; back in service");
+            }
             (None, None) => {}
         }
     }

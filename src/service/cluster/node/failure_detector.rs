@@ -123,7 +123,9 @@ impl<'a> FailureDetector<'a> {
                 if logged.insert(instance, last) != Some(last) {
                     log::warn!(
                         instance = instance.0,
-                        "an instance is unresponsive; ending its incarnation"
+                        "instance {} does not respond and is presumed failed; its clients must \
+                         reconnect",
+                        instance.0
                     );
                 }
                 let start = Command::Start { instance, incarnation: last.next() };

@@ -145,7 +145,7 @@ impl<'a> Leadership<'a> {
                 (Urgency::Orderly, "the successor is connected to more instances")
             }
         };
-        log::warn!(successor = to.0, "giving up the leadership: {why}");
+        log::warn!(successor = to.0, "handing the leadership to instance {}: {why}", to.0);
         self.0.metrics.raft_handovers.with_label_values(&[reason.label()]).inc();
         if let Err(error) = self.0.leading().hand_over(to, urgency).await {
             log::warn!(successor = to.0, %error, "the leadership was not handed over");

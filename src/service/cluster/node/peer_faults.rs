@@ -34,7 +34,7 @@ impl FaultLog {
         for id in
             self.0.keys().filter(|id| own.reaches.contains(id) && !own.faults.contains_key(id))
         {
-            log::info!(peer = id.0, "the path to the peer works again");
+            log::info!(peer = id.0, "the path to instance {} works again", id.0);
         }
         self.0.clone_from(&own.faults);
         let labelled = self.0.iter().map(|(id, fault)| match fault {

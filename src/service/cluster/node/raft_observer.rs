@@ -46,12 +46,13 @@ impl<'a> RaftObserver<'a> {
                 self.metrics.raft_last_index.set(gauge(now.last_log_index));
                 let committed = now.cluster_committed.as_ref().map(|id| id.index);
                 self.metrics.raft_committed_index.set(gauge(committed));
-                if now.current_leader != leader && now.current_leader.is_some() {
+                if let Some(id) = now.current_leader.filter(|id| Some(*id) != leader) {
                     self.metrics.raft_leader_changes.inc();
-                    if now.current_leader == Some(self.instance.0) {
+                    if id == self.instance.0 {
                         self.lease.record_leader();
                     }
-                    log::info!(leader = now.current_leader, term = now.current_term, "leader");
+                    let term = now.current_term;
+                    log::info!(leader = id, term, "instance {id} leads the cluster");
                 }
                 leader = now.current_leader.or(leader);
                 if let Err(fatal) = &now.running_state {

@@ -44,8 +44,12 @@ impl<'a> Watchdog<'a> {
                 self.metrics.disk_pending.with_label_values(&[what]).set(pending);
                 let stuck = monitor.stuck();
                 match stuck {
-                    Some(pending) if !*was_stuck => {
-                        log::warn!(what, ?pending, "a write to the disk is pending");
+                    Some(_) if !*was_stuck => {
+                        log::warn!(
+                            what,
+                            "the disk is slow: a write of the {what} has been pending for \
+                             {pending:.1} s"
+                        );
                     }
                     None if *was_stuck => log::info!(what, "the disk has recovered"),
                     Some(_) | None => {}

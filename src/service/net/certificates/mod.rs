@@ -101,7 +101,8 @@ impl Reminder {
         match self.check(dates, now) {
             (Stage::Good, _) => {
                 let days = dates.map(|dates| dates.days_left(now));
-                log::info!(days, "{} are valid", self.of);
+                let rest = days.map(|days| format!(" for {days} more days")).unwrap_or_default();
+                log::info!(days, "{} are valid{rest}", self.of);
             }
             (stage, _) => Notice { of: self.of, stage }.log(),
         }

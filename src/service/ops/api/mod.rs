@@ -19,7 +19,7 @@ pub use self::room::{
     BanRequest, MemberGrants, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest,
     WatchEvent,
 };
-pub use self::status::StatusReport;
+pub use self::status::{RelayReport, StatusReport};
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     compat::*,

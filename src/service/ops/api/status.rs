@@ -17,6 +17,20 @@ pub struct StatusReport {
     /// The partial failures of the network between the instances; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// The use of the relay; absent before server 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelayReport>,
+}
+
+/// The use of the relay.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct RelayReport {
+    /// Links between neighbours that are reported as relayed, in the whole cluster.
+    pub links: u64,
+    /// Allocations in this instance's built-in relay. A relayed link has one for each end.
+    pub allocations: u64,
+    /// The `relay_allocations_max` of this instance; 0 if its built-in relay is off.
+    pub allocations_max: u64,
 }
 
 /// The status of an instance and its cluster.

@@ -2,6 +2,8 @@
 //!
 //! [`super::access`] authorises these requests before they reach a handler.
 
+use std::fmt::Display;
+
 use axum::{extract::State, http::StatusCode, response::Response};
 
 use super::{
@@ -60,7 +62,7 @@ async fn drain(
     JsonBody(Nothing {}): JsonBody<Nothing>,
 ) -> Response {
     let outcome = sources.backend.drain().await;
-    log::info!(outcome, "drain requested");
+    log::info!("an operator asked to drain this instance; done: {outcome}");
     done(outcome)
 }
 
@@ -94,8 +96,29 @@ async fn upgrade(
 
 async fn change(sources: &HttpSources, change: Change) -> Response {
     let outcome = sources.backend.change(change.clone()).await;
-    log::info!(?change, ?outcome, "cluster change requested");
+    log::info!("{}", audit_line(&describe(&change), outcome.as_ref()));
     outcome.map_or_else(|error| error_response(status_of(&error), error), done)
+}
+
+fn describe(change: &Change) -> String {
+    match change {
+        Change::Add { instance, member } => {
+            format!("add instance {} at {}", instance.0, member.raft_addr)
+        }
+        Change::Promote(id) => format!("promote instance {}", id.0),
+        Change::Remove(id) => format!("remove instance {}", id.0),
+        Change::TransferLeader(Some(id)) => format!("make instance {} the leader", id.0),
+        Change::TransferLeader(None) => "transfer the leadership".to_owned(),
+        Change::Upgrade => "upgrade the rules version".to_owned(),
+    }
+}
+
+/// Returns the log line for an operator's request. `request` completes "asked to".
+pub(super) fn audit_line(request: &str, outcome: Result<&String, impl Display>) -> String {
+    match outcome {
+        Ok(result) => format!("an operator asked to {request}; done: {result}"),
+        Err(why) => format!("an operator asked to {request}; failed: {why}"),
+    }
 }
 
 /// Returns the status and the message for a command that was not confirmed.

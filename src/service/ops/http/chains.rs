@@ -261,8 +261,8 @@ impl WindowQuery {
                 }
                 None => {
                     let why = format!(
-                        "there is no chain {}; `EMNetChain chain list` (/api/v1/chains) lists the \
-                         chains",
+                        "there is no room {}; `EMNetChain room list` (/api/v1/chains) lists the \
+                         rooms",
                         quoted(&name)
                     );
                     return Err(not_found(why));
@@ -317,7 +317,7 @@ fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<S
         .filter(|serial| look.registry.client(*serial).is_some_and(|client| client.chain == *name));
     member.ok_or_else(|| {
         not_found(format!(
-            "no client in chain {} owns {socket}; see `EMNetChain explain {socket}` \
+            "no client in room {} owns {socket}; see `EMNetChain explain {socket}` \
              (/api/v1/explain?address={socket})",
             quoted(name)
         ))

@@ -8,7 +8,7 @@ use axum::{extract::State, http::StatusCode, response::Response};
 
 use super::{
     HttpSources,
-    admin::{command_failure, with_change_errors},
+    admin::{audit_line, command_failure, with_change_errors},
     chains::{ApiError, quoted},
     json::{JsonBody, done, error_response},
     room::unavailable,
@@ -114,7 +114,9 @@ async fn operate(
             Ok(Err(refusal)) => Err(JoinPolicyError::of(&chain, &action, refusal).into()),
             Err(failure) => Err(failure),
         };
-        log::info!(chain = chain.shown(), ?outcome, "chain change requested");
+        let request = format!("{} room {}", describe_action(&action), chain.shown());
+        let line = audit_line(&request, outcome.as_ref().map_err(|(_, why)| why));
+        log::info!(chain = chain.shown(), "{line}");
         outcome
     };
     outcome.await.map_or_else(|(status, why)| error_response(status, why), done)
@@ -175,12 +177,12 @@ fn check_rules(action: &OperationAction, in_force: Rules) -> Result<(), JoinPoli
                 require("requiring encryption", Rules::V4)?;
             }
             if fields.is_strict == Some(true) {
-                require("a strict chain", Rules::V7)?;
+                require("a strict room", Rules::V7)?;
             }
             Ok(())
         }
         OperationAction::DeletePolicy => Ok(()),
-        OperationAction::DropClients => require("dropping a chain", Rules::V3),
+        OperationAction::DropClients => require("dropping a room", Rules::V3),
         OperationAction::RemoveMember(_) => require("removing a member", Rules::V7),
     }
 }
@@ -188,11 +190,11 @@ fn check_rules(action: &OperationAction, in_force: Rules) -> Result<(), JoinPoli
 /// Why a request is rejected with 409.
 #[derive(Debug, thiserror::Error)]
 enum JoinPolicyError {
-    #[error("chain {0} has no clients; `EMNetChain chain list` lists the chains")]
+    #[error("room {0} has no clients; `EMNetChain room list` lists the rooms")]
     Empty(String),
     #[error("the limit of {TERMS_MAX} join policies is reached; delete one first")]
     Full,
-    #[error("chain {0} already has a join policy; use `EMNetChain chain change`")]
+    #[error("room {0} already has a join policy; use `EMNetChain room change`")]
     Known(String),
     #[error(
         "legacy clients cannot encrypt their links; admit them with `--require-encryption no` \
@@ -201,16 +203,16 @@ enum JoinPolicyError {
     LegacyWithEncryption,
     #[error("legacy clients have no keys; admit them with `--strict no` (\"strict\": false)")]
     LegacyWithStrict,
-    #[error("a chain {}", ChainName::FORM)]
+    #[error("a room {}", ChainName::FORM)]
     Name,
-    #[error("chain {0} has no such member; an id is `n` and a serial from `EMNetChain chain show`")]
+    #[error("room {0} has no such member; `EMNetChain room show` lists the ids")]
     NoMember(String),
     #[error(
         "the reason may have {REASON_BYTES_MAX} bytes at most, and the ban {} hours",
         BAN_MAX.as_secs() / 3600
     )]
     Removal,
-    #[error("chain {0} has no join policy to delete; `EMNetChain chain drop` removes its clients")]
+    #[error("room {0} has no join policy to delete; `EMNetChain room drop` removes its clients")]
     NotMade(String),
     #[error("{0} needs rules version {1}; run `EMNetChain cluster upgrade` first")]
     OldRules(&'static str, u32),
@@ -219,7 +221,7 @@ enum JoinPolicyError {
         TOKEN_BYTES.start(), TOKEN_BYTES.end()
     )]
     Token,
-    #[error("chain {0} has no join policy; create one with `EMNetChain chain create`")]
+    #[error("room {0} has no join policy; create one with `EMNetChain room create`")]
     Unknown(String),
 }
 
@@ -284,6 +286,17 @@ fn is_token(text: &str) -> bool {
     TOKEN_BYTES.contains(&text.len()) && text.bytes().all(is_plain)
 }
 
+/// Returns the words that precede the room's name in the log.
+fn describe_action(action: &OperationAction) -> &'static str {
+    match action {
+        OperationAction::CreatePolicy(_) => "create the join policy of",
+        OperationAction::ChangePolicy(_) => "change the join policy of",
+        OperationAction::DeletePolicy => "delete the join policy of",
+        OperationAction::DropClients => "remove all clients from",
+        OperationAction::RemoveMember(_) => "remove a member from",
+    }
+}
+
 /// Returns the message of a successful operation.
 fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
     let name = quoted(chain);
@@ -291,12 +304,12 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
         OperationOutcome::PolicySet(policy) => describe_policy(&policy),
         OperationOutcome::PolicyDeleted(policy) => {
             let mut done = format!(
-                "deleted the join policy of chain {name}; its clients stay in it (`EMNetChain \
-                 chain drop {}` removes them)",
+                "deleted the join policy of room {name}; its clients stay in it (`EMNetChain \
+                 room drop {}` removes them)",
                 chain.shown()
             );
             if policy.token.is_some() {
-                done += "; WARNING: the chain is public now: anyone can join it without the \
+                done += "; WARNING: the room is public now: anyone can join it without the \
                          token, unless the instances run with --chains listed";
             }
             done
@@ -312,7 +325,7 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
             } else {
                 "it has no join policy, so clients can join again"
             };
-            format!("removed {clients} from chain {name}; {then}")
+            format!("removed {clients} from room {name}; {then}")
         }
         OperationOutcome::MemberRemoved { member, user, ban_ms } => {
             let who = match user {
@@ -320,7 +333,7 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
                 None => "its secret (it has no user, so a new secret evades this)".to_owned(),
             };
             let (member, seconds) = (MemberId::from_raw(member.0), ban_ms / 1000);
-            format!("removed {member} from chain {name}; {who} may not return for {seconds} s")
+            format!("removed {member} from room {name}; {who} may not return for {seconds} s")
         }
     }
 }
@@ -339,5 +352,5 @@ fn describe_policy(policy: &JoinPolicy) -> String {
         (false, true) => "legacy clients too",
         (false, false) => "no legacy clients",
     };
-    format!("chain {} accepts clients {with}, {most}, and {which}", quoted(&policy.chain))
+    format!("room {} accepts clients {with}, {most}, and {which}", quoted(&policy.chain))
 }

@@ -62,7 +62,7 @@ use self::{
 };
 use super::{
     Backend, Readiness,
-    api::{Status, StatusReport},
+    api::{RelayReport, Status, StatusReport},
 };
 use crate::{
     base::log::warn,
@@ -71,7 +71,7 @@ use crate::{
     platform::sockets,
     server::RoomOptions,
     storage::RegistryView,
-    telemetry::metrics::Metrics,
+    telemetry::metrics::{Metrics, labels::RELAY_TRANSPORTS},
 };
 
 /// The default address of the admin HTTP server.
@@ -256,8 +256,11 @@ fn bind_default() -> io::Result<TcpListener> {
     match listen::listen(DEFAULT_ADDR, |_| Ok(())) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let listener = listen::listen((DEFAULT_ADDR.ip(), 0).into(), |_| Ok(()))?;
-            let instead = listener.local_addr()?;
-            warn!(%instead, "{DEFAULT_ADDR} is in use; choose an HTTP address with --http-addr");
+            let address = listener.local_addr()?;
+            warn!(
+                "{DEFAULT_ADDR} is in use, so the status page and the API are at {address}; to \
+                 choose the address, use --http-addr"
+            );
             Ok(listener)
         }
         result => result,
@@ -366,7 +369,19 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
     let trouble = sources.trouble();
     let status = Status { registry, trouble, ..sources.backend.status() };
     let warnings = sources.cluster.iter().flat_map(Cluster::peer_faults).collect();
-    no_store(Json(StatusReport { status, warnings }))
+    no_store(Json(StatusReport { status, warnings, relay: relay_report(&sources) }))
+}
+
+fn relay_report(sources: &HttpSources) -> Option<RelayReport> {
+    let count = |gauge: i64| u64::try_from(gauge).unwrap_or(0);
+    let metrics = &sources.metrics;
+    let allocations = RELAY_TRANSPORTS
+        .map(|transport| count(metrics.relay_allocations.with_label_values(&[transport]).get()));
+    Some(RelayReport {
+        links: sources.replica.as_ref()?.read(|registry| registry.links_by_path().relayed),
+        allocations: allocations.iter().sum(),
+        allocations_max: count(metrics.relay_allocations_max.get()),
+    })
 }
 
 async fn not_found() -> Response {

@@ -23,7 +23,7 @@ pub(super) fn of_client(
 ) -> Vec<String> {
     let Some(client) = look.registry.client(serial) else { return Vec::new() };
     let mut says = vec![format!(
-        "{} is the {} of a client in chain {}, whose {} is {}. It joined {} ago and \
+        "{} is the {} of a client in room {}, whose {} is {}. It joined {} ago and \
          was last seen {} ago; its last request was {} at instance {}.",
         client.socket(part),
         part.as_str(),

@@ -73,17 +73,20 @@ export function freshness(pulse, since) {
 }
 
 function figures(status) {
-  const { chains, applied_index: applied } = status;
+  const { chains, relay, applied_index: applied } = status;
   const isKnown = words.outageWords(status) === null;
+  const ofCluster = (number) => (isKnown && number !== undefined ? words.count(number) : "?");
   const all = [
-    ["chains", chains.count], ["members", chains.clients], ["links", chains.links],
-    ["waiting sockets", chains.asks], ["gaps", chains.broken_links],
-    ["legacy repairs", chains.repairs_pending],
-  ].map(([name, number]) => [name, isKnown ? number : null]).concat([["log entries applied", applied]]);
-  each(byId("figures"), all, ([name]) => name, "figure", (node, [name, number]) => {
+    ["rooms", ofCluster(chains.count)], ["members", ofCluster(chains.clients)], ["links", ofCluster(chains.links)],
+    ["gaps", ofCluster(chains.broken_links), isKnown && chains.broken_links > 0],
+    ["relayed links", ofCluster(relay?.links)],
+    ["relay allocations", words.relayWords(relay), words.isRelayNearlyFull(relay)],
+    ["legacy repairs", ofCluster(chains.repairs_pending)], ["log entries applied", words.count(applied)],
+  ];
+  each(byId("figures"), all, ([name]) => name, "figure", (node, [name, text, isWarning = false]) => {
     say(node.querySelector("dt"), name);
-    say(node.querySelector("dd"), number === null ? "?" : words.count(number));
-    node.classList.toggle("warn", name === "gaps" && number > 0);
+    say(node.querySelector("dd"), text);
+    node.classList.toggle("warn", isWarning);
   });
 }
 
@@ -129,8 +132,8 @@ export function list(answer, view, hrefOf) {
 function listNote({ chains, more, total }, view) {
   if (more) return `${words.count(chains.length)} of ${words.count(total)}; find others by name`;
   if (chains.length > 0) return "";
-  if (view.prefix !== null) return "No chain name has this prefix.";
-  return view.order === "broken" ? "No chain is broken." : "There are no chains yet.";
+  if (view.prefix !== null) return "No room name has this prefix.";
+  return view.order === "broken" ? "No room has a gap." : "There are no rooms yet.";
 }
 
 function title(text, chain) {
@@ -138,11 +141,11 @@ function title(text, chain) {
   say(byId("chain-title").querySelector("bdi"), chain);
 }
 
-const chainTitle = (chain) => (chain === "" ? title("The default chain", "") : title("Chain", chain));
+const chainTitle = (chain) => (chain === "" ? title("The default room", "") : title("Room", chain));
 
 /** No chain to draw, and why; `chain` is the name of the one that was asked for. */
 export function noChain(chain, why) {
-  if (chain === null) title("No chain", "");
+  if (chain === null) title("No room", "");
   else chainTitle(chain);
   say(byId("summary"), why);
   for (const id of ["map", "steps"]) show(byId(id), false);
@@ -229,7 +232,7 @@ function join(row, client, next, isLater) {
   const tail = next?.tail_side ?? null;
   const kind = kindOfJoin(head, next, isLater);
   set(row, "data-kind", kind);
-  const isSaid = kind === "gap" || (kind === "tip" && head.state !== "open");
+  const isSaid = kind === "gap" || (kind === "tip" && head.state !== "open" && !words.isReadyForNewcomer(head));
   say(row.querySelector(".what"), joinWords(kind, head, tail));
   side(row.querySelector(".side.head"), isSaid ? head : null);
   side(row.querySelector(".side.tail"), kind === "gap" ? tail : null);

@@ -129,7 +129,7 @@ async function look() {
   draw.list(list, { ...asked, chain: name }, (chain) => fragmentOf({ ...AT_REST, order, prefix, chain }));
   if (name === null) {
     shown = null;
-    draw.noChain(null, status.chains.count > 0 ? "Select a chain from the list."
+    draw.noChain(null, status.chains.count > 0 ? "Select a room from the list."
       : "Members appear here when they join, each linked to the previous member.");
     return;
   }

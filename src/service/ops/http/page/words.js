@@ -95,20 +95,29 @@ export function sideWords(side) {
   }
 }
 
+/** The reasons for a missing partner. The two ends of a chain have none, which needs no words. */
 const LACKS = {
-  first: "no partner: first in the chain",
-  lost: "no partner: the previous one was lost",
-  tip: "no partner: waiting for the next member to join",
-  unreachable: "no partner: its neighbour is unreachable",
-  waiting: "no partner: its neighbour has no pending request",
+  lost: "its partner was lost",
+  unreachable: "its neighbour is unreachable",
+  waiting: "its neighbour has no pending request",
 };
 
-/** Whether a client of protocol 2 is signed in, and by which numbers it knows its links. */
+/** Whether a client of protocol 2 is connected, and why a side lacks the partner that it should have. */
 export const accountWords = ({ session, tail, head }) => [
   session === null ? "disconnected, keeps its position" : `connected to instance ${session}`,
-  ...[["tail", tail], ["head", head]].map(([part, { link, why }]) =>
-    `${part} link ${link}${why === null ? "" : `, ${LACKS[why] ?? why}`}`),
+  ...[["tail", tail.why], ["head", head.why]]
+    .filter(([, why]) => ![null, "first", "tip"].includes(why))
+    .map(([part, why]) => `${part} unlinked: ${LACKS[why] ?? why}`),
 ].join(" · ");
+
+/** The use of this instance's built-in relay. */
+export function relayWords(relay) {
+  if (relay === undefined) return "?";
+  return relay.allocations_max === 0 ? "off" : `${count(relay.allocations)} of ${count(relay.allocations_max)}`;
+}
+
+/** The alerts fire at the same share. */
+export const isRelayNearlyFull = (relay) => relay?.allocations_max > 0 && relay.allocations > 0.8 * relay.allocations_max;
 
 export const linkWords = (side) => `linked for ${duration(side.since_ms)}, ${WAYS[side.by] ?? side.by}`;
 
@@ -118,8 +127,11 @@ export const transportWords = ({ path, encrypted }) => [
   ["encryption", encrypted ? "encrypted" : "unencrypted"],
 ];
 
-export const tipWords = (head) => (head.state === "asking" ? "Newest member: waiting for the next member"
-  : "Newest member: not waiting for another member");
+/** The normal state of the newest member's head. */
+export const isReadyForNewcomer = (head) => head.state === "asking" && head.line === "open";
+
+export const tipWords = (head) => (head.state === "asking" ? "Newest member: the next member links here"
+  : "Newest member: not ready for another member");
 
 /** What a gap is about, in a few words. */
 export function gapWords(head, tail) {

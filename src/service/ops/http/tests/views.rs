@@ -165,9 +165,9 @@ async fn a_window_is_moved_over_a_chain() {
 async fn an_invalid_view_query_gets_an_error_with_the_cause() {
     let bench = Bench::start(HttpOptions::default());
     for (path, status, words) in [
-        ("chain?name=green", "404", "there is no chain \"green\""),
+        ("chain?name=green", "404", "there is no room \"green\""),
         ("chain?at=10.0.0.33:1", "404", "/api/v1/explain?address=10.0.0.33:1"),
-        ("chain?at=10.0.0.11:1", "404", "no client in chain \"default\""),
+        ("chain?at=10.0.0.11:1", "404", "no client in room \"default\""),
         ("chain?at=here", "400", "is not an IP:PORT"),
         ("chain?from=1&before=2", "400", "only one of"),
         ("chain?limit=0", "400", "from 1 to 1000"),
@@ -203,7 +203,7 @@ async fn a_socket_is_explained() {
     let second = explained(
         "10.0.0.2:2",
         &[
-            "10.0.0.2:2 is the tail of a client in chain \"default\"",
+            "10.0.0.2:2 is the tail of a client in room \"default\"",
             "Its tail has been linked with 10.0.0.1:1 for 8 s: they were linked when the later",
             "Its neighbour 10.0.0.3:2 has no pending request: they are linked as soon as it sends",
         ],
@@ -236,7 +236,7 @@ async fn a_socket_is_explained() {
     .await;
     explained(
         "10.0.0.21:1",
-        &["chain \"blush\"", "it is the oldest client", "It is the newest of its chain"],
+        &["room \"blush\"", "it is the oldest client", "It is the newest of its chain"],
         &[joined],
     )
     .await;
