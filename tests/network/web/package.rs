@@ -82,13 +82,17 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
     let text = |id| format!("document.getElementById('{id}').textContent");
     let [bob, cy] = ["bob", "cy"].map(open);
     let mut ada = Terminal::shell(host, desk.dir.path(), &chat);
-    ada.expect("cy is here");
+    ada.expect("you joined as ada");
+    bob.ask("show", ());
+    bob.expect(&format!("{} === 'bobjoinedcyjoinedadajoined'", text("chat")));
+    cy.ask("show", ());
     cy.ask("type", "Hello from a tab.\n");
     cy.ask("point", json!([250, 230]));
     ada.expect("cy: Hello from a tab.");
     ada.type_line("And hello from a terminal.");
     bob.ask("show", ());
-    bob.expect(&format!("{} === 'cyHello from a tab.adaAnd hello from a terminal.'", text("chat")));
+    let lines = "cyHello from a tab.adaAnd hello from a terminal.";
+    bob.expect(&format!("{} === 'bobjoinedcyjoinedadajoined{lines}'", text("chat")));
     bob.ask("type", "Every line is signed, and delivered once.\n");
     bob.expect(&format!("{} === 'cy'", text("cursors")));
     bob.expect(&format!("/^bobhostyoucy(direct|relayed), [0-9]+ msada/.test({})", text("members")));
@@ -96,6 +100,12 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
         bob.expect(&format!("{}.includes('direct')", text("members")));
         bob.ask("screenshot", path);
     }
+
+    cy.run("document.getElementById('name').value = 'di'");
+    cy.run("setTimeout(() => document.getElementById('rename').requestSubmit())");
+    ada.expect("cy left");
+    ada.expect("di joined");
+    bob.expect(&format!("/cyleft/.test({0}) && /dijoined/.test({0})", text("chat")));
 
     let markup = "<img src=x onerror=a()>";
     open(markup).ask("type", format!("{markup}\n"));

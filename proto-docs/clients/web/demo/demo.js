@@ -1,4 +1,4 @@
-// A chat with shared cursors. `?url=` chooses the service and the chain, and `?name=` the name.
+// A chat with shared cursors. `?url=` chooses the service and the room, and `?name=` the name.
 // What members send is only ever set as `textContent`.
 
 import { EMNetChainError, join } from "../dist/index.js";
@@ -8,6 +8,7 @@ const DRAWS_CURSORS = "cursors";
 /** A cursor is two 32-bit floats. */
 const CURSOR_BYTES = 8;
 const CHAT_LINES_MAX = 500;
+const NAME_BYTES_MAX = 32;
 /** A phone that changes its network, or a tab that is frozen, stays a member for this long. */
 const GRACE_MS = 20_000;
 
@@ -45,7 +46,25 @@ function showError(error) {
 const query = new URLSearchParams(location.search);
 const url = query.get("url") ?? `ws://${location.hostname}:8081/`;
 const name = query.get("name") ?? (sessionStorage.name ??= `guest-${Math.floor(Math.random() * 1000)}`);
-byId("command").textContent = `EMNetChain node ${url.replace(/^ws/, "emnet")} --stdin`;
+byId("command").textContent = `EMNetChain node ${url} --stdin`;
+
+/** Leaves the room, once this page has joined it. */
+let leave = () => Promise.resolve();
+
+const nameField = /** @type {HTMLInputElement} */ (byId("name"));
+nameField.placeholder = name;
+nameField.addEventListener("input", () => {
+  const isTooLong = new TextEncoder().encode(nameField.value).length > NAME_BYTES_MAX;
+  nameField.setCustomValidity(isTooLong ? `A name may have at most ${NAME_BYTES_MAX} bytes.` : "");
+});
+
+// A member keeps the name with which it joined, so the page leaves and joins again.
+byId("rename").addEventListener("submit", (event) => {
+  event.preventDefault();
+  if (nameField.value === name) return;
+  query.set("name", nameField.value);
+  leave().catch(showError).finally(() => location.replace(`?${query}`));
+});
 
 /** @returns {Promise<import("../dist/index.js").Node>} */
 function joinOnceItRuns() {
@@ -57,11 +76,14 @@ function joinOnceItRuns() {
 }
 
 const node = await joinOnceItRuns();
+leave = () => node.leave();
 
 /** @type {Map<string, HTMLElement>} */
 const cursors = new Map();
 /** Names outlast the membership, because a member's last messages may follow its `left`. */
 const names = new Map([[node.id, name]]);
+/** The first `joined` events list the members that were here before this page. */
+let hasListedEarlier = false;
 
 /** @param {string} id */
 function nameOf(id) {
@@ -135,10 +157,11 @@ try {
       showCursor(event.from ?? "", event.bytes);
     } else if (event.type === "joined") {
       const { id } = event.member;
-      if (id !== node.id && names.has(id)) addLine(nameOf(id), label("note", "is back"));
       names.set(id, event.member.name);
+      hasListedEarlier ||= id === node.id;
+      if (hasListedEarlier) addLine(nameOf(id), label("note", "joined"));
     } else if (event.type === "left") {
-      addLine(nameOf(event.id), label("note", "has left"));
+      addLine(nameOf(event.id), label("note", "left"));
       cursors.get(event.id)?.remove();
       cursors.delete(event.id);
     } else if (event.type === "gap") {
