@@ -134,7 +134,7 @@ HTTP address of the instance to contact. A wildcard address means this machine.
 With several addresses, separated by commas or behind one name, the command uses the
 first instance that responds. It sends a change to a second instance only if the first
 certainly did nothing. `health` and `cluster drain` take the address of one instance.
-Write https://HOST:PORT for a proxy with TLS; SSL_CERT_FILE can name its CA.
+Write `https://HOST:PORT` for a proxy with TLS; SSL_CERT_FILE can name its CA.
 Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";
 
