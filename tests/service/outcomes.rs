@@ -1,5 +1,5 @@
 //! Every command that changes a running service, against every way in which a request can fail
-//! (`deploy/README.md`, "Commands that change something").
+//! (`deploy/admin.md`, "Commands that change something").
 
 use std::{
     fs::File,

@@ -1,5 +1,5 @@
-//! Links between members that are not neighbours yield their connection slots (`deploy/README.md`,
-//! "Sessions").
+//! Links between members that are not neighbours yield their connection slots (`deploy/sizing.md`,
+//! "Optional links").
 
 use serde_json::{Value, json};
 

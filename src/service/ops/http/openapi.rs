@@ -33,13 +33,13 @@ const BEARER_SCHEME: &str = "adminToken";
 const MANAGE_SCHEME: &str = "manageToken";
 const COOKIE_SCHEME: &str = "adminCookie";
 
-const OVERVIEW: &str = "The HTTP API on `--http-addr`, for operators and the command line. Reads \
-    are served from the replica of the instance that receives them; changes of the cluster and of \
-    chains are forwarded to the leader. Keys are added, but never renamed or removed, and a string \
-    from a fixed set may gain values. Durations in the views of chains are in log time, which \
-    stands still while there is no leader. Every GET route also answers HEAD. An unknown path is \
-    404 and an unsupported method is 405, both with an `Error` body. deploy/http.md has the access \
-    rules and limits in full.";
+const OVERVIEW: &str = "The HTTP API on `--http-addr`, for operators and the command line. Reads, \
+    except those of a room, are served from the replica of the instance that receives them; \
+    changes of the cluster and of chains are forwarded to the leader. Keys are added, but never \
+    renamed or removed, and a string from a fixed set may gain values. Durations in the views of \
+    chains are in log time, which stands still while there is no leader. Every GET route also \
+    answers HEAD. An unknown path is 404 and an unsupported method is 405, both with an `Error` \
+    body. deploy/http.md has the access rules and limits in full.";
 
 static DOCUMENT: LazyLock<String> = LazyLock::new(|| {
     document().to_pretty_json().expect("the description serialises to JSON") + "\n"
