@@ -50,6 +50,10 @@ const PACER_TIMES: [Duration; 2] = [Duration::from_millis(2), Duration::from_mil
 const OVERFLOW_LOSS: f64 = 0.1;
 const LOSS_PACKETS: f64 = 64.0;
 
+/// Acknowledgements that pause for two round trips and this time show that a whole flight was lost
+/// or delayed. A probe for a lost flight is answered no sooner.
+const BREAK_MARGIN: Duration = Duration::from_millis(20);
+
 /// The congestion control algorithm of a node's encrypted links. It affects only what the node
 /// sends, so neighbours need not agree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,6 +111,12 @@ struct ControllerState {
     is_primed: bool,
     /// When BBR was last seen probing for bandwidth.
     probed_at: Instant,
+    /// Since when an acknowledgement has been awaited.
+    awaited_since: Instant,
+    /// When an acknowledgement last ended a pause in CUBIC's first slow start.
+    pause_ended_at: Option<Instant>,
+    /// Whether that pause has turned out to be a break of the path, in which packets were lost.
+    is_startup_broken: bool,
 }
 
 impl ControllerState {
@@ -181,6 +191,24 @@ impl ControllerState {
             && bits_per_second < estimate as f64 / 2.0
     }
 
+    /// Returns whether an acknowledgement ends a pause in CUBIC's first slow start.
+    ///
+    /// If the path was down for a moment, CUBIC takes its small window for the path's capacity. It
+    /// then needs seconds to reach a rate that the slow start finds in a few round trips.
+    fn ends_pause_in_startup(&self, now: Instant) -> bool {
+        self.awaited_since + 2 * self.round_trip + BREAK_MARGIN < now
+            && self.inner.metrics().ssthresh == Some(u64::MAX)
+    }
+
+    /// Replaces the algorithm with a new instance, which learns nothing of the packets in flight.
+    fn restart_algorithm(&mut self, now: Instant) {
+        self.inner = self.algorithm.build(now);
+        self.is_primed = false;
+        self.is_startup_broken = false;
+        self.first_packet = self.next_packet;
+        self.earlier_in_flight = self.in_flight;
+    }
+
     fn record(&mut self, fate: PacketFate, now: Instant) {
         self.floor.record(fate, now);
         self.loss_share += (f64::from(fate == PacketFate::Lost) - self.loss_share) / LOSS_PACKETS;
@@ -220,6 +248,9 @@ impl SharedController {
             is_paced: true,
             is_primed: false,
             probed_at: now,
+            awaited_since: now,
+            pause_ended_at: None,
+            is_startup_broken: false,
         })))
     }
 
@@ -234,9 +265,13 @@ impl SharedController {
         state.window() < state.needed_window() && state.overtaking.request(PACKET_BYTES_MAX.into())
     }
 
-    /// Brings the floor up to date before a transmission.
-    pub(super) fn update_floor(&self, now: Instant) {
+    /// Repeats a broken startup, and brings the floor up to date. Like [`Self::restart`], it must
+    /// not be called during the handshake.
+    pub(super) fn prepare_transmission(&self, now: Instant) {
         let mut state = self.state();
+        if state.is_startup_broken {
+            state.restart_algorithm(now);
+        }
         let before = state.floor_rate;
         let elapsed = now - state.floor_updated.min(now);
         state.floor_rate = state.floor.rate(now);
@@ -260,14 +295,11 @@ impl SharedController {
     /// packets are numbered separately.
     pub(super) fn restart(&self, now: Instant) {
         let mut state = self.state();
-        state.inner = state.algorithm.build(now);
+        state.restart_algorithm(now);
         state.floor.restart(now);
         state.strain = StrainMeter::new(now);
         state.min_round_trip = None;
         state.loss_share = 0.0;
-        state.is_primed = false;
-        state.first_packet = state.next_packet;
-        state.earlier_in_flight = state.in_flight;
     }
 
     /// Lets a closed connection send its CONNECTION_CLOSE at once: its owner may not wait.
@@ -303,6 +335,9 @@ impl Controller for SharedController {
     fn on_packet_sent(&mut self, now: Instant, bytes: u16, packet: u64) {
         let mut state = self.state();
         state.next_packet = packet + 1;
+        if state.in_flight == 0 {
+            state.awaited_since = now;
+        }
         state.in_flight += u64::from(bytes);
         state.arrears -= f64::from(bytes);
         state.late_bytes -= f64::from(bytes);
@@ -325,6 +360,10 @@ impl Controller for SharedController {
         rtt: &RttEstimator,
     ) {
         let mut state = self.state();
+        if state.ends_pause_in_startup(now) {
+            state.pause_ended_at = Some(now);
+        }
+        state.awaited_since = now;
         if state.settle(packet, bytes) {
             let sample = now.saturating_duration_since(sent);
             let min = state.min_round_trip.map_or(sample, |min| min.min(sample));
@@ -385,6 +424,7 @@ impl Controller for SharedController {
         if state.settle(packet, bytes.into()) {
             state.record(PacketFate::Lost, now);
             state.strain.handle_lost(now);
+            state.is_startup_broken |= state.pause_ended_at == Some(now);
             state.inner.on_packet_lost(bytes, packet, now);
         }
     }

@@ -252,7 +252,7 @@ impl QuicTransport {
                 connection.hasten_ack();
             }
             streams.flush(&mut connection.inner);
-            connection.controller.update_floor(now);
+            connection.controller.prepare_transmission(now);
             if let Some(due_at) = self.due_at.take().filter(|at| *at < now) {
                 connection.controller.set_lateness(now - due_at);
             }

@@ -82,6 +82,12 @@ fn a_restarted_member_gets_no_addressed_message_after_a_later_broadcast() {
     check("abc", "2 c send a 20; 3 a kill; 3.1 c send a 20; 3.1..5/0.1 c send all 20; 3.7 a start");
 }
 
+#[test]
+#[ignore = "slow"]
+fn a_transfer_that_begins_in_a_short_cut_is_not_stalled() {
+    check("ab", "3.57 b cut 0.79; 3.66 a send b 2000000");
+}
+
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.
 #[test]
 fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {

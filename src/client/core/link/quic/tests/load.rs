@@ -196,6 +196,27 @@ fn bbr_fills_a_long_path_soon() {
 }
 
 #[test]
+fn a_short_break_at_the_start_of_a_transfer_costs_little_more_than_its_length() {
+    let shape = LineShape { megabits: 10, delay: ms(20), ..CLEAN };
+    for congestion in [Congestion::Bbr, Congestion::Cubic] {
+        for (start, length) in [(0, 60), (0, 700), (90, 100), (90, 400)] {
+            let mut pair =
+                TransportPair::established(shape, TransportOptions { congestion, ..BBR });
+            let mut traffic = Traffic { has_transfer: true, ..Traffic::default() };
+            traffic.run(&mut pair, start);
+            pair.shape.loss_percent = 100;
+            traffic.run(&mut pair, length);
+            pair.shape.loss_percent = 0;
+            // The retransmission backoff can double the break.
+            traffic.run(&mut pair, length + 1500);
+            // The line carries 980 full packets a second.
+            let count = traffic.transferred;
+            assert!(count > 1100, "{congestion:?}, {start}, {length}: {count}");
+        }
+    }
+}
+
+#[test]
 fn a_quiet_spell_does_not_slow_the_next_transfer() {
     let shape = LineShape { megabits: 10, delay: ms(10), ..CLEAN };
     let mut pair = TransportPair::established(shape, BBR);
