@@ -380,12 +380,14 @@ impl Core {
         let links = &mut self.links;
         let network = &self.service.network();
         match message {
-            LinkMessage::Signal { part, data } => links.handle_signal(part.into(), data, network),
+            LinkMessage::Signal { part, data, vicinity } => {
+                links.handle_signal(part.into(), data, vicinity, network);
+            }
             LinkMessage::Relay { part, offer } => {
                 links.handle_relay_offer(part.into(), offer, network);
             }
-            LinkMessage::MemberSignal { from, socket, data } => {
-                links.handle_member_signal(from, socket, data, network);
+            LinkMessage::MemberSignal { from, socket, data, vicinity } => {
+                links.handle_member_signal(from, socket, data, vicinity, network);
             }
             LinkMessage::MemberRelay { member, offer } => {
                 links.handle_relay_offer(LinkId::Member(member), offer, network);

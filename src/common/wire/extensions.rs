@@ -16,6 +16,7 @@ use super::{
         MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
         ServerMessage, bad, client::strings, link_end, signal_data,
     },
+    vicinity::Vicinity,
 };
 use crate::base::ids::Part;
 
@@ -186,15 +187,17 @@ pub fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
 }
 
 /// Encodes a SIGNAL for its recipient.
-pub fn signal(part: Part, link: u64, data: &str) -> Vec<u8> {
+pub fn signal(part: Part, link: u64, data: &str, vicinity: Vicinity) -> Vec<u8> {
     #[derive(Serialize)]
     struct Forwarded<'a> {
         msg: &'a str,
         part: &'a str,
         link: u64,
         data: &'a str,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        near: Option<&'a str>,
     }
-    line(&Forwarded { msg: "SIGNAL", part: part.as_str(), link, data })
+    line(&Forwarded { msg: "SIGNAL", part: part.as_str(), link, data, near: vicinity.as_str() })
 }
 
 /// Encodes the final ERROR for a client without `ice` whose chain requires encryption.

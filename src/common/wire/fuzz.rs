@@ -13,6 +13,7 @@ use super::{
     reflector::{answer, is_reflection},
     repair::ReconnectRequest,
     v2::{ClientMessage, Connect, ServerMessage},
+    vicinity::Vicinity,
 };
 use crate::{
     base::{
@@ -225,7 +226,7 @@ fn ice() {
                 })
             }
             V2Request::Signal { part, link, data } => {
-                let forwarded = extensions::signal(part, link, &data);
+                let forwarded = extensions::signal(part, link, &data, Vicinity::SameAddress);
                 assert!(data.len() <= SIGNAL_BYTES_MAX && forwarded.len() <= MESSAGE_BYTES_MAX);
                 return Some(String::from_utf8(forwarded).expect("JSON"));
             }
@@ -244,7 +245,12 @@ fn ice() {
             V2Request::Member(request) => {
                 if let MemberRequest::Signal { data, .. } = &request {
                     let longest = (std::net::Ipv6Addr::from_bits(u128::MAX), u16::MAX).into();
-                    let forwarded = identity::signal_line(MemberId(u64::MAX), longest, data);
+                    let forwarded = identity::signal_line(
+                        MemberId(u64::MAX),
+                        longest,
+                        data,
+                        Vicinity::SameAddress,
+                    );
                     assert!(forwarded.len() <= MESSAGE_BYTES_MAX);
                 }
                 return Some(request.encode());
@@ -275,8 +281,8 @@ fn identity() {
                 assert!(members.len() <= 9);
                 identity::peers_line(&members, count)
             }
-            (None, Some(MemberUpdate::Signal { from, socket, data })) => {
-                identity::signal_line(from, socket, data)
+            (None, Some(MemberUpdate::Signal { from, socket, data, vicinity })) => {
+                identity::signal_line(from, socket, data, vicinity)
             }
             (None, Some(MemberUpdate::Relay { .. }) | None) => return None,
         };

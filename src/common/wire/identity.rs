@@ -13,6 +13,7 @@ use super::{
     certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate, Signature, signing_context},
     members::to_line,
     v2::client::{Credentials, OfferedRelay, RelayRefusal, strings},
+    vicinity::Vicinity,
 };
 use super::{
     Value,
@@ -217,6 +218,8 @@ struct MemberFields<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     data: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    near: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     certificate: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<&'a str>,
@@ -308,6 +311,7 @@ pub enum MemberUpdate<'a> {
         from: MemberId,
         socket: SocketAddr,
         data: &'a str,
+        vicinity: Vicinity,
     },
 }
 
@@ -332,7 +336,8 @@ impl<'a> MemberUpdate<'a> {
             "RELAY" => Self::Relay { member: node_in(object)?, offer: OfferedRelay::parse(object) },
             "SIGNAL" => {
                 let socket = object.text("ip")?.parse().ok()?;
-                Self::Signal { from: node_in(object)?, socket, data: object.text("data")? }
+                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object));
+                Self::Signal { from: node_in(object)?, socket, data, vicinity }
             }
             _ => return None,
         })
@@ -352,9 +357,9 @@ pub fn peers_line(members: &[MemberId], count: u64) -> Vec<u8> {
 }
 
 /// Encodes a member's SIGNAL for its recipient.
-pub fn signal_line(from: MemberId, socket: SocketAddr, data: &str) -> Vec<u8> {
-    let (ip, data) = (Some(socket), Some(data));
-    to_line(&MemberFields { ip, data, ..MemberFields::about("SIGNAL", from) }).into()
+pub fn signal_line(from: MemberId, socket: SocketAddr, data: &str, vicinity: Vicinity) -> Vec<u8> {
+    let (ip, data, near) = (Some(socket), Some(data), vicinity.as_str());
+    to_line(&MemberFields { ip, data, near, ..MemberFields::about("SIGNAL", from) }).into()
 }
 
 fn node_in(object: &Object) -> Option<MemberId> {

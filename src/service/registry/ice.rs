@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::{
     Applied, Certification, FeedEvent, MemberChange, RoomChange, RoomError, RoomNotice, Serial,
 };
-use crate::base::ids::{Part, SessionId};
+use crate::{
+    base::ids::{Part, SessionId},
+    wire::vicinity::Vicinity,
+};
 
 /// A SIGNAL, described from one end of a link: the sender's end in a command, and the recipient's
 /// end in an effect.
@@ -23,19 +26,22 @@ pub struct LinkSignal {
     pub link: Serial,
     /// Opaque to the service; at most [`crate::base::limits::SIGNAL_BYTES_MAX`] bytes.
     pub data: String,
+    /// Only the recipient's instance fills this in, so it is neither stored nor sent to others.
+    #[serde(skip)]
+    pub(crate) vicinity: Vicinity,
 }
 
 impl LinkSignal {
     /// Creates a signal.
     pub fn new(session: SessionId, part: Part, link: Serial, data: String) -> Self {
-        Self { session, part, link, data }
+        Self { session, part, link, data, vicinity: Vicinity::Unknown }
     }
 }
 
 /// Omits the data, which holds ICE and relay credentials.
 impl fmt::Debug for LinkSignal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { session, part, link, data } = self;
+        let Self { session, part, link, data, .. } = self;
         write!(f, "Signal({session}, {part:?}, {link:?}, {} bytes)", data.len())
     }
 }

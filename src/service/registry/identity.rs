@@ -5,9 +5,12 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{BoundKeys, Serial, SignIn};
-use crate::base::{
-    ids::{SessionId, Socket, Timestamp},
-    keys::PublicKeys,
+use crate::{
+    base::{
+        ids::{SessionId, Socket, Timestamp},
+        keys::PublicKeys,
+    },
+    wire::vicinity::Vicinity,
 };
 
 /// The seed of the Ed25519 key with which every instance signs certificates.
@@ -77,6 +80,9 @@ pub(crate) struct AddressedSignal {
     /// The sender's head.
     pub(crate) socket: Socket,
     pub(crate) data: String,
+    /// Only the recipient's instance fills this in, so it is not sent to others.
+    #[serde(skip)]
+    pub(crate) vicinity: Vicinity,
 }
 
 /// Omits the data, which holds ICE and relay credentials.

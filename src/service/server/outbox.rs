@@ -241,9 +241,10 @@ impl Outbox {
                     self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
                     continue;
                 }
-                IceEffect::Signal(LinkSignal { part, link, data, .. }) => {
+                IceEffect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
                     self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
-                    connection.send(&extensions::signal(*part, link.0, data), AfterSend::Stay)
+                    let line = extensions::signal(*part, link.0, data, *vicinity);
+                    connection.send(&line, AfterSend::Stay)
                 }
                 IceEffect::EncryptionRequired(_) => {
                     self.metrics.v2_errors.with_label_values(&[ENCRYPTION_REQUIRED]).inc();
@@ -277,6 +278,7 @@ impl Outbox {
             MemberId::from_raw(signal.from.0),
             (head.ip, head.port).into(),
             &signal.data,
+            signal.vicinity,
         );
         let is_queued = connection.queue_signal(line, &self.metrics.member_signal_backlog);
         let outcome = if is_queued { "delivered" } else { "slow_reader" };

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use super::{
-    browser::{Browser, Tab, build_package},
+    browser::{Browser, SITE, Tab, build_package},
     new_urls,
 };
 use crate::{
@@ -76,9 +76,48 @@ fn on_one_lan_they_link_directly_and_talk_while_the_internet_line_is_down() {
     pairs.iter_mut().for_each(|pair| pair.expect(Route::Direct));
 }
 
+/// No end knows its public address. The third member's link with the first is a member link.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn nothing_is_lost_when_the_direct_path_fails_and_returns_or_either_end_moves() {
+fn on_a_lan_that_passes_no_udp_they_link_directly_as_two_pages_do() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    hosted.add_client(10, Access::NoUdp);
+    hosted.net.add_to_lan(10, 12);
+    let browsers = [10, 12].map(|site| Browser::start(hosted.net.host(site)));
+    let [native, url] = new_urls();
+    let mut node = Node::start(hosted.net.host(12), &[&native]);
+    node.wait_joined().unwrap();
+    let [second, third] = [1, 0].map(|index| browsers[index].join(&*url));
+    assert!(node.hear(&third.say()).is_some());
+    for page in [&second, &third] {
+        page.expect("[...(await node.paths()).values()].join() === 'direct,direct'");
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn a_page_elsewhere_learns_no_private_address_by_listing_the_nodes_public_address() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
+    let browser = Browser::start(hosted.net.host(10));
+    let mut page = browser.open(&format!("{SITE}/test/"));
+    page.run(&format!("addCandidate('{}')", hosted.net.ip(11)));
+    let ([native, url], capture) = (new_urls(), hosted.net.capture(10));
+    let mut node = Node::start(hosted.net.host(11), &[&native]);
+    node.wait_joined().unwrap();
+    page.join(&*url);
+    let mut pair = MixedPair { page, node, url };
+    pair.expect(Route::Direct);
+    pair.talk(1);
+    assert!(capture.contains("fingerprint"), "the capture misses the node's description");
+    assert!(!capture.contains("192.168."));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn nothing_is_lost_when_the_direct_path_fails_the_node_moves_or_the_page_freezes_or_reloads() {
     build_package();
     let mut hosted = start_service(&[]);
     for site in [10, 11] {
@@ -97,6 +136,17 @@ fn nothing_is_lost_when_the_direct_path_fails_and_returns_or_either_end_moves() 
     pair.expect(Route::Direct);
 
     hosted.net.renumber(11, 77);
+    pair.talk(1);
+    pair.expect(Route::Direct);
+
+    // Long enough for the node to give the link up.
+    pair.page.ask("freeze", true);
+    let lines = Vec::from_iter((0..24).map(|_| {
+        thread::sleep(Duration::from_millis(250));
+        pair.node.say(&"x".repeat(4000))
+    }));
+    pair.page.ask("freeze", false);
+    lines.iter().for_each(|line| pair.page.hear(line));
     pair.talk(1);
     pair.expect(Route::Direct);
 

@@ -1,7 +1,7 @@
 //! Pages behind every kind of NAT.
 
 use super::{
-    browser::{Browser, build_package},
+    browser::{Browser, SITE, build_package},
     new_urls,
 };
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
 };
 
 /// Each kind has a page, which links with another kind's page and with a native node there. It has
-/// a direct path to the native node wherever two native nodes have one. The long form takes all
-/// pairs.
+/// a direct path to the native node wherever two native nodes or two pages have a direct path. The
+/// long form takes all pairs.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
@@ -25,13 +25,17 @@ fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
     let start = |site| Browser::start(hosted.net.host(site));
     let home = KINDS.iter().position(|(access, _)| *access == Access::Home).unwrap();
     let partners = if is_soak() { Vec::from_iter(0..KINDS.len()) } else { vec![home] };
-    let partners = Vec::from_iter(partners.into_iter().map(|it| (it, start(site(it, 1)))));
-    let (mut pairs, mut direct) = (0, 0);
+    let browsers = Vec::from_iter(partners.iter().map(|it| start(site(*it, 1))));
+    let test_page = format!("{SITE}/test/");
+    let mut firsts = Vec::from_iter(browsers.iter().map(|it| it.open(&test_page)));
+    let (mut pairs, mut with_node, mut with_page) = (0, 0, 0);
     for (kind, (access, name)) in KINDS.into_iter().enumerate() {
         let browser = start(site(kind, 0));
-        for (other, partner) in &partners {
+        let mut page = browser.open(&test_page);
+        for (other, first) in partners.iter().zip(&mut firsts) {
             let [native, url] = new_urls();
-            let [first, page] = [partner, &browser].map(|browser| browser.join(&*url));
+            first.join(&*url);
+            page.join(&*url);
             let mut node = Node::start(hosted.net.host(site(*other, 1)), &[&native]);
             node.wait_joined().unwrap();
             let line = page.say();
@@ -45,18 +49,21 @@ fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {
             if [access, KINDS[*other].0] == [Access::Home; 2] {
                 page.expect_path("tail", "direct");
             }
-            if is_soak() && is_direct {
+            if is_soak() {
                 std::thread::sleep(std::time::Duration::from_secs(1));
                 let path = page.run("node.paths().then((paths) => paths.get(node.host.id))");
-                eprintln!("{name} and {}: {path}", KINDS[*other].1);
-                direct += usize::from(path == "direct");
+                eprintln!("  and a page there: {path}");
+                assert!(is_direct || path != "direct", "only the two pages have a direct path");
+                with_page += usize::from(path == "direct");
             }
+            with_node += usize::from(is_direct);
             pairs += 1;
-            [first, page].iter().for_each(|tab| _ = tab.ask("close", ()));
+            [&page, first].iter().for_each(|tab| _ = tab.run("node.leave()"));
         }
     }
-    eprintln!("{pairs} pairs of networks link, in {}", partners[0].1.version());
+    let version = browsers[0].version();
+    eprintln!("{pairs} pairs of networks link, in {version}; {with_node} directly to the node");
     if is_soak() {
-        eprintln!("in {direct} of them, two pages have a direct path");
+        eprintln!("in {with_page} of these, two pages have a direct path too");
     }
 }

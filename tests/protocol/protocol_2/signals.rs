@@ -34,6 +34,13 @@ fn signal(part: &str, link: &Value, data: &str) -> Value {
     json!({"msg": "SIGNAL", "part": part, "link": link, "data": data})
 }
 
+/// Returns a signal as it arrives. Both clients have placeholders, and connect over loopback.
+fn forwarded(part: &str, link: &Value, data: &str) -> Value {
+    let mut signal = signal(part, link, data);
+    signal["near"] = json!("private");
+    signal
+}
+
 #[test]
 fn signals_cross_instances_and_follow_a_session_that_moves() {
     let cluster = Cluster::start(&[]);
@@ -48,7 +55,7 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
     let burst: Vec<_> = (0..16).map(|number| format!("{number:x}").repeat(1536)).collect();
     burst.iter().for_each(|data| second.say(&signal("tail", link, data)));
     for data in &burst {
-        assert_eq!(first.hear("SIGNAL"), signal("head", link, data));
+        assert_eq!(first.hear("SIGNAL"), forwarded("head", link, data));
     }
 
     let mut moved = ice_client(cluster.at(3), 2, 2);
@@ -56,12 +63,25 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
     moved.hear_none("head", "tip");
     // Its instance holds this until it knows of the move, and so does not misroute the answer.
     moved.say(&signal("tail", link, "offer"));
-    assert_eq!(first.hear("SIGNAL"), signal("head", link, "offer"));
+    assert_eq!(first.hear("SIGNAL"), forwarded("head", link, "offer"));
     first.say(&json!({"msg": "PATH", "part": "head", "link": link, "relayed": true}));
     first.say(&signal("head", link, "answer"));
-    assert_eq!(moved.hear("SIGNAL"), signal("tail", link, "answer"));
+    assert_eq!(moved.hear("SIGNAL"), forwarded("tail", link, "answer"));
     cluster.at(3).expect_metric(r#"emnetchain_v2_signals_total{outcome="delivered"}"#, 1.0);
     cluster.assert_equal_registries();
+}
+
+#[test]
+fn a_sender_cannot_say_where_the_service_sees_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let mut first = first_client(&service);
+    let (mut second, link) = second_client(&service);
+    first.hear("CONNECT");
+    let mut claim = signal("tail", &link, "offer");
+    claim["near"] = json!("address");
+    second.say(&claim);
+    assert_eq!(first.hear("SIGNAL"), forwarded("head", &link, "offer"));
 }
 
 /// Returns whether any file below a directory contains a text.
@@ -80,7 +100,7 @@ fn signals_do_not_reach_the_disk() {
     let (mut second, link) = second_client(&service);
     first.hear("CONNECT");
     second.say(&signal("tail", &link, "a credential"));
-    assert_eq!(first.hear("SIGNAL"), signal("head", &link, "a credential"));
+    assert_eq!(first.hear("SIGNAL"), forwarded("head", &link, "a credential"));
     service.kill();
     assert!(!is_stored(dir.path(), "a credential"));
 }
@@ -103,5 +123,5 @@ fn a_signal_does_not_overtake_its_introduction_at_a_lagging_instance() {
     assert_eq!(&first.hear("CONNECT")["link"], link);
     // It may have expired, if the machine is slow.
     second.say(&signal("tail", link, "early"));
-    assert_eq!(first.hear("SIGNAL"), signal("head", link, "early"));
+    assert_eq!(first.hear("SIGNAL"), forwarded("head", link, "early"));
 }

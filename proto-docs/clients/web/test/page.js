@@ -24,4 +24,17 @@ async function start(url, options) {
   return node.id;
 }
 
-Object.assign(window, { join, start, cases, figures, histories });
+/** Has the page list a public address that is not its own. */
+function addCandidate(ip) {
+  const { set } = Object.getOwnPropertyDescriptor(RTCPeerConnection.prototype, "onicecandidate");
+  Object.defineProperty(RTCPeerConnection.prototype, "onicecandidate", {
+    set(handle) {
+      set.call(this, (event) => {
+        handle({ candidate: { candidate: `candidate:0 1 udp 1 ${ip} 9 typ srflx` } });
+        handle(event);
+      });
+    },
+  });
+}
+
+Object.assign(window, { join, start, addCandidate, cases, figures, histories });

@@ -83,6 +83,7 @@ use crate::{
         link::LeaveId,
         presence::PresenceReply,
         v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
+        vicinity::Vicinity,
     },
 };
 
@@ -170,6 +171,7 @@ pub(super) enum LinkMessage<'a> {
     Signal {
         part: Part,
         data: &'a str,
+        vicinity: Vicinity,
     },
     Relay {
         part: Part,
@@ -180,6 +182,7 @@ pub(super) enum LinkMessage<'a> {
         from: MemberId,
         socket: SocketAddr,
         data: &'a str,
+        vicinity: Vicinity,
     },
     MemberRelay {
         member: MemberId,

@@ -307,8 +307,10 @@ impl ServiceClient {
             ServerUpdate::Relay { part, link, offer } if self.sides[part].link_number == link => {
                 return Some(LinkMessage::Relay { part, offer });
             }
-            ServerUpdate::Signal { part, link, data } if self.sides[part].link_number == link => {
-                return Some(LinkMessage::Signal { part, data });
+            ServerUpdate::Signal { part, link, data, vicinity }
+                if self.sides[part].link_number == link =>
+            {
+                return Some(LinkMessage::Signal { part, data, vicinity });
             }
             ServerUpdate::Relay { .. } | ServerUpdate::Signal { .. } => {}
             ServerUpdate::Suspect { part, link } => {

@@ -88,7 +88,8 @@ impl Testbed {
     /// Delivers a signal as the service would.
     fn signal(&mut self, node: usize, from: MemberId, socket: SocketAddr, data: &str) {
         let connection = self.nodes[node].service.connection().unwrap();
-        self.give(node, received((node, connection), &signal_line(from, socket, data)).1);
+        let line = signal_line(from, socket, data, Default::default());
+        self.give(node, received((node, connection), &line).1);
     }
 }
 

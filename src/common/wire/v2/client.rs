@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     base::ids::Part,
-    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
+    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX, vicinity::Vicinity},
 };
 
 /// Upper bound on any interval that a server may set, in seconds.
@@ -265,7 +265,7 @@ pub enum ServerUpdate<'a> {
     /// The reply to RELAY: an offer, or the reason for a refusal.
     Relay { part: Part, link: u64, offer: Result<OfferedRelay<'a>, RelayRefusal<'a>> },
     /// The neighbour's description of its end of a link.
-    Signal { part: Part, link: u64, data: &'a str },
+    Signal { part: Part, link: u64, data: &'a str, vicinity: Vicinity },
     /// The neighbour has lost its connection to the service.
     Suspect { part: Part, link: u64 },
     /// The node is in its chain, under this id.
@@ -318,7 +318,10 @@ impl<'a> ServerUpdate<'a> {
             "PROBE" => Self::Probe,
             "WAIT" => Self::Wait,
             "RELAY" => Self::Relay { part: part?, link: link?, offer: OfferedRelay::parse(object) },
-            "SIGNAL" => Self::Signal { part: part?, link: link?, data: object.text("data")? },
+            "SIGNAL" => {
+                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object));
+                Self::Signal { part: part?, link: link?, data, vicinity }
+            }
             "SUSPECT" => Self::Suspect { part: part?, link: link? },
             "WELCOME" => Self::Welcome { id: text("node") },
             _ => return None,

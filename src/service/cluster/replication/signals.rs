@@ -222,13 +222,14 @@ impl SignalReceiver {
         }
     }
 
-    /// Drops the signals whose link has ended meanwhile. Call it from the task that dispatches
-    /// effects, so that none arrives after the introduction of the next neighbour.
+    /// Drops the signals whose link has ended meanwhile, and notes in the rest where their ends are.
+    /// Call it from the task that dispatches effects, so that none arrives after the introduction
+    /// of the next neighbour.
     pub(crate) fn retain_current(&self, signals: &mut Vec<RoutedSignal>) {
         self.view.read(|registry| {
-            signals.retain(|signal| match signal {
-                RoutedSignal::Neighbour(signal) => registry.is_on_current_link(signal),
-                RoutedSignal::Member(signal) => registry.is_for_current_client(signal),
+            signals.retain_mut(|signal| match signal {
+                RoutedSignal::Neighbour(signal) => registry.refresh_signal(signal),
+                RoutedSignal::Member(signal) => registry.refresh_member_signal(signal),
             });
         });
     }
@@ -245,7 +246,8 @@ mod tests {
         let (instance, incarnation) = (InstanceId(1), Incarnation(1));
         let (session, number) = (SessionId { instance, incarnation, connection: 1 }, Serial(1));
         let (socket, data) = (Socket::placeholder(1, Part::Head), String::new());
-        let member = AddressedSignal { session, to: number, from: number, socket, data };
+        let vicinity = Default::default();
+        let member = AddressedSignal { session, to: number, from: number, socket, data, vicinity };
         let member_signals = vec![member; QUEUE_MAX];
         queue.push_batch(SignalBatch { after: 0, signals: Vec::new(), member_signals });
         assert_eq!(receiver.len(), 3072);

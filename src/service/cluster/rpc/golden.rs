@@ -73,8 +73,8 @@ fn golden_bytes_of_requests_of_version_7() {
     let session = SessionId { instance: InstanceId(2), incarnation: Incarnation(3), connection: 4 };
     let (socket, data) =
         (crate::base::ids::Socket::parse("192.0.2.1:7").unwrap(), "offer".to_owned());
-    let member_signals =
-        vec![AddressedSignal { session, to: Serial(5), from: Serial(9), socket, data }];
+    let (to, from, vicinity) = (Serial(5), Serial(9), Default::default());
+    let member_signals = vec![AddressedSignal { session, to, from, socket, data, vicinity }];
     let batch = SignalBatch { after: 300, signals: Vec::new(), member_signals };
     let mut page = Page::open("../rules-7/requests.txt");
     page.holds("member-signals", &RpcRequest::Signals(batch));

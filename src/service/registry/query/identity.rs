@@ -49,11 +49,14 @@ impl Registry {
     ) -> Option<AddressedSignal> {
         let [own, other] = self.direct_pair(session, to)?;
         let socket = self.client(own.client)?.head.0.clone();
-        Some(AddressedSignal { session: other.session?, to, from: own.client, socket, data })
+        let (from, vicinity) = (own.client, self.vicinity([own.client, to]));
+        Some(AddressedSignal { session: other.session?, to, from, socket, data, vicinity })
     }
 
-    /// Returns whether a signal's session still represents its recipient.
-    pub(crate) fn is_for_current_client(&self, signal: &AddressedSignal) -> bool {
+    /// Brings a routed signal up to date. Returns whether its session still represents its
+    /// recipient.
+    pub(crate) fn refresh_member_signal(&self, signal: &mut AddressedSignal) -> bool {
+        signal.vicinity = self.vicinity([signal.from, signal.to]);
         self.direct_pair(signal.session, signal.from)
             .is_some_and(|[own, _]| own.client == signal.to)
     }

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use crate::{
     base::ids::{Part, SessionId, Socket},
     registry::{IceEffect, LinkSignal, LinkTransport, PathReport, Registry, Serial, SignIn},
+    wire::vicinity::Vicinity,
 };
 
 impl Registry {
@@ -75,14 +76,27 @@ impl Registry {
     /// Readdresses a signal to the sender's partner. Returns `None` if the signal does not name the
     /// current encrypted link, or if the partner has no session.
     pub(crate) fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
-        let LinkSignal { session, part, link, data } = signal;
-        let [_, partner] = self.ice_link(session, part, link)?;
-        Some(LinkSignal::new(self.session_of(partner)?, part.opposite(), link, data))
+        let ends @ [_, partner] = self.ice_link(signal.session, signal.part, signal.link)?;
+        let (session, part) = (self.session_of(partner)?, signal.part.opposite());
+        Some(LinkSignal { session, part, vicinity: self.vicinity(ends), ..signal })
     }
 
-    /// Returns whether a signal names the current, encrypted link of its session.
-    pub(crate) fn is_on_current_link(&self, signal: &LinkSignal) -> bool {
-        self.ice_link(signal.session, signal.part, signal.link).is_some()
+    /// Brings a routed signal up to date. Returns whether it names the current, encrypted link of
+    /// its session.
+    pub(crate) fn refresh_signal(&self, signal: &mut LinkSignal) -> bool {
+        let ends = self.ice_link(signal.session, signal.part, signal.link);
+        ends.map(|ends| signal.vicinity = self.vicinity(ends)).is_some()
+    }
+
+    /// Returns where two clients connect from, if a placeholder hides that from either of them.
+    pub(in crate::registry) fn vicinity(&self, ends: [Serial; 2]) -> Vicinity {
+        let [Some(one), Some(other)] = ends.map(|it| self.client(it)) else {
+            return Vicinity::Unknown;
+        };
+        match one.head.0.is_placeholder() || other.head.0.is_placeholder() {
+            true => Vicinity::between(one.source, other.source),
+            false => Vicinity::Unknown,
+        }
     }
 
     /// Records at both ends whether a link is relayed. The value is stored with the link's number,

@@ -58,6 +58,7 @@ use crate::{
     wire::{
         description::LinkDescription,
         v2::client::{OfferedRelay, RelayRefusal},
+        vicinity::Vicinity,
     },
 };
 
@@ -113,6 +114,7 @@ impl Links {
         &mut self,
         id: LinkId,
         data: &str,
+        vicinity: Vicinity,
         network: &NetworkView<'_>,
     ) {
         let _span = super::span(id);
@@ -127,15 +129,20 @@ impl Links {
             self.close(id, Loss::Restarted);
             self.insert_ice(spec, peer, credentials, network);
         }
-        self.apply_description(id, remote);
+        self.apply_description(id, remote, vicinity);
     }
 
-    pub(super) fn apply_description(&mut self, id: LinkId, remote: LinkDescription) {
+    pub(super) fn apply_description(
+        &mut self,
+        id: LinkId,
+        remote: LinkDescription,
+        vicinity: Vicinity,
+    ) {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
             link.rouse(self.now);
-            link.paths.handle_description(remote, (self.rng)(), self.now);
+            link.paths.handle_description(remote, vicinity, (self.rng)(), self.now);
         }
         self.start_transport(id);
     }
@@ -175,7 +182,7 @@ impl Links {
         paths.set_addresses(local.clone(), peer, now);
         let context = OfferContext {
             // Before WELCOME, the offer is not from the instance that the link knows.
-            scope: AddressScope { local: LocalNetwork { instance, ..local }, peer },
+            scope: AddressScope::new(LocalNetwork { instance, ..local }, peer),
             is_welcomed: network.is_welcomed,
             is_link_up: link.path.is_some(),
         };

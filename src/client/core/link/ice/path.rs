@@ -23,7 +23,10 @@ use crate::{
         action::{Action, SocketId},
         link::spec::{LinkRole, LinkSpec},
     },
-    wire::description::{LinkDescription, RelayedCandidate},
+    wire::{
+        description::{LinkDescription, RelayedCandidate},
+        vicinity::Vicinity,
+    },
 };
 
 /// A path that has missed two checks gives way to one that has not.
@@ -182,7 +185,7 @@ impl Paths {
 
     /// Follows a change of either node's addresses.
     pub(super) fn set_addresses(&mut self, local: LocalNetwork, peer: SocketAddr, now: Instant) {
-        let scope = AddressScope { local, peer };
+        let scope = self.scope.with_addresses(local, peer);
         if scope == self.scope {
             return;
         }
@@ -213,9 +216,11 @@ impl Paths {
     pub(super) fn handle_description(
         &mut self,
         remote: LinkDescription,
+        vicinity: Vicinity,
         random: u128,
         now: Instant,
     ) {
+        self.scope.vicinity = if remote.rtc.is_some() { vicinity } else { Vicinity::Unknown };
         self.credentials.get_or_insert_with(|| CheckCredentials {
             local: self.local.clone(),
             remote: IceCreds { ufrag: remote.ufrag.clone(), pass: remote.pwd.clone() },

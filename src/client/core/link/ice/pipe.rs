@@ -79,7 +79,7 @@ impl PipeSlot {
         let remote = remote.filter(|_| !pipe.is_open);
         let Some(remote @ LinkDescription { rtc: Some(end), .. }) = remote else { return false };
         let lan = AddressScope::shared_lan(&pipe.gathered, end);
-        let is_usable = |it: &PipeCandidate| scope.is_pipe_candidate(it, &pipe.gathered, &lan);
+        let is_usable = |it: &PipeCandidate| scope.is_pipe_candidate(it, &lan);
         if remote.round == round
             && pipe.updates <= CANDIDATES_MAX
             && let Some(end) = end.filtered(is_usable)

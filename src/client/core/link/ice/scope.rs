@@ -17,6 +17,7 @@ use crate::{
         AddressPolicy, allow,
         description::HOSTS_MAX,
         pipe::{PipeCandidate, PipeEnd},
+        vicinity::Vicinity,
     },
 };
 
@@ -49,9 +50,24 @@ pub(super) struct AddressScope {
     pub(super) local: LocalNetwork,
     /// The neighbour's address according to the service.
     pub(super) peer: SocketAddr,
+    /// Where the service sees the two ends of a pipe. A page's `peer` is only a placeholder.
+    pub(super) vicinity: Vicinity,
 }
 
 impl AddressScope {
+    pub(super) fn new(local: LocalNetwork, peer: SocketAddr) -> Self {
+        Self { local, peer, vicinity: Vicinity::Unknown }
+    }
+
+    /// Returns the scope for new addresses. A node that has moved may have left its peer behind.
+    pub(super) fn with_addresses(&self, local: LocalNetwork, peer: SocketAddr) -> Self {
+        let seen = |it: &LocalNetwork| it.page.as_ref().and_then(|page| page.seen);
+        let old = &self.local;
+        let has_stayed =
+            (local.announced, &local.hosts, seen(&local)) == (old.announced, &old.hosts, seen(old));
+        Self { local, peer, vicinity: if has_stayed { self.vicinity } else { Vicinity::Unknown } }
+    }
+
     /// Returns whether both nodes joined by loopback, so that nothing needs to leave the host.
     fn is_loopback(&self) -> bool {
         self.local.announced.ip().is_loopback() && self.peer.ip().is_loopback()
@@ -64,8 +80,15 @@ impl AddressScope {
             return false;
         }
         if is_discard_only(self.peer.ip()) {
-            // Nodes behind one firewall that blocks UDP both lack a verified address.
-            return !is_confirmed && !announced.ip().is_loopback();
+            return match self.vicinity {
+                Vicinity::SameAddress => true,
+                // Behind a proxy or a NAT of its own, the service sees everyone at a private address.
+                Vicinity::Private if is_local(instance.ip()) => true,
+                // Nodes behind one firewall that blocks UDP both lack a verified address.
+                Vicinity::Private | Vicinity::Unknown => {
+                    !is_confirmed && !announced.ip().is_loopback()
+                }
+            };
         }
         self.peer.ip() == announced.ip() || (is_local(instance.ip()) && is_local(self.peer.ip()))
     }
@@ -96,16 +119,10 @@ impl AddressScope {
         own.ipv4().filter(|ip| is_shared && ip.is_private()).collect()
     }
 
-    /// Returns whether a page may disclose or try a candidate of a pipe. The service vouches for no
-    /// page's address, so a private one is only for a service in the page's own network, within the
-    /// /16 of an address of the [`Self::shared_lan`], or for a native node that the service has
-    /// seen at one of the page's `own` addresses.
-    pub(super) fn is_pipe_candidate(
-        &self,
-        candidate: &PipeCandidate,
-        own: &PipeEnd,
-        lan: &[Ipv4Addr],
-    ) -> bool {
+    /// Returns whether a page may disclose or try a candidate of a pipe. A private address is only
+    /// for a service in the page's own network, for a peer that the service sees at the page's own
+    /// address, or within the /16 of an address of the [`Self::shared_lan`].
+    pub(super) fn is_pipe_candidate(&self, candidate: &PipeCandidate, lan: &[Ipv4Addr]) -> bool {
         let Some(address) = candidate.address() else { return true };
         if let IpAddr::V4(ip) = address.ip()
             && let Some(own) = lan.iter().find(|own| own.octets()[..2] == ip.octets()[..2])
@@ -113,7 +130,7 @@ impl AddressScope {
             return is_allowed((*own).into(), address);
         }
         let seen = self.local.page.as_ref().and_then(|page| page.seen);
-        let is_same_nat = own.ipv4().any(|it| it == self.peer.ip());
+        let is_same_nat = self.vicinity == Vicinity::SameAddress;
         let stand_in = if is_same_nat { [10, 0, 0, 1] } else { [192, 0, 2, 1] };
         let seen = seen.filter(|it| is_local(*it)).unwrap_or(stand_in.into());
         let ip = address.ip();
@@ -198,7 +215,7 @@ mod tests {
             excluded,
             page,
         };
-        AddressScope { local, peer: at(peer) }
+        AddressScope::new(local, at(peer))
     }
 
     #[test]
@@ -231,7 +248,7 @@ mod tests {
             assert!(!scope.is_candidate(at("203.0.113.1")), "it has no UDP");
             ["203.0.113.1", "192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
                 let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
-                scope.is_pipe_candidate(&candidate, &PipeEnd::default(), &[])
+                scope.is_pipe_candidate(&candidate, &[])
             })
         };
         assert_eq!([usable(""), usable("192.0.2.7")], [[true, false, false, false]; 2]);
@@ -249,7 +266,7 @@ mod tests {
             let lan = AddressScope::shared_lan(&end(own), &end(peer));
             ["192.168.1.9", "10.0.0.1", "127.0.0.1"].map(|ip| {
                 let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
-                scope("100::", "100::5", "100::6").is_pipe_candidate(&candidate, &end(own), &lan)
+                scope("100::", "100::5", "100::6").is_pipe_candidate(&candidate, &lan)
             })
         };
         let shown = &["192.168.1.2", "203.0.113.1"];
@@ -260,15 +277,26 @@ mod tests {
 
     #[test]
     fn a_page_tries_the_private_addresses_of_a_native_node_behind_its_own_nat() {
-        let own = PipeEnd { candidates: vec![at("203.0.113.1").to_string()], ..PipeEnd::default() };
-        let usable = |peer| {
+        let usable = |vicinity| {
+            let scope = AddressScope { vicinity, ..scope("100::", "203.0.113.1", "100::6") };
             ["192.168.1.9", "127.0.0.1", "169.254.0.9"].map(|ip| {
                 let candidate = PipeCandidate::parse(&at(ip).to_string()).unwrap();
-                scope("100::", peer, "100::6").is_pipe_candidate(&candidate, &own, &[])
+                scope.is_pipe_candidate(&candidate, &[])
             })
         };
-        assert_eq!(usable("203.0.113.1"), [true, false, false]);
-        assert_eq!([usable("203.0.113.2"), usable("100::5")], [[false; 3]; 2]);
+        assert_eq!(usable(Vicinity::SameAddress), [true, false, false]);
+        assert_eq!([Vicinity::Private, Vicinity::Unknown].map(usable), [[false; 3]; 2]);
+    }
+
+    #[test]
+    fn a_node_that_moves_is_no_longer_near_a_page() {
+        let far = scope("203.0.113.1", "100::5", "192.0.2.1");
+        let near = AddressScope { vicinity: Vicinity::SameAddress, ..far };
+        let shares = |local| near.with_addresses(local, near.peer).shares_network();
+        let old = || near.local.clone();
+        assert!(shares(LocalNetwork { instance: at("192.0.2.2"), ..old() }));
+        assert!(!shares(LocalNetwork { announced: at("203.0.113.2"), ..old() }));
+        assert!(!shares(LocalNetwork { hosts: vec![at("10.0.0.2")], ..old() }));
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl IceLink {
         credentials: IceCreds,
         now: Instant,
     ) -> Self {
-        let scope = AddressScope { local, peer: peer.socket };
+        let scope = AddressScope::new(local, peer.socket);
         Self {
             peer,
             paths: Paths::new(spec, scope, credentials, now),

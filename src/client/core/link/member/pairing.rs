@@ -19,6 +19,7 @@ use crate::{
         },
         event::Loss,
     },
+    wire::vicinity::Vicinity,
 };
 
 /// The links that others can have a node set up at once. Further offers are repeated by their
@@ -38,6 +39,7 @@ impl Links {
         member: MemberId,
         socket: SocketAddr,
         data: &str,
+        vicinity: Vicinity,
         network: &NetworkView<'_>,
     ) {
         if !self.members.is_online || self.members.own == Some(member) {
@@ -47,7 +49,7 @@ impl Links {
         match PairingSignal::parse(data) {
             Some(PairingSignal::Describe(remote)) => {
                 if self.pair(member, &remote, network) {
-                    self.apply_member_description(member, socket, *remote, network);
+                    self.apply_member_description(member, socket, *remote, vicinity, network);
                 }
             }
             Some(PairingSignal::Refuse { refuses }) => self.handle_refusal(member, refuses),
@@ -113,11 +115,12 @@ impl Links {
         member: MemberId,
         socket: SocketAddr,
         remote: MemberDescription,
+        vicinity: Vicinity,
         network: &NetworkView<'_>,
     ) {
         let id = LinkId::Member(member);
         self.set_peer_address(id, socket, network);
-        self.apply_description(id, remote.link);
+        self.apply_description(id, remote.link, vicinity);
         self.handle_shortcut_word(member, remote.shortcut);
         let Some((state, link)) = self.table.member(member) else { return };
         link.wake(self.now);

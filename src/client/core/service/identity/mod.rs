@@ -235,8 +235,8 @@ impl ServiceClient {
             MemberUpdate::Relay { member, offer } => {
                 return Some(LinkMessage::MemberRelay { member, offer });
             }
-            MemberUpdate::Signal { from, socket, data } => {
-                return Some(LinkMessage::MemberSignal { from, socket, data });
+            MemberUpdate::Signal { from, socket, data, vicinity } => {
+                return Some(LinkMessage::MemberSignal { from, socket, data, vicinity });
             }
         }
         None

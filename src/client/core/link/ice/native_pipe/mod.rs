@@ -28,6 +28,7 @@ use crate::{
     wire::{
         description::LinkDescription,
         pipe::{CANDIDATES_MAX, PipeCandidate, PipeEnd},
+        vicinity::Vicinity,
     },
 };
 
@@ -71,6 +72,8 @@ struct NativePipe {
     round: u32,
     identity: DtlsIdentity,
     local: PipeEnd,
+    /// The vicinity for which the candidates of `local` were chosen.
+    vicinity: Option<Vicinity>,
     /// The page's end as it was last signalled, and how often it has changed.
     remote: PipeEnd,
     updates: usize,
@@ -123,8 +126,15 @@ impl NativePipes {
             self.current = Some(Box::new(NativePipe::new(identity, context)));
         }
         let Some(pipe) = &mut self.current else { return false };
-        if *round == pipe.round && *end != pipe.remote && pipe.takes_updates() {
-            has_news |= pipe.update(end, context, self.socket, now, actions);
+        let is_update = *round == pipe.round && *end != pipe.remote && pipe.takes_updates();
+        if is_update {
+            pipe.update(end, context, self.socket, now, actions);
+        }
+        let vicinity = Some(context.scope.vicinity);
+        if std::mem::replace(&mut pipe.vicinity, vicinity) != vicinity || is_update {
+            let candidates = pipe.candidates(context.scope);
+            has_news |= pipe.local.candidates != candidates;
+            pipe.local.candidates = candidates;
         }
         let socket = self.socket;
         pipe.with_connection(|it| it.drive(socket, context.pace, now, actions));
@@ -204,7 +214,7 @@ fn pipe_messages(action: &Action) -> Option<(PipeId, impl Iterator<Item = &[u8]>
 impl NativePipe {
     fn new(identity: DtlsIdentity, context: &PipeContext<'_>) -> Self {
         let IceCreds { ufrag, pass } = context.credentials;
-        let mut this = Self {
+        Self {
             round: context.round,
             local: PipeEnd {
                 // The link's own `ufrag` is hexadecimal, so the two kinds of check differ.
@@ -214,13 +224,12 @@ impl NativePipe {
                 candidates: Vec::new(),
             },
             identity,
+            vicinity: None,
             remote: PipeEnd::default(),
             updates: 0,
             opened: Vec::new(),
             connection: None,
-        };
-        this.local.candidates = this.candidates(context.scope, &[]);
-        this
+        }
     }
 
     fn is_open(&self) -> bool {
@@ -232,7 +241,7 @@ impl NativePipe {
         self.updates < UPDATES_MAX && !self.is_open()
     }
 
-    /// Applies a new state of the page's end. Returns whether this end's candidates have changed.
+    /// Applies a new state of the page's end.
     fn update(
         &mut self,
         end: &PipeEnd,
@@ -240,20 +249,19 @@ impl NativePipe {
         socket: SocketId,
         now: Instant,
         actions: &mut Vec<Action>,
-    ) -> bool {
+    ) {
         self.updates += 1;
         let earlier = std::mem::replace(&mut self.remote, end.clone());
-        let Some(end) = end.filtered(|_| true) else { return false };
+        let Some(end) = end.filtered(|_| true) else { return };
         // A page that had begun a pipe before it saw `rtc` begins again, and may describe both.
         if (&earlier.ufrag, &earlier.fingerprint) != (&end.ufrag, &end.fingerprint) {
             self.connection = Some(BrowserConnection::new(&self.local, &end));
         }
-        let Some(connection) = &mut self.connection else { return false };
-        let parsed = end.candidates.iter().filter_map(|it| PipeCandidate::parse(it)?.address());
-        let listed = Vec::from_iter(parsed);
+        let Some(connection) = &mut self.connection else { return };
+        let listed = end.candidates.iter().filter_map(|it| PipeCandidate::parse(it)?.address());
         let scope = context.scope;
-        // Nobody vouches for a page's addresses, so only its checks can reveal a private address.
-        for &to in listed.iter().filter(|it| !is_local(it.ip()) && scope.is_candidate(**it)) {
+        // A page's checks reveal its private address, so the page need not be believed.
+        for to in listed.filter(|it| !is_local(it.ip()) && scope.is_candidate(*it)) {
             if !self.opened.contains(&to) {
                 self.opened.push(to);
                 let is_behind_nat = scope.is_behind_nat_towards(to);
@@ -261,22 +269,11 @@ impl NativePipe {
             }
             connection.add_candidate(to, context.times, now);
         }
-        let candidates = self.candidates(scope, &listed);
-        std::mem::replace(&mut self.local.candidates, candidates) != self.local.candidates
     }
 
-    /// Returns this end's candidates, best first, for a page that lists these addresses.
-    fn candidates(&self, scope: &AddressScope, listed: &[SocketAddr]) -> Vec<String> {
+    /// Returns this end's candidates, best first.
+    fn candidates(&self, scope: &AddressScope) -> Vec<String> {
         let announced = scope.local.announced;
-        let is_near = |it: &&SocketAddr| {
-            it.ip() == announced.ip() || (is_local(it.ip()) && is_local(scope.local.instance.ip()))
-        };
-        // A page that claims a neighbouring address is told what a node there would be told.
-        let near = listed
-            .iter()
-            .find(is_near)
-            .map(|peer| AddressScope { local: scope.local.clone(), peer: *peer });
-        let scope = near.as_ref().unwrap_or(scope);
         let is_ready = |public: &SocketAddr| {
             !scope.is_behind_nat_towards(*public)
                 || is_local(public.ip())

@@ -20,7 +20,12 @@ fn scope(announced: &str, instance: &str) -> AddressScope {
         excluded,
         page,
     };
-    AddressScope { local, peer: at("100::5") }
+    AddressScope::new(local, at("100::5"))
+}
+
+/// Returns the scope of a node behind a NAT, whose page the service sees at the same address.
+fn shared_home() -> AddressScope {
+    AddressScope { vicinity: Vicinity::SameAddress, ..scope("203.0.113.1", "192.0.2.1") }
 }
 
 /// Returns a node's description for a page that lists these addresses, and where it sends to.
@@ -60,15 +65,23 @@ fn disclosed(scope: &AddressScope, listed: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_private_address_is_disclosed_only_to_a_page_that_seems_to_be_near() {
-    let home = scope("203.0.113.1", "192.0.2.1");
-    assert_eq!(disclosed(&home, &["203.0.113.1"]), ["192.168.1.2", "203.0.113.1"]);
-    assert_eq!(disclosed(&home, &["203.0.113.2", "192.168.1.9"]), ["203.0.113.1"]);
-    let office = scope("192.168.1.2", "192.168.1.1");
-    assert_eq!(disclosed(&office, &["192.168.1.9"]), ["192.168.1.2"]);
-    assert_eq!(disclosed(&office, &["203.0.113.2"]), [""; 0]);
-    let desk = scope("127.0.0.1", "127.0.0.1");
-    assert_eq!(disclosed(&desk, &["203.0.113.2"]), ["127.0.0.1"]);
+fn a_page_learns_no_private_address_by_claiming_to_be_near() {
+    let claims = ["203.0.113.1", "192.168.1.9"];
+    assert_eq!(disclosed(&scope("203.0.113.1", "192.0.2.1"), &claims), ["203.0.113.1"]);
+    assert_eq!(disclosed(&scope("192.168.1.2", "192.168.1.1"), &claims), [""; 0]);
+    assert_eq!(disclosed(&scope("127.0.0.1", "127.0.0.1"), &claims), ["127.0.0.1"]);
+}
+
+#[test]
+fn a_page_that_the_service_sees_nearby_learns_the_private_addresses() {
+    assert_eq!(disclosed(&shared_home(), &[]), ["192.168.1.2"]);
+    let private = |announced, instance| {
+        let scope = AddressScope { vicinity: Vicinity::Private, ..scope(announced, instance) };
+        disclosed(&scope, &[])
+    };
+    assert_eq!(private("192.168.1.2", "192.168.1.1"), ["192.168.1.2"]);
+    assert_eq!(private("127.0.0.1", "127.0.0.1"), ["192.168.1.2", "127.0.0.1"]);
+    assert_eq!(private("203.0.113.1", "192.0.2.1"), [""; 0], "a proxy hides all sources");
 }
 
 #[test]
@@ -82,14 +95,14 @@ fn the_public_address_is_named_once_the_nat_is_open() {
 #[test]
 fn a_page_cannot_aim_a_node_at_a_private_address() {
     let listed = ["203.0.113.1", "192.168.1.9", "127.0.0.1", "169.254.0.9", "224.0.0.1"];
-    for scope in [scope("203.0.113.1", "192.0.2.1"), scope("192.168.1.2", "192.168.1.1")] {
+    for scope in [shared_home(), scope("192.168.1.2", "192.168.1.1")] {
         assert_eq!(answer(&scope, &listed).1, ["203.0.113.1"]);
     }
 }
 
 #[test]
 fn an_excluded_network_is_neither_disclosed_nor_checked() {
-    let mut scope = scope("203.0.113.1", "192.0.2.1");
+    let mut scope = shared_home();
     scope.local.excluded =
         ["192.168.0.0/16", "198.51.100.0/24"].map(|it| it.parse().unwrap()).into();
     let listed = ["203.0.113.1", "198.51.100.7"];
@@ -99,7 +112,7 @@ fn an_excluded_network_is_neither_disclosed_nor_checked() {
 
 #[test]
 fn many_interfaces_leave_room_for_both_families_and_the_public_address() {
-    let mut scope = scope("203.0.113.1", "192.0.2.1");
+    let mut scope = shared_home();
     scope.local.hosts.extend((0..9).map(|it| at(&format!("10.0.0.{}", it + 1))));
     scope.local.hosts.push(at("2001:db8::2"));
     let all = disclosed(&scope, &["203.0.113.1"]);

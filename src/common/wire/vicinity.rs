@@ -1,0 +1,47 @@
+//! The field `near` of a forwarded SIGNAL, as specified in `proto-docs/protocol/websocket.md`. A
+//! placeholder hides where a client is, so the service says whether the two ends are close. The
+//! field is outside the signal's `data`, so the sender cannot set it.
+
+use super::Object;
+use crate::base::ids::Source;
+
+/// Where the service sees the two ends of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Vicinity {
+    /// They are apart, or the service has not said.
+    #[default]
+    Unknown,
+    /// Both connect from one public IPv4 address or IPv6 /64.
+    SameAddress,
+    /// Both connect from private or loopback addresses.
+    Private,
+}
+
+impl Vicinity {
+    pub fn between(one: Source, other: Source) -> Self {
+        if one.is_local() && other.is_local() {
+            Self::Private
+        } else if one == other {
+            Self::SameAddress
+        } else {
+            Self::Unknown
+        }
+    }
+
+    pub(super) fn parse(signal: &Object) -> Self {
+        match signal.text("near") {
+            Some("address") => Self::SameAddress,
+            Some("private") => Self::Private,
+            Some(_) | None => Self::Unknown,
+        }
+    }
+
+    /// Returns the value of the field, if it is sent.
+    pub(super) fn as_str(self) -> Option<&'static str> {
+        match self {
+            Self::Unknown => None,
+            Self::SameAddress => Some("address"),
+            Self::Private => Some("private"),
+        }
+    }
+}
