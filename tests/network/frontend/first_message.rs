@@ -34,8 +34,8 @@ fn time_to_first_message_is_compared_with_the_last_release() {
         // Both are debug builds.
         let programs = [released.as_path(), Path::new(env!("CARGO_BIN_EXE_EMNetChain"))];
         let releases = [("old", programs[0]), ("new", programs[1])];
-        let names = ["a page to a native node"];
-        compare(service, names, round_trip, releases, |it| [mixed(net, &browsers[1], it)]);
+        let names = ["a page to a native node", "a native node to a page"];
+        compare(service, names, round_trip, releases, |it| mixed(net, &browsers[1], it));
         drop(browsers);
         compare(service, ["native nodes"], round_trip, programs, |it| [natives(net, it)]);
     };
@@ -107,14 +107,20 @@ fn natives(net: &Net, program: &Path) -> Duration {
     first.hear(&second.say("")).unwrap() - began
 }
 
-fn mixed(net: &Net, browser: &Browser, (package, program): (&str, &Path)) -> Duration {
+fn mixed(net: &Net, browser: &Browser, (package, program): (&str, &Path)) -> [Duration; 2] {
     let [native, url] = new_urls();
     let mut node = start_native(net, 10, program, &native);
     node.wait_joined().unwrap();
-    let tab = browser.open(&format!("{SITE}/{package}/test/"));
+    let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
     let began = clock::now();
     tab.run(&format!("join({url:?}).then((node) => node.broadcast('first'))"));
-    let time = node.hear("first").unwrap() - began;
+    let to_node = node.hear("first").unwrap() - began;
+
+    let [native, url] = new_urls();
+    tab.join(url);
+    let (began, mut node) = (clock::now(), start_native(net, 10, program, &native));
+    let line = node.say("");
+    let to_page = tab.wait_for(|event| event["text"] == line).unwrap() - began;
     tab.ask("close", ());
-    time
+    [to_node, to_page]
 }

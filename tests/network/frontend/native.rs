@@ -34,10 +34,12 @@ fn start_responder(service: &LoneService, site: u8, url: &str) -> Terminal {
     responder
 }
 
-fn median(samples: &[Value], key: &str) -> f64 {
+/// Returns the median of a figure, and a text that also has its range.
+fn median(samples: &[Value], key: &str) -> (f64, String) {
     let mut values = Vec::from_iter(samples.iter().map(|it| it[key].as_f64().unwrap()));
     values.sort_by(f64::total_cmp);
-    values[values.len() / 2]
+    let [least, median, most] = [0, values.len() / 2, values.len() - 1].map(|it| values[it]);
+    (median, format!("{median:.1} ({least:.1}–{most:.1})"))
 }
 
 #[test]
@@ -70,7 +72,7 @@ fn a_page_and_a_python_node_are_compared_with_two_pages() {
             [("roundTripMs", "roundTripMs"), ("megabits", "megabits"), ("download", "megabits")]
         {
             let (ours, theirs) = (median(&mixed, key), median(&pages, reference));
-            eprintln!("  {key}: {ours:.1} ÷ {theirs:.1} of two pages = {:.2}", ours / theirs);
+            eprintln!("  {key}: {} ÷ {} of two pages = {:.2}", ours.1, theirs.1, ours.0 / theirs.0);
         }
         tab.ask("close", ());
     }
