@@ -54,9 +54,10 @@ export async function serve(url, stun) {
 async function run({ send, receive }) {
   const trips = [];
   for (let count = 0; count < 50; count++) {
-    const [sentAt, reply] = [performance.now(), receive()];
-    await send("ping");
-    await reply;
+    const [sentAt, reply, ping] = [performance.now(), receive(), `ping ${count}`];
+    await send(ping);
+    // A late echo of an earlier message would halve every later sample.
+    for (let echo = await reply; echo !== ping; ) echo = await receive();
     trips.push(performance.now() - sentAt);
   }
   let payloadBytes = 0;
