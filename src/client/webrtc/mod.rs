@@ -4,12 +4,15 @@
 //! The caller supplies the time. The libraries draw their own random numbers, as TLS does in QUIC.
 //!
 //! - [`dtls`]: the handshake and the records, with a [`certificate`] and ring's [`crypto`].
-//! - [`sctp`]: the messages, and [`limits`] on what a peer can make the library hold.
+//! - [`sctp`]: the messages, with [`limits`] on what a peer can make the library hold, and a filter
+//!   for [`losses`]. Both read the packets' [`chunks`].
 
 mod certificate;
+mod chunks;
 mod crypto;
 mod dtls;
 mod limits;
+mod losses;
 mod sctp;
 #[cfg(test)]
 pub(crate) mod tests;

@@ -17,8 +17,10 @@ use sctp_proto::{
 
 use super::{
     DATAGRAM_BYTES_MAX, DataChannelError, RECEIVED_BYTES_MAX,
+    chunks::DATA_OVERHEAD,
     dtls::RECORD_OVERHEAD,
-    limits::{DATA_OVERHEAD, RECEIVE_WINDOW_BYTES, STREAM, SctpLimits},
+    limits::{RECEIVE_WINDOW_BYTES, STREAM, SctpLimits},
+    losses::LossFilter,
 };
 
 /// The peer's address as the library sees it. Nothing is sent to it.
@@ -34,6 +36,7 @@ pub(super) struct SctpSession {
     endpoint: Endpoint,
     association: Option<Association>,
     limits: SctpLimits,
+    losses: LossFilter,
     is_open: bool,
 }
 
@@ -62,7 +65,8 @@ impl SctpSession {
         let mut server = ServerConfig::new();
         server.transport = transport_config();
         let endpoint = Endpoint::new(Arc::new(config), Some(Arc::new(server)));
-        Self { endpoint, association: None, limits: SctpLimits::default(), is_open: false }
+        let (limits, losses) = Default::default();
+        Self { endpoint, association: None, limits, losses, is_open: false }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -72,10 +76,11 @@ impl SctpSession {
     /// Handles a packet, and appends the messages that it completes.
     pub(super) fn handle_packet(
         &mut self,
-        packet: Vec<u8>,
+        mut packet: Vec<u8>,
         now: Instant,
         messages: &mut Vec<Vec<u8>>,
     ) -> Result<(), DataChannelError> {
+        self.losses.hide_gaps(&mut packet);
         if !self.limits.admit(&packet, self.is_open)? {
             return Ok(());
         }
@@ -121,11 +126,15 @@ impl SctpSession {
 
     /// Takes the packets to send.
     pub(super) fn poll_packets(&mut self, now: Instant) -> Vec<Bytes> {
+        let mut packets = Vec::from_iter(self.losses.poll_packet().map(Bytes::from));
         let transmit = self.association.as_mut().and_then(|it| it.poll_transmit(now));
-        let Some(Payload::RawEncode(packets)) = transmit.map(|it| it.payload) else {
-            return Vec::new();
-        };
-        packets.iter().for_each(|packet| self.limits.note_sent(packet));
+        if let Some(Payload::RawEncode(more)) = transmit.map(|it| it.payload) {
+            packets.extend(more);
+        }
+        for packet in &packets {
+            self.limits.note_sent(packet);
+            self.losses.note_sent(packet);
+        }
         packets
     }
 

@@ -177,10 +177,8 @@ impl Pair {
 
     /// Has the browser send any chunks, in an authentic packet. The replies are lost.
     fn inject(&mut self, chunks: &[u8]) -> Result<Vec<Vec<u8>>, DataChannelError> {
-        const CRC32C: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
         let mut packet = [&self.browser.sent.last().unwrap()[..8], &[0; 4], chunks].concat();
-        let checksum = CRC32C.checksum(&packet).to_le_bytes();
-        packet[8..12].copy_from_slice(&checksum);
+        chunks::seal(&mut packet);
         self.inject_packet(&packet)
     }
 
@@ -289,6 +287,30 @@ fn a_congested_channel_drops_what_exceeds_its_queue() {
     // The first congestion window takes four.
     assert_eq!(pair.heard[1].len(), UNSENT_BYTES_MAX / 1024 + 4);
     pair.assert_works();
+}
+
+#[test]
+fn a_loss_does_not_slow_later_messages_and_its_gap_is_closed() {
+    const BURST: usize = 30;
+    let burst = |pair: &mut Pair| {
+        pair.heard[1].clear();
+        pair.native.send([&[7; 1232][..]; BURST], pair.now).unwrap();
+        pair.pass(TICK).unwrap();
+        pair.heard[1].len()
+    };
+    let mut pair = Pair::open(true);
+    let arrived = Vec::from_iter((0..12).map(|_| burst(&mut pair)));
+    assert_eq!(arrived[10..], [BURST; 2], "the window has opened");
+    // Either fragment of a message is lost, and in one case the FORWARD TSN too.
+    for (first, is_skip_lost) in [(4, false), (5, false), (8, true), (9, false)].repeat(2) {
+        pair.lost = pair.count + first..pair.count + first + 1;
+        assert_eq!(burst(&mut pair), BURST - 1);
+        pair.lost = pair.count..pair.count + usize::from(is_skip_lost);
+        assert_eq!([0; 3].map(|_| burst(&mut pair)), [BURST; 3]);
+        let sack = pair.browser.sent.last().unwrap();
+        assert_eq!((sack[12], sack.len()), (chunks::SACK, 28), "it reports a gap");
+        assert_eq!(sack[20..24], limits::RECEIVE_WINDOW_BYTES.to_be_bytes(), "a fragment is left");
+    }
 }
 
 #[test]
