@@ -28,6 +28,8 @@ pub mod sanitise;
 #[cfg(feature = "client")]
 pub mod turn;
 #[cfg(feature = "client")]
+pub mod vicinity;
+#[cfg(feature = "client")]
 pub mod web_url;
 #[cfg(feature = "server")]
 pub mod x509;

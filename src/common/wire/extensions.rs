@@ -16,9 +16,8 @@ use super::{
         MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
         ServerMessage, bad, client::strings, link_end, signal_data,
     },
-    vicinity::Vicinity,
 };
-use crate::base::ids::Part;
+use crate::base::{ids::Part, vicinity::Vicinity};
 
 /// Asks a client to show that it is running.
 pub const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";

@@ -13,12 +13,12 @@ use super::{
     reflector::{answer, is_reflection},
     repair::ReconnectRequest,
     v2::{ClientMessage, Connect, ServerMessage},
-    vicinity::Vicinity,
 };
 use crate::{
     base::{
         ids::{ChainName, Endpoint, MemberId, PeerId, Socket, is_local},
         limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
+        vicinity::Vicinity,
     },
     fuzz::{Target, TestRng, pieces},
 };

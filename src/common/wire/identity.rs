@@ -13,7 +13,6 @@ use super::{
     certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate, Signature, signing_context},
     members::to_line,
     v2::client::{Credentials, OfferedRelay, RelayRefusal, strings},
-    vicinity::Vicinity,
 };
 use super::{
     Value,
@@ -24,6 +23,7 @@ use crate::base::{
     ids::{ChainName, MemberId},
     keys::PublicKeys,
     limits::PEERS_LISTED_MAX,
+    vicinity::Vicinity,
 };
 use crate::base::{keys::MemberKey, limits::GRACE_MAX};
 
@@ -336,7 +336,7 @@ impl<'a> MemberUpdate<'a> {
             "RELAY" => Self::Relay { member: node_in(object)?, offer: OfferedRelay::parse(object) },
             "SIGNAL" => {
                 let socket = object.text("ip")?.parse().ok()?;
-                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object));
+                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object.text("near")));
                 Self::Signal { from: node_in(object)?, socket, data, vicinity }
             }
             _ => return None,

@@ -97,8 +97,6 @@ pub mod stun;
 pub mod tree;
 pub mod v2;
 mod version;
-#[cfg(feature = "client")]
-pub mod vicinity;
 
 pub use address::{AddressPolicy, Forbidden, UnknownPolicy, allow};
 pub use decoder::Decoder;

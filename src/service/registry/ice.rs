@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{
     Applied, Certification, FeedEvent, MemberChange, RoomChange, RoomError, RoomNotice, Serial,
 };
-use crate::{
-    base::ids::{Part, SessionId},
-    wire::vicinity::Vicinity,
+use crate::base::{
+    ids::{Part, SessionId},
+    vicinity::Vicinity,
 };
 
 /// A SIGNAL, described from one end of a link: the sender's end in a command, and the recipient's

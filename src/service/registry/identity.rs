@@ -5,12 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{BoundKeys, Serial, SignIn};
-use crate::{
-    base::{
-        ids::{SessionId, Socket, Timestamp},
-        keys::PublicKeys,
-    },
-    wire::vicinity::Vicinity,
+use crate::base::{
+    ids::{SessionId, Socket, Timestamp},
+    keys::PublicKeys,
+    vicinity::Vicinity,
 };
 
 /// The seed of the Ed25519 key with which every instance signs certificates.

@@ -72,6 +72,7 @@ use crate::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
         log,
+        vicinity::Vicinity,
     },
     client::{
         event::{PeerInfo, Status, Trouble},
@@ -83,7 +84,6 @@ use crate::{
         link::LeaveId,
         presence::PresenceReply,
         v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
-        vicinity::Vicinity,
     },
 };
 

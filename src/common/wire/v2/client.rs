@@ -17,8 +17,8 @@ use super::{
     PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, VERSION,
 };
 use crate::{
-    base::ids::Part,
-    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX, vicinity::Vicinity},
+    base::{ids::Part, vicinity::Vicinity},
+    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
 };
 
 /// Upper bound on any interval that a server may set, in seconds.
@@ -319,7 +319,7 @@ impl<'a> ServerUpdate<'a> {
             "WAIT" => Self::Wait,
             "RELAY" => Self::Relay { part: part?, link: link?, offer: OfferedRelay::parse(object) },
             "SIGNAL" => {
-                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object));
+                let (data, vicinity) = (object.text("data")?, Vicinity::parse(object.text("near")));
                 Self::Signal { part: part?, link: link?, data, vicinity }
             }
             "SUSPECT" => Self::Suspect { part: part?, link: link? },

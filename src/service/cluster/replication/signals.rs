@@ -222,7 +222,7 @@ impl SignalReceiver {
         }
     }
 
-    /// Drops the signals whose link has ended meanwhile, and notes in the rest where their ends are.
+    /// Drops the signals whose link has ended meanwhile, and adds their ends' vicinity to the rest.
     /// Call it from the task that dispatches effects, so that none arrives after the introduction
     /// of the next neighbour.
     pub(crate) fn retain_current(&self, signals: &mut Vec<RoutedSignal>) {

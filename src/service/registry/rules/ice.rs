@@ -7,9 +7,11 @@
 use std::borrow::Cow;
 
 use crate::{
-    base::ids::{Part, SessionId, Socket},
+    base::{
+        ids::{Part, SessionId, Socket},
+        vicinity::Vicinity,
+    },
     registry::{IceEffect, LinkSignal, LinkTransport, PathReport, Registry, Serial, SignIn},
-    wire::vicinity::Vicinity,
 };
 
 impl Registry {

@@ -50,6 +50,7 @@ use crate::{
         log::{debug, info},
         network::IpNetwork,
         sanitise::plain,
+        vicinity::Vicinity,
     },
     client::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
@@ -58,7 +59,6 @@ use crate::{
     wire::{
         description::LinkDescription,
         v2::client::{OfferedRelay, RelayRefusal},
-        vicinity::Vicinity,
     },
 };
 

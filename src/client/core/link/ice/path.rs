@@ -18,15 +18,12 @@ use super::{
     timing::RoundTrips,
 };
 use crate::{
-    base::{clock::Instant, log},
+    base::{clock::Instant, log, vicinity::Vicinity},
     client::core::{
         action::{Action, SocketId},
         link::spec::{LinkRole, LinkSpec},
     },
-    wire::{
-        description::{LinkDescription, RelayedCandidate},
-        vicinity::Vicinity,
-    },
+    wire::description::{LinkDescription, RelayedCandidate},
 };
 
 /// A path that has missed two checks gives way to one that has not.

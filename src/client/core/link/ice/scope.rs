@@ -11,13 +11,13 @@ use crate::{
     base::{
         ids::{Endpoint, is_discard_only, is_local},
         network::{IpNetwork, IpNetworkExt as _},
+        vicinity::Vicinity,
     },
     client::core::network::PageNetwork,
     wire::{
         AddressPolicy, allow,
         description::HOSTS_MAX,
         pipe::{PipeCandidate, PipeEnd},
-        vicinity::Vicinity,
     },
 };
 
@@ -82,7 +82,7 @@ impl AddressScope {
         if is_discard_only(self.peer.ip()) {
             return match self.vicinity {
                 Vicinity::SameAddress => true,
-                // Behind a proxy or a NAT of its own, the service sees everyone at a private address.
+                // A service behind a proxy may see every client at a private address.
                 Vicinity::Private if is_local(instance.ip()) => true,
                 // Nodes behind one firewall that blocks UDP both lack a verified address.
                 Vicinity::Private | Vicinity::Unknown => {

@@ -10,7 +10,7 @@ use super::{
     signal::{AttemptId, MemberDescription, PairingSignal, ShortcutWord},
 };
 use crate::{
-    base::{ids::MemberId, log::debug},
+    base::{ids::MemberId, log::debug, vicinity::Vicinity},
     client::{
         core::{
             channel::LinkId,
@@ -19,7 +19,6 @@ use crate::{
         },
         event::Loss,
     },
-    wire::vicinity::Vicinity,
 };
 
 /// The links that others can have a node set up at once. Further offers are repeated by their

@@ -17,7 +17,7 @@ use super::{
     timing::RoundTrips,
 };
 use crate::{
-    base::{clock::Instant, ids::is_local, log::debug},
+    base::{clock::Instant, ids::is_local, log::debug, vicinity::Vicinity},
     client::{
         core::{
             action::{Action, PipeId, SocketId},
@@ -28,7 +28,6 @@ use crate::{
     wire::{
         description::LinkDescription,
         pipe::{CANDIDATES_MAX, PipeCandidate, PipeEnd},
-        vicinity::Vicinity,
     },
 };
 

@@ -2,8 +2,7 @@
 //! placeholder hides where a client is, so the service says whether the two ends are close. The
 //! field is outside the signal's `data`, so the sender cannot set it.
 
-use super::Object;
-use crate::base::ids::Source;
+use super::ids::Source;
 
 /// Where the service sees the two ends of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,8 +27,9 @@ impl Vicinity {
         }
     }
 
-    pub(super) fn parse(signal: &Object) -> Self {
-        match signal.text("near") {
+    /// Decodes the value of the field, if it was sent.
+    pub(crate) fn parse(near: Option<&str>) -> Self {
+        match near {
             Some("address") => Self::SameAddress,
             Some("private") => Self::Private,
             Some(_) | None => Self::Unknown,
@@ -37,7 +37,7 @@ impl Vicinity {
     }
 
     /// Returns the value of the field, if it is sent.
-    pub(super) fn as_str(self) -> Option<&'static str> {
+    pub(crate) fn as_str(self) -> Option<&'static str> {
         match self {
             Self::Unknown => None,
             Self::SameAddress => Some("address"),
