@@ -78,9 +78,9 @@ impl Registry {
     /// Readdresses a signal to the sender's partner. Returns `None` if the signal does not name the
     /// current encrypted link, or if the partner has no session.
     pub(crate) fn route_signal(&self, signal: LinkSignal) -> Option<LinkSignal> {
-        let ends @ [_, partner] = self.ice_link(signal.session, signal.part, signal.link)?;
-        let (session, part) = (self.session_of(partner)?, signal.part.opposite());
-        Some(LinkSignal { session, part, vicinity: self.vicinity(ends), ..signal })
+        let LinkSignal { session, part, link, data, .. } = signal;
+        let [_, partner] = self.ice_link(session, part, link)?;
+        Some(LinkSignal::new(self.session_of(partner)?, part.opposite(), link, data))
     }
 
     /// Brings a routed signal up to date. Returns whether it names the current, encrypted link of

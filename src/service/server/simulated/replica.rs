@@ -68,7 +68,10 @@ impl RegistryReader for InstantReplica {
 
 impl SignalForwarder for InstantReplica {
     fn forward(&self, signal: LinkSignal) {
-        let routed = mutex::lock(&self.registry).route_signal(signal);
+        let registry = mutex::lock(&self.registry);
+        let routed = registry.route_signal(signal);
+        let routed = routed.and_then(|mut it| registry.refresh_signal(&mut it).then_some(it));
+        drop(registry);
         self.outbox.dispatch_ice(routed.map(IceEffect::Signal).as_slice());
     }
 
