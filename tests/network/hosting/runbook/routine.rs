@@ -108,6 +108,12 @@ fn a_lost_instance_is_replaced_by_another_host() {
     let start = "timeout 20 EMNetChain --config /etc/emnetchain/emnetchain.toml --data-dir empty";
     let said = hosted.follow(3, &format!("{start} || echo exit $?"));
     assert!(said.contains("exit 78") && said.contains("cluster remove 3"), "{said}");
+    // The lost instance may have been the leader, and a change needs its successor.
+    eventually("another instance leads", || {
+        let leader = status(&hosted, 1)["leader"].as_u64().filter(|id| *id != 3)?;
+        (status(&hosted, leader as u8)["leader"] == leader).then_some(())
+    });
+    hosted.wait_ready();
     add_fourth(&mut hosted);
     let [remove] = section("Move a lost instance to another machine");
     hosted.follow(1, &remove);
