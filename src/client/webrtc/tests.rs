@@ -387,14 +387,16 @@ fn fuzz_chunks() {
     let fragments = [data(1, FIRST_FRAGMENT, 0), data(2, LAST_FRAGMENT, 0)].concat();
     let corpus = [data(0, WHOLE, 0), fragments, sack, forward, heartbeat];
     let mut pair = Pair::open(true);
-    Target::new("sctp", 1 << 20).with(corpus).inputs_below(1200).run(2000, |input, _| {
+    Target::new("sctp", 1 << 20).with(corpus).inputs_below(1200).run(2000, |input, chance| {
         // The first chunk's TSN is relative, so that it is likely to be in the window.
         let mut input = input.to_vec();
         if let Some(tsn) = input.get_mut(4..).and_then(<[u8]>::first_chunk_mut) {
             *tsn = u32::from_be_bytes(*tsn).wrapping_add(pair.first_tsn()).to_be_bytes();
         }
         let outcome = pair.inject(&input);
-        if !outcome.as_ref().is_ok_and(Vec::is_empty) {
+        // A few inputs in a row build up state. In a long row, an early input uses up the TSNs of
+        // the corpus, and all later data is dropped as a duplicate.
+        if chance.percent(20) || !outcome.as_ref().is_ok_and(Vec::is_empty) {
             pair = Pair::open(true);
         }
         outcome.is_ok_and(|messages| !messages.is_empty())
