@@ -279,7 +279,9 @@ impl IceLink {
     /// nothing about a link that another instance or an external server relays.
     pub(crate) fn blame_peer(&mut self) {
         let own = self.paths.relays.at_own_instance.map(SelectedPath::Relayed);
-        if self.path == Some(LinkPath::Relayed) && self.paths.selected == own {
+        // A node that wakes from a pause has no path, because its allocation has timed out.
+        let latest = self.paths.selected.or(self.measured);
+        if self.path == Some(LinkPath::Relayed) && latest == own {
             self.liveness.blame_peer();
         }
     }

@@ -88,6 +88,19 @@ fn a_transfer_that_begins_in_a_short_cut_is_not_stalled() {
     check("ab", "3.57 b cut 0.79; 3.66 a send b 2000000");
 }
 
+/// `a` has a relayed link, whose allocation times out during its pause.
+#[test]
+fn a_member_that_wakes_beside_a_frozen_neighbour_reports_it_as_quickly_as_on_a_direct_path() {
+    for (lines, pause) in [("", 8), ("0 b no-udp;", 8), ("0 a no-udp; 0 b no-udp;", 42)] {
+        let steps = format!(
+            "mode chain-only; {lines} 0 a start; 0.13 b start; 0.5 c start; 12 a pause {pause}; \
+             12.2 b pause 49; 19 c send a 20"
+        );
+        let woken_at = (12 + pause) * 1000;
+        assert!(arrival(&steps, 0, (2, 0)).is_some_and(|at| at < woken_at + 3000), "{steps}");
+    }
+}
+
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.
 #[test]
 fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {
