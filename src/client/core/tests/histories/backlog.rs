@@ -157,3 +157,15 @@ fn a_sender_that_is_left_alone_keeps_a_whole_backlog() {
     let arrivals = expect_kept(&Script::parse(steps)).record.lives[1].arrivals();
     assert!((0..19).all(|number| arrivals.contains_key(&(0, number))), "{arrivals:?}");
 }
+
+/// The messages for `a` take the chain, and are more than the history holds.
+#[test]
+#[ignore = "slow"]
+fn a_download_between_present_members_evicts_no_message_for_an_absent_member() {
+    let script = Script::parse(
+        "mode chain-only; 0 a start; 0.1 b start; 0.2 c start; 0.3 d start; 2 c pause 14; \
+         8 d send all 20; 8..9/0.2 d send a 2000000",
+    );
+    let record = expect_kept(&script).record;
+    assert!(record.lives[2].arrivals().contains_key(&(3, 0)), "{record}");
+}

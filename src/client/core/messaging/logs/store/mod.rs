@@ -463,7 +463,8 @@ impl MessageStore {
     /// Makes the entries before a position stable, which moves them to the history.
     pub(super) fn stabilise(&mut self, id: MessageLogId, until: LogOffset, view: &NodeView) {
         let Some(log) = self.logs.get_mut(&id) else { return };
-        while let Some(entry) = log.entries.get(log.stable_count).filter(|it| it.span.end <= until)
+        while let Some(entry) =
+            log.entries.get_mut(log.stable_count).filter(|it| it.span.end <= until)
         {
             let cost = entry.cost();
             if id == self.own {
@@ -477,11 +478,16 @@ impl MessageStore {
                 });
                 self.feedback.push_back(SenderFeedback::Stable { cost, unmet });
             }
+            // No node is sent the payload of a received chunk. If the history kept that payload, a
+            // download between present members would evict the messages for an absent member.
+            if let Some(chunk) = entry.chunk.as_mut().filter(|it| it.is_received) {
+                chunk.bytes = Arc::default();
+            }
             log.stable = entry.span.end;
             log.stable_count += 1;
             log.unstable_bytes -= cost;
             self.unstable_bytes -= cost;
-            self.history_bytes += cost;
+            self.history_bytes += entry.cost();
             self.history.push_back((id, view.now));
             self.active_logs -= usize::from(log.unstable_bytes == 0);
         }
