@@ -70,7 +70,7 @@ impl Oracle<'_> {
             // was not owed.
             let is_undatable = self.accepts(Excuse::FalseAlarm)
                 && self.lives[reader].start.start <= self.sent(id).at + CLOCK_ERROR
-                && self.came_too_late(id, reader);
+                && (self.came_too_late(id, reader) || self.is_forgotten(id, reader, at));
             is_lacked
                 && !self.is_too_old(id, reader)
                 && (self.may_lapse(id, reader) || is_undatable)
@@ -79,6 +79,21 @@ impl Oracle<'_> {
                 || self.accepts(Excuse::FalseAlarm)
                     && (self.is_out_of_reach(id, reader) || self.is_unkept(id, reader, at))
         }
+    }
+
+    /// Returns whether every other process that had a message has since ended, or has been away for
+    /// so long that it no longer keeps the message.
+    fn is_forgotten(&self, id: MessageId, reader: usize, at: Millis) -> bool {
+        let mut others = self.holders(id).filter(|it| it.0 != reader);
+        others.all(|(holder, since)| self.held_until(id, holder, since..at) < at)
+    }
+
+    /// Returns when a process loses a message: when it ends, or when it begins a long absence in
+    /// this period. A sender keeps its own messages.
+    fn held_until(&self, id: MessageId, holder: usize, period: Span) -> Millis {
+        let away = self.outages.with(self.absences(holder)).bridged(REPAIR);
+        let long = away.touching(period).find(|it| holder != id.0 && it.start + ABSENCE <= it.end);
+        long.map_or(NEVER, |it| it.start).min(self.lives[holder].end.end)
     }
 
     pub(super) fn judge_missing(&self, reader: usize, report: &mut impl FnMut(Breach, String)) {
@@ -158,12 +173,7 @@ impl Oracle<'_> {
         let waits = self.holders(id).filter(|it| it.1 + limit < until).map(|(holder, since)| {
             let delays = self.delays_between(holder, reader).with(self.order_waits(id, reader));
             let since = since.max(self.lives[reader].start.end);
-            // A holder that is away for long forgets the message.
-            let away = self.outages.with(self.absences(holder)).bridged(REPAIR);
-            let long = away
-                .touching(since..until)
-                .find(|it| holder != id.0 && it.start + ABSENCE <= it.end);
-            let gone_at = long.map_or(NEVER, |it| it.start).min(self.lives[holder].end.end);
+            let gone_at = self.held_until(id, holder, since..until);
             let held_until = if self.accepts(Excuse::NoHolder) { gone_at } else { NEVER };
             delays.longest_break(since..until.min(held_until))
         });

@@ -129,6 +129,21 @@ fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() 
     assert!(has_breach(&record, Breach::FalseGap));
 }
 
+/// `a` keeps its broadcast for a newcomer. `b` gets it, and freezes before it has linked with `c`.
+#[test]
+#[ignore = "slow"]
+fn a_message_from_just_before_the_start_may_cause_a_gap_only_if_no_member_has_kept_it() {
+    let mut record = expect_kept(&Script::parse(
+        "mode strict; seed 31062637; 0 a start; 0.04 a send all 20; 0.04 a flush; \
+        0.19 b trip 0.15; 0.19 b start; 0.52 c no-udp; 0.52 c trip 0.15; 0.52 c start; \
+        0.57 a send all 20; 1.93 a kill; 2.22 b pause 46.52",
+    ))
+    .record;
+    assert!(record.lives[2].seen.iter().any(|it| matches!(it.1, Seen::Gap(_))));
+    record.faults[0].2.start = 20 * SECOND;
+    assert!(has_breach(&record, Breach::FalseGap));
+}
+
 #[test]
 fn only_an_absent_member_may_miss_a_message_and_only_if_its_backlog_overflows() {
     let script = "0 a start; 0 b start; 2 b cut 3; 3 a send b 20; 3 a send b 20";
