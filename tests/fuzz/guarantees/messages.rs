@@ -98,12 +98,17 @@ impl Oracle<'_> {
 
     pub(super) fn judge_missing(&self, reader: usize, report: &mut impl FnMut(Breach, String)) {
         let end = self.lives[reader].end.start.min(self.record.now);
+        let mut last_gap = None;
         for id @ (sender, number) in self.missed_by(reader) {
             let mut later = number..self.lives[sender].sent.len();
             let is_passed = later.any(|it| self.arrival((sender, it), reader).is_some());
             let gap = self.gap_for(id, reader);
+            // A `Gap` does not say how many messages it stands for. If the reader has ended without
+            // a later message, all but the first may still have been on their way.
+            let is_first = last_gap.replace((sender, gap)) != Some((sender, gap));
+            let is_given_up = is_first || is_passed || self.lives[reader].exit.is_none();
             let was_available = self.needless_wait(id, reader, end).is_some()
-                || gap.is_some_and(|at| at < self.lives[sender].end.start);
+                || is_given_up && gap.is_some_and(|at| at < self.lives[sender].end.start);
             let is_due =
                 was_available && !self.may_lapse(id, reader) && !self.came_too_late(id, reader);
             let breach = match gap {

@@ -159,6 +159,23 @@ fn only_an_absent_member_may_miss_a_message_and_only_if_its_backlog_overflows() 
     assert!(has_breach(&record, Breach::Dropped));
 }
 
+/// The first message has overflowed the backlog, and `b` is killed before it gets the second.
+#[test]
+fn a_gap_excuses_a_later_message_only_if_the_reader_ends_at_once() {
+    let script = "0 a start; 0 b start; 2 b cut 3; 3 a send b 20; 3 a send b 20; 20 b kill";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    record.lives[0].sent[0].bytes = 8 << 20;
+    record.lives[0].sent[1].bytes = 2 << 20;
+    let gap = (6 * SECOND, Seen::Gap(record.lives[0].id));
+    record.lives[1].seen.retain(|it| !matches!(it.1, Seen::Message { .. }));
+    record.lives[1].seen.push(gap);
+    assert!(has_breach(&record, Breach::Dropped));
+    record.lives[1].end = 7 * SECOND..7 * SECOND;
+    assert!(!has_breach(&record, Breach::Dropped));
+    record.lives[0].sent[0].bytes = 20;
+    assert!(has_breach(&record, Breach::Dropped));
+}
+
 /// `b` returns after `a` has crashed. The newcomer `c` has only the second broadcast.
 #[test]
 #[ignore = "slow"]
