@@ -55,6 +55,9 @@ const USUAL_TRIP: Millis = 80;
 /// would excuse that stall.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
+/// How long the members keep a message.
+const HISTORY_TIME: Millis = 40 * SECOND;
+
 /// The bytes of messages that the members keep for an absent member.
 const HISTORY_BYTES: usize = 8 << 20;
 
@@ -222,11 +225,21 @@ impl<'a> Oracle<'a> {
         let under_way = large.filter(|id| {
             let at = self.sent(*id).at;
             let arrivals = self.everyone().filter_map(|reader| self.arrival(*id, reader));
-            at <= period.end && period.start <= arrivals.fold(at, Millis::max)
+            let mut spans =
+                self.upload_of(*id).into_iter().chain([at..arrivals.fold(at, Millis::max)]);
+            spans.any(|it| it.start <= period.end && period.start <= it.end)
         });
         // A node uploads a message to both of its neighbours.
         let bits: u64 = under_way.map(|id| 2 * 8 * self.sent(id).bytes as u64).sum();
         self.allowance(Excuse::SlowLine, bits / rate.max(1))
+    }
+
+    /// Returns when the members keep a message that a call has uploaded for a recipient that never
+    /// takes it. Each member that returns in that period downloads the message.
+    fn upload_of(&self, id: MessageId) -> Option<Span> {
+        let call = self.lives[id.0].calls.iter().find(|call| id.1 < call.sent)?;
+        let is_untaken = self.sent(id).to.is_some() && self.first_arrival(id) == NEVER;
+        is_untaken.then_some(call.at..call.at + HISTORY_TIME)
     }
 
     /// Returns all violations, the gravest first.

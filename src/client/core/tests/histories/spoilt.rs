@@ -222,3 +222,17 @@ fn an_error_must_be_expected_only_if_the_service_had_time_to_answer() {
     record.faults[1].2.start = 5050;
     assert!(has_breach(&record, Breach::Unexpected));
 }
+
+#[test]
+fn a_message_that_never_arrives_earns_time_on_a_slow_line_only_after_its_upload() {
+    let mut record = expect_kept(&Script::parse(
+        "0 a start; 0.1 b uplink 1000; 0.1 b start; 0.2 c start; 2 c kill; 4 a send c 400000; \
+        4 a flush; 20 a send all 20",
+    ))
+    .record;
+    let is_broadcast = |seen: &Seen| matches!(seen, Seen::Message { id: (0, 1), .. });
+    record.lives[1].seen.iter_mut().find(|it| is_broadcast(&it.1)).unwrap().0 = 27 * SECOND;
+    assert!(!has_breach(&record, Breach::Stall));
+    record.lives[0].calls[0].at = 28 * SECOND;
+    assert!(has_breach(&record, Breach::Stall));
+}
