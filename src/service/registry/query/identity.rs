@@ -5,6 +5,7 @@ use crate::{
     base::{
         ids::SessionId,
         limits::{PEER_DRAWS_MAX, PEERS_LISTED_MAX},
+        vicinity::Vicinity,
     },
     registry::{Account, AddressedSignal, IssuerSeed, KeyBinding, Registry, Serial},
 };
@@ -49,7 +50,7 @@ impl Registry {
     ) -> Option<AddressedSignal> {
         let [own, other] = self.direct_pair(session, to)?;
         let socket = self.client(own.client)?.head.0.clone();
-        let (from, vicinity) = (own.client, self.vicinity([own.client, to]));
+        let (from, vicinity) = (own.client, Vicinity::Unknown);
         Some(AddressedSignal { session: other.session?, to, from, socket, data, vicinity })
     }
 

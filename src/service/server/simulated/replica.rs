@@ -76,7 +76,11 @@ impl SignalForwarder for InstantReplica {
     }
 
     fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {
-        let routed = mutex::lock(&self.registry).route_member_signal(session, to, data);
+        let registry = mutex::lock(&self.registry);
+        let routed = registry.route_member_signal(session, to, data);
+        let routed =
+            routed.and_then(|mut it| registry.refresh_member_signal(&mut it).then_some(it));
+        drop(registry);
         routed.inspect(|signal| self.outbox.dispatch_member_signal(signal)).is_some()
     }
 }
