@@ -19,6 +19,7 @@ use crate::{
         net::{Access, Net, SERVICE_NAME},
         operator::is_ready,
         privileged::require,
+        slow::{Syncs, make_library},
     },
     terminal::{Language, Terminal},
 };
@@ -71,6 +72,8 @@ pub(crate) struct Hosted {
     built: PathBuf,
     /// Arguments for each instance, beyond those of the page.
     flags: &'static [&'static str],
+    /// Empty unless a test has called [`Self::control_disks`].
+    disks: BTreeMap<u8, Syncs>,
     _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
@@ -101,8 +104,9 @@ impl Hosted {
         // The last block needs systemd itself, and is run by `recipes::systemd`.
         let [build, install, check, chat, tls, _] = blocks(&page, "shell");
         let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
-        let built = built.to_owned();
-        let mut hosted = Self { instances, net, chat, install, tls, dir, built, flags, _exclusive };
+        let (built, disks) = (built.to_owned(), BTreeMap::new());
+        let mut hosted =
+            Self { instances, net, chat, install, tls, dir, built, flags, disks, _exclusive };
         for id in INSTANCES {
             hosted.add_host(id);
             hosted.net.delay(id, Duration::from_millis(round_trip_ms) / 4);
@@ -227,9 +231,21 @@ impl Hosted {
         let mut command = host.command("nice");
         command.args(["-n", "-10", "setpriv"]);
         command.args(["--reuid", user, "--regid", group, "--clear-groups", "--reset-env"]);
-        command.args(["--pdeathsig", "KILL"]).args(line.split_whitespace()).args(self.flags);
+        command.args(["--pdeathsig", "KILL"]);
+        command.args(self.disks.get(&id).into_iter().flat_map(Syncs::wrapper));
+        command.args(line.split_whitespace()).args(self.flags);
         let started = Service::try_start_as(command, Path::new(state), Vec::new());
         self.instances.insert(id, started.unwrap());
+    }
+
+    /// Lets [`Self::disk`] delay the syncs of the instances that start from now on.
+    pub(crate) fn control_disks(&mut self) {
+        let library = make_library(self.dir.path());
+        self.disks = INSTANCES.map(|id| (id, Syncs::new(&library, &self.files(id)))).into();
+    }
+
+    pub(crate) fn disk(&self, id: u8) -> &Syncs {
+        &self.disks[&id]
     }
 
     pub(crate) fn kill(&mut self, id: u8) {

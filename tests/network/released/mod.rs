@@ -51,6 +51,10 @@ pub(crate) fn build_released_program() -> PathBuf {
     build_part("baseline").join("target/debug/EMNetChain")
 }
 
+pub(crate) fn build_optimised_released_program() -> PathBuf {
+    build_part("optimised").join("target/release/EMNetChain")
+}
+
 /// Builds a part of the release, and returns the directory of them all.
 fn build_part(part: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/run");

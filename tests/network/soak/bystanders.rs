@@ -15,19 +15,11 @@ use crate::{
 
 const ROOM_SIZE: usize = 4;
 
-/// The members that join before the upgrade. The last release runs as an unoptimised build, which
-/// cannot serve thousands of members on TLS.
-const EARLY_COUNT: usize = 60;
-
 /// The time between two joins. Each member first generates its keys.
 const JOIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An upper bound on the connections of the soak's other clients.
 const OTHER_CONNECTIONS_MAX: usize = 64;
-
-fn full_count() -> usize {
-    if is_soak() { 2000 } else { 100 }
-}
 
 pub(super) struct Bystanders {
     members: Members,
@@ -44,15 +36,10 @@ impl Bystanders {
             ..Setup::default()
         };
         let ca_flag = format!("--ca={}", ca.display());
-        let mut members =
-            Members::start(&mut hosted.net, setup, Some(&ca_flag), full_count(), ROOM_SIZE);
-        members.join(EARLY_COUNT, JOIN_INTERVAL);
+        let count = if is_soak() { 2000 } else { 100 };
+        let mut members = Members::start(&mut hosted.net, setup, Some(&ca_flag), count, ROOM_SIZE);
+        members.join(count, JOIN_INTERVAL);
         Self { members, departures_excused: 0 }
-    }
-
-    /// Lets the remaining members join.
-    pub(super) fn grow(&mut self) {
-        self.members.join(full_count() - EARLY_COUNT, JOIN_INTERVAL);
     }
 
     /// Waits until every member has a session, and checks that no member has departed.

@@ -8,6 +8,7 @@ mod bystanders;
 mod game;
 mod gauges;
 mod nat;
+mod partial;
 mod room;
 mod service;
 mod watcher;
@@ -27,6 +28,7 @@ use self::{
     game::{Game, PLAYERS, PlayerFault},
     gauges::Gauges,
     nat::BehindNat,
+    partial::PartialFault,
     room::{MEMBERS, MemberFault, Room},
     service::{LONG_LIVED, ServiceFault},
     watcher::Watcher,
@@ -90,7 +92,6 @@ impl Soak<'_> {
             self.settle();
         }
         self.hosted.raise_rules();
-        self.bystanders.grow();
         self.watcher = Some(Watcher::start(&mut self.hosted));
         self.game = Some(Game::start(&mut self.hosted, ca));
         self.settle();
@@ -99,9 +100,11 @@ impl Soak<'_> {
         while clock::now() < self.began + length || self.faults() < faults_min {
             for fault in ServiceFault::one_of_each(&mut self.chance) {
                 self.round(fault);
-                gauges.read_instance(&self.hosted, LONG_LIVED);
-                gauges.read_process("a node", self.room.long_lived_pid());
-                self.game.iter().for_each(|it| gauges.read_process("a player", it.first_pid()));
+                self.read(&mut gauges);
+            }
+            for fault in self.chance.shuffled(&PartialFault::ALL) {
+                self.round(ServiceFault::Partial(fault, service::leader(&self.hosted)));
+                self.read(&mut gauges);
             }
         }
 
@@ -122,6 +125,12 @@ impl Soak<'_> {
         self.game.iter_mut().for_each(Game::print_totals);
         eprintln!("{} faults in {:.0?}: {:?}", self.faults(), self.elapsed(), self.counts);
         grown
+    }
+
+    fn read(&self, gauges: &mut Gauges) {
+        gauges.read_instance(&self.hosted, LONG_LIVED);
+        gauges.read_process("a node", self.room.long_lived_pid());
+        self.game.iter().for_each(|it| gauges.read_process("a player", it.first_pid()));
     }
 
     /// Overlaps a fault of the service with faults of two members and a player, and waits until all
@@ -194,6 +203,7 @@ impl Soak<'_> {
     fn settle(&mut self) {
         self.hosted.wait_ready();
         self.room.wait_until_all_hear_all();
+        self.room.expect_direct_path_to_page();
         self.game.iter_mut().for_each(Game::expect_all_playing);
         self.bystanders.expect_all_present();
         self.watcher.iter_mut().for_each(|it| it.expect_members(&self.room.names()));
@@ -239,7 +249,7 @@ impl Drop for Stopping<'_> {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin, the git history"]
+#[ignore = "needs root, nft, dnsmasq, cc, chromium, npm, clang, python3, maturin, the git history"]
 fn everything_together_loses_nothing_and_does_not_grow() {
     build_package();
     wheel_python();

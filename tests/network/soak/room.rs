@@ -258,6 +258,24 @@ impl<'a> Room<'a> {
         assert!(missing.is_empty(), "these members lack lines: {missing:?}");
     }
 
+    /// Waits until the first two members, a native node and a page, exchange their messages on a
+    /// direct path.
+    pub(super) fn expect_direct_path_to_page(&self) {
+        eventually("the page has a direct path to the native node", || {
+            let mut state = self.state();
+            let mut programs = state.players.iter_mut().flatten().map(|it| &mut it.program);
+            let (Some(Program::Native(node)), Some(Program::Page(page))) =
+                (programs.next(), programs.next())
+            else {
+                unreachable!("between two rounds, all members run")
+            };
+            let mut events = node.events().iter().map(|(_, event)| event);
+            let id = &events.find(|it| it["event"] == "service" && it["id"].is_string())?["id"];
+            (page.run(&format!("node.paths().then((it) => it.get({id}))")) == "direct")
+                .then_some(())
+        });
+    }
+
     /// Tells what the members have lately reported beside messages.
     pub(super) fn story(&self) -> String {
         let lives =

@@ -4,15 +4,17 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
 
+use super::partial::PartialFault;
 use crate::{
     exclusive,
     hosted::{Hosted, INSTANCES},
-    program,
-    released::build_released_program,
+    is_soak, program,
+    released::{build_optimised_released_program, build_released_program},
     support::{
         TestRng,
         backend::{call, keys_file},
         eventually,
+        operator::read_status,
     },
 };
 
@@ -41,9 +43,12 @@ systemctl start --no-block emnetchain
 
 /// Starts the last release, and returns the certificate that clients must trust.
 pub(super) fn start() -> (Hosted, PathBuf) {
-    let released = build_released_program();
+    // An unoptimised build cannot serve the long form's thousands of members on TLS.
+    let released =
+        if is_soak() { build_optimised_released_program() } else { build_released_program() };
     let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &FLAGS, Some(exclusive()));
     let ca = hosted.enable_tls();
+    hosted.control_disks();
     for id in INSTANCES {
         keys_file(&hosted.home(id));
         hosted.follow(id, SETUP);
@@ -51,6 +56,11 @@ pub(super) fn start() -> (Hosted, PathBuf) {
         hosted.wait_ready();
     }
     (hosted, ca)
+}
+
+pub(super) fn leader(hosted: &Hosted) -> u8 {
+    let is_leader = |id: &u8| hosted.at(*id, |it| read_status(it, "/status")["role"] == "leader");
+    eventually("there is a leader", || INSTANCES.into_iter().find(is_leader))
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,14 +74,16 @@ pub(super) enum ServiceFault {
     Partition(u8),
     Unplug(u8),
     FullDisk(u8),
+    /// Names the leader.
+    Partial(PartialFault, u8),
 }
 
-fn others(id: u8) -> impl Iterator<Item = u8> {
+pub(super) fn others(id: u8) -> impl Iterator<Item = u8> {
     INSTANCES.into_iter().filter(move |other| *other != id)
 }
 
 impl ServiceFault {
-    /// Returns the faults that may happen at any time, in a random order.
+    /// Returns the clean failures, in a random order.
     pub(super) fn one_of_each(chance: &mut TestRng) -> Vec<Self> {
         let mortal = Vec::from_iter(others(LONG_LIVED));
         let faults = [
@@ -104,11 +116,12 @@ impl ServiceFault {
                 hosted.net.host(id).shell(&format!("mount -o remount,size={used}k /var/lib"));
                 let mut instance = hosted.take(id);
                 let status = eventually("it meets the full disk", || {
-                    (0..4).for_each(|_| write_ballast(hosted));
+                    (0..4).for_each(|_| _ = write_ballast(hosted, LONG_LIVED));
                     instance.wait_within(Duration::ZERO)
                 });
                 assert_eq!(status.code(), Some(74), "{}", instance.log());
             }
+            Self::Partial(fault, leader) => fault.begin(hosted, leader),
         }
     }
 
@@ -124,19 +137,18 @@ impl ServiceFault {
                 hosted.net.host(id).shell("mount -o remount,size=1g /var/lib");
                 hosted.recover_from_full_disk(id);
             }
+            Self::Partial(_, leader) => PartialFault::end(hosted, leader),
         }
     }
 }
 
-/// Uses up some of the room that a log has preallocated. It fails during an election.
-fn write_ballast(hosted: &Hosted) {
-    hosted.at(LONG_LIVED, |instance| {
+/// Writes a large state through an instance, which uses up some of the room that a log has
+/// preallocated. Returns whether the write has succeeded; it fails during an election.
+pub(super) fn write_ballast(hosted: &Hosted, id: u8) -> bool {
+    hosted.at(id, |instance| {
         let version = call(instance, "/state?chain=ballast", &Value::Null).1["version"].as_u64();
         let data = "A".repeat(21_000);
-        call(
-            instance,
-            "/state",
-            &json!({"chain": "ballast", "version": version.unwrap_or(0), "data": data}),
-        );
-    });
+        let body = json!({"chain": "ballast", "version": version.unwrap_or(0), "data": data});
+        call(instance, "/state", &body).0 == 200
+    })
 }
