@@ -157,9 +157,8 @@ impl MessageTransport {
     /// to the neighbours that have not pruned this node.
     ///
     /// Otherwise the chain carries the entry away from its sender, and the tree only brings early
-    /// copies. Older nodes expect that. An addressed entry must not travel towards its sender
-    /// either: marked as received, it could overtake its receipt, which would then stop as old
-    /// news.
+    /// copies. Older nodes expect that. An addressed entry always takes the chain, where its
+    /// receipt is issued.
     fn is_chain_pruned(&self, frame: &EntryFrame) -> bool {
         frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none())
             && self.count_chain().is_some()

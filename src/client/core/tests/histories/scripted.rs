@@ -101,6 +101,26 @@ fn a_member_that_wakes_beside_a_frozen_neighbour_reports_it_as_quickly_as_on_a_d
     }
 }
 
+/// The forwarder `h` crashes with the receipt. Its next process gets that receipt from `i` before
+/// it has a link towards the sender.
+#[test]
+fn a_receipt_passes_a_newcomer_that_has_no_entry_of_its_log() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31081001; 0 a start; 0.29 c start; 0.52 c send a 20; 0.61 d start; \
+        0.98 e start; 3.11 h start; 7.48 i start; 22.27 c send i 20; 22.5 h kill; 23.12 h start",
+    ));
+}
+
+/// A shortcut brings the message to `a`, while the chain's copy waits on the slow line of `e`.
+#[test]
+fn a_receipt_reaches_the_sender_although_its_chunk_has_overtaken_it() {
+    expect_kept(&Script::parse(
+        "seed 31082556; 0 a start; 0.34 b no-udp; 0.34 b start; 3.89 e uplink 1000; 3.89 e start; \
+        4.83 e send b 20; 5.56 e send all 150000; 5.81 f start; 6.03 * outage 0.75; 6.17 g start; \
+        6.3 g send a 1500; 6.3 g flush",
+    ));
+}
+
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.
 #[test]
 fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {

@@ -159,6 +159,10 @@ impl NeighbourExchange {
         *self = Self { mode, since: now, opened_at: self.opened_at, ..Self::new(self.part) };
         if mode.is_linked() {
             self.summary = Some(most_recent_logs(store));
+            // A receipt can come before any entry of its log, which the summary then lacks.
+            for (id, log) in store.iter().filter(|(_, log)| !log.receipts.is_empty()) {
+                self.cursor(id).receipts.extend(&log.receipts);
+            }
             return;
         }
         // No summary will say where to continue, so the side starts at the first unstable entry.
@@ -404,7 +408,6 @@ impl NeighbourExchange {
             // sender that saw an acknowledgement without the receipt would conclude that its
             // addressed message had not found the recipient.
             let log = store.open(id, view);
-            self.cursor(id).receipts.extend(&log.receipts);
             self.changed.insert(id);
             let progress = LogProgress { have: log.end, ..LogProgress::default() };
             return Some(ControlFrame::Progress(id, progress));
@@ -449,7 +452,10 @@ impl NeighbourExchange {
         view: &NodeView,
     ) -> Option<ControlFrame> {
         let cursor = self.cursors.entry(id).or_default();
-        if let Some(position) = cursor.receipts.pop_first() {
+        // Receipts wait for the log's first entry, so that a finished log still dies out.
+        if log.end > LogOffset::default()
+            && let Some(position) = cursor.receipts.pop_first()
+        {
             return Some(ControlFrame::Receipt(id, position));
         }
         if let Some(Wanted { span, since }) = self.fetches.poll_request(id) {

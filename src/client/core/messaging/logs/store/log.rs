@@ -245,9 +245,6 @@ impl SenderLog {
         if entry.recipient().is_none() {
             entry.date = entry.sent_at;
         }
-        if entry.chunk.as_ref().is_some_and(|chunk| chunk.is_received) {
-            self.receipts.insert(entry.span.start);
-        }
         let cost = entry.cost();
         self.end = entry.span.end;
         self.sent_at = Some(entry.sent_at);

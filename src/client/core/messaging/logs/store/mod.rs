@@ -238,8 +238,16 @@ impl MessageStore {
             // A node does not deliver its own log to itself.
             log.delivered = entry.span.end;
         }
+        // A received chunk may have overtaken its receipt, which would then stop here as old news.
+        let position = entry.span.start;
+        let is_received = entry.chunk.as_ref().is_some_and(|chunk| chunk.is_received);
+        let receipt = (is_received && log.receipts.insert(position))
+            .then_some((id, LogChange::Receipt { position, from: log.arrived_on }));
         let was_idle = log.unstable_bytes == 0;
         let cost = log.push(entry, is_own, view.now);
+        if let Some(receipt) = receipt {
+            self.changes.push_back(receipt);
+        }
         self.unstable_bytes += cost;
         self.active_logs += usize::from(was_idle);
         self.refresh(id, view);
