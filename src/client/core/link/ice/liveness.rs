@@ -106,9 +106,16 @@ impl Liveness {
         self.patience = Some(INTERVAL * if is_retry { 16 } else { 8 });
     }
 
-    /// Notes a sign of life on a link that is not up.
+    /// Notes a sign of life that does not show that the link works.
     pub(super) fn mark_heard(&mut self) {
         self.heard_in = self.intervals.saturating_sub(1);
+        self.is_peer_blamed = false;
+    }
+
+    /// A neighbour that is introduced anew describes itself through the service, so a failed relay
+    /// cannot explain its silence.
+    pub(super) fn await_description(&mut self) {
+        self.is_peer_blamed = true;
     }
 
     /// Follows a change of pace. `heartbeat` is the quiet time of a dormant link.
@@ -173,7 +180,7 @@ impl Liveness {
     /// Gives the current silence of a relayed link the timeout of a direct link. A suspicion would
     /// also shorten the next quiet time, which would begin another silence, and so on for ever.
     pub(super) fn blame_peer(&mut self) {
-        self.is_peer_blamed = self.is_counting();
+        self.is_peer_blamed |= self.is_counting();
     }
 
     pub(super) fn suspect(&mut self, now: Instant) {

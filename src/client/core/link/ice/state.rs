@@ -294,6 +294,7 @@ impl IceLink {
             self.reported = None;
             self.paths.relays.handle_new_number(now);
             self.mark_alive(now);
+            self.liveness.await_description();
         }
     }
 

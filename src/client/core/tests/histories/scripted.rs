@@ -101,6 +101,14 @@ fn a_member_that_wakes_beside_a_frozen_neighbour_reports_it_as_quickly_as_on_a_d
     }
 }
 
+/// The service introduces `c` again, under a new number and so with another relay ticket.
+#[test]
+fn a_member_that_resumes_beside_a_frozen_neighbour_reports_it_as_quickly_as_on_a_direct_path() {
+    let steps = "0.18 b start; 0.4 c no-udp; 0.4 c start; 0.77 e start; 5.3 e suspend 11;
+        10.77 b send all 20; 15 c pause 40";
+    assert!(arrival(steps, 2, (0, 0)).is_some_and(|at| at < 20_000));
+}
+
 /// The forwarder `h` crashes with the receipt. Its next process gets that receipt from `i` before
 /// it has a link towards the sender.
 #[test]
