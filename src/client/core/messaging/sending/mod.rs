@@ -151,8 +151,6 @@ impl OutgoingMessages {
     /// Returns the contents of the next barrier: each recipient with the number of its newest
     /// queued message. Messages that an earlier barrier has named are left out.
     fn name_unsettled(&mut self, broadcast: &WaitingMessage) -> Vec<(MemberId, MessageNumber)> {
-        // A broadcast that waits for a newcomer gets its date later.
-        let date = if broadcast.is_for_newcomer { LocalTime::MAX } else { broadcast.since };
         let mut named = Vec::new();
         for member in &self.active {
             if let Some(queue) = self.recipients.get_mut(member)
@@ -160,7 +158,9 @@ impl OutgoingMessages {
                 && queue.named != Some(last.number)
             {
                 queue.named = Some(last.number);
-                last.is_named_late = last.ack_due_at.is_some_and(|due| due < date);
+                // A broadcast that waits for a newcomer gets its date later.
+                last.is_named_late = broadcast.is_for_newcomer
+                    || last.ack_due_at.is_some_and(|due| due < broadcast.since);
                 named.push((*member, last.number));
             }
         }

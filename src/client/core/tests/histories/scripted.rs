@@ -129,6 +129,13 @@ fn a_receipt_reaches_the_sender_although_its_chunk_has_overtaken_it() {
     ));
 }
 
+/// `a` has no neighbour, so its broadcast is dated anew. But it still has a member link to `c`.
+#[test]
+fn a_greeting_waits_for_no_message_that_an_earlier_process_has_acknowledged() {
+    let outage = "1 a send c 20; 8.5 b detach; 9 * outage 4.6";
+    check("abc", &format!("{outage}; 10.4 a send c 20; 10.4 a send all 20; 13 c kill; 14 c start"));
+}
+
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.
 #[test]
 fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {
