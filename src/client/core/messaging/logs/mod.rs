@@ -430,6 +430,11 @@ impl ChainLogs {
         LogLength(self.receiver.next_position(id, &self.store).message())
     }
 
+    pub(crate) fn mark_unowed(&mut self, id: MessageLogId, count: LogLength) {
+        self.apply(|logs, view| _ = logs.store.open(id, view));
+        self.receiver.mark_unowed(id, count);
+    }
+
     /// Rejects the `count`th message of a log, which [`Self::poll_delivery`] has just returned. The
     /// application gets a gap in its place, and the sender is told of the loss.
     pub(crate) fn refuse(&mut self, id: MessageLogId, LogLength(count): LogLength) {

@@ -144,7 +144,7 @@ impl IncomingMessages {
             let place = Some((log, count));
             let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
-        } else if count > sender.unowed {
+        } else {
             // A later message from a link has been delivered, with a gap in place of this message.
             // It is too late to deliver it, so only its sender is told.
             transport.logs.report_lost(log, count);
@@ -242,7 +242,7 @@ impl IncomingMessages {
             // The preceding log entries predate this process, so it is not owed them and may never
             // be sent them. The message goes ahead without a gap.
             sender.overtaken = after;
-            sender.unowed = after;
+            transport.logs.mark_unowed(log, after);
             return true;
         } else if is_awaited {
             return false;

@@ -83,8 +83,6 @@ pub(super) struct SenderOrder {
     /// A message from a link has been delivered ahead of the log up to this length. Messages from
     /// that part of the log would now be out of order, and are dropped.
     pub(super) overtaken: LogLength,
-    /// The log up to this length predates this process, so dropping a message from it is no loss.
-    pub(super) unowed: LogLength,
     /// The log's messages up to this length have come hop by hop through a legacy node, or could
     /// not pass that node. A message on a link does not wait for them.
     pub(super) bridged: LogLength,

@@ -136,6 +136,16 @@ fn a_greeting_waits_for_no_message_that_an_earlier_process_has_acknowledged() {
     check("abc", &format!("{outage}; 10.4 a send c 20; 10.4 a send all 20; 13 c kill; 14 c start"));
 }
 
+/// The second message overtakes the first, whose date the slow chain then moves past the restart.
+#[test]
+fn a_message_that_a_restarted_member_has_skipped_gets_no_receipt() {
+    expect_kept(&Script::parse(
+        "seed 31103085; 0 a start; 0.21 b start; 0.29 c start; 0.49 d trip 0.15; 0.49 d start; \
+        1.76 * outage 0.7; 1.82 c cut 5.8; 1.99 d kill; 2.5 a send d 20; 2.64 d start; \
+        7.36 a send d 20",
+    ));
+}
+
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.
 #[test]
 fn a_message_that_waits_for_a_joined_is_not_lost_with_its_link() {

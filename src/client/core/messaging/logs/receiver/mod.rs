@@ -119,6 +119,8 @@ struct ReadPositions {
     missed_until: u64,
     /// The message number at which the latest owed hole ends.
     hole_end: u64,
+    /// The messages below this number predate this process, whatever their estimated dates say.
+    unowed_until: u64,
 }
 
 /// The state of delivery from the logs to this node.
@@ -181,6 +183,13 @@ impl LogReceiver {
             }
             LogChange::Updated | LogChange::Receipt { .. } | LogChange::ReceiptEvicted(_) => {}
         }
+    }
+
+    /// Notes that the first `count` messages of a log predate this process. They are skipped
+    /// without a gap, and get no receipt.
+    pub(super) fn mark_unowed(&mut self, id: MessageLogId, LogLength(count): LogLength) {
+        self.positions.entry(id).or_default().unowed_until = count;
+        self.take_partial(id);
     }
 
     pub(super) fn loopback_bytes(&self) -> usize {
@@ -344,10 +353,11 @@ impl LogReceiver {
         let early = self.early.get(id, self.next_position(id, store)).cloned();
         let is_early = early.is_some();
         let next = store.get(id).and_then(|log| early.or_else(|| log.entry_at(log.delivered)));
-        let Some(entry) = next else {
+        let Some(mut entry) = next else {
             self.pending.remove(id);
             return None;
         };
+        entry.is_owed &= self.positions_in(id).unowed_until < entry.messages().end;
         let to = entry.recipient();
         // An envelope is read even if it predates this process. After a restart, a broadcast that
         // is owed can wait behind a barrier for an envelope that was meant for the earlier process.
@@ -366,7 +376,7 @@ impl LogReceiver {
             self.positions.entry(id).or_default().delivered_early = entry.span.end;
             store.mark_current(id, view);
         } else {
-            store.mark_delivered(id, entry.span.end, to.filter(|_| is_wanted));
+            store.mark_delivered(id, entry.span.end, to.filter(|_| is_wanted && entry.is_owed));
         }
         // A node that has opted out of receiving is owed no broadcasts. But a sender that addresses
         // a message to it is told that the message was lost.
