@@ -35,7 +35,10 @@ impl Messaging {
             && let Some(arrival) = receiving.poll_arrival(
                 transport,
                 self.reader.state(),
-                &mut |sender, log| self.newcomers.admits(sender, Some(log), self.now),
+                &mut |sender, log, date| {
+                    self.newcomers.has_left_since(sender, date)
+                        || self.newcomers.admits(sender, Some(log), self.now)
+                },
                 links,
             )
         {

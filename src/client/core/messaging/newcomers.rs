@@ -8,6 +8,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use super::clock::LocalTime;
 use crate::{
     base::{clock::Instant, departure::DepartureReason, ids::MemberId},
     client::{members::Departure, node_event::NodeEvent},
@@ -32,6 +33,8 @@ enum SenderStanding {
     Listed(Option<MessageLogId>),
     /// No `Joined` is expected, because it has not come in time or the member has left for good.
     Excused,
+    /// The application got its `Left` at this time. Only later messages wait for another `Joined`.
+    Left(LocalTime),
 }
 
 /// Decides whose messages the application may get yet.
@@ -42,7 +45,7 @@ pub(super) struct NewcomerGate {
     has_watch_failed: bool,
     /// Sorted by id. A map would add to a web page's download.
     admitted: Vec<(MemberId, SenderStanding)>,
-    /// How many senders were excused since the excused senders were last forgotten.
+    /// How many senders were excused or have left since such senders were last forgotten.
     excuses: usize,
     /// The senders that wait and their deadlines, the earliest first.
     waits: Vec<(MemberId, Instant)>,
@@ -68,12 +71,17 @@ impl NewcomerGate {
             return true;
         }
         if let Ok(at) = self.find(sender) {
-            let SenderStanding::Listed(known) = &mut self.admitted[at].1 else { return true };
-            *known = known.or(log);
-            if log.is_none() || log == *known {
-                return true;
+            match &mut self.admitted[at].1 {
+                SenderStanding::Excused => return true,
+                SenderStanding::Left(_) => {}
+                SenderStanding::Listed(known) => {
+                    *known = known.or(log);
+                    if log.is_none() || log == *known {
+                        return true;
+                    }
+                    self.admitted.remove(at);
+                }
             }
-            self.admitted.remove(at);
         }
         if !self.is_waiting(sender) {
             if self.waits.len() >= SENDERS_MAX {
@@ -82,6 +90,13 @@ impl NewcomerGate {
             self.waits.push((sender, now + JOINED_TIMEOUT));
         }
         false
+    }
+
+    /// Returns whether a message of this date predates its sender's `Left`. If the sender has
+    /// crashed, no `Joined` would end the message's wait.
+    pub(super) fn has_left_since(&self, sender: MemberId, date: LocalTime) -> bool {
+        let standing = self.find(sender).map(|at| self.admitted[at].1);
+        matches!(standing, Ok(SenderStanding::Left(at)) if date < at)
     }
 
     /// Keeps an unreliable message or a gap of a sender that was not admitted.
@@ -98,13 +113,13 @@ impl NewcomerGate {
     }
 
     /// Notes an event about the members, which the application gets before any further message.
-    pub(super) fn handle_member_event(&mut self, event: &NodeEvent) {
+    pub(super) fn handle_member_event(&mut self, event: &NodeEvent, now: LocalTime) {
         if let NodeEvent::Joined(member) = event {
             self.admit(member.id, SenderStanding::Listed(None));
         } else if let NodeEvent::Left(id) = event
-            && let Ok(at) = self.find(*id)
+            && self.find(*id).is_ok()
         {
-            self.admitted.remove(at);
+            self.unlist(*id, SenderStanding::Left(now));
         } else if let NodeEvent::WatchFailed(_) = event {
             self.has_watch_failed = true;
             self.end_all_waits();
@@ -176,12 +191,16 @@ impl NewcomerGate {
     }
 
     fn excuse(&mut self, sender: MemberId) {
+        self.unlist(sender, SenderStanding::Excused);
+    }
+
+    fn unlist(&mut self, sender: MemberId, standing: SenderStanding) {
         self.excuses += 1;
         if self.excuses > SENDERS_MAX {
             self.excuses = 1;
-            self.admitted.retain(|(_, admission)| *admission != SenderStanding::Excused);
+            self.admitted.retain(|(_, admission)| matches!(admission, SenderStanding::Listed(_)));
         }
-        self.admit(sender, SenderStanding::Excused);
+        self.admit(sender, standing);
     }
 
     fn end_all_waits(&mut self) {
@@ -251,7 +270,7 @@ mod tests {
         gate.hold(gap(2));
         (0..HELD_MAX).for_each(|number| gate.hold(message(1, number)));
         assert_eq!(released(&mut gate), []);
-        gate.handle_member_event(&joined(1));
+        gate.handle_member_event(&joined(1), LocalTime::START);
         let newest = (2..HELD_MAX).map(|number| message(1, number));
         assert!(released(&mut gate) == Vec::from_iter([gap(1)].into_iter().chain(newest)));
         gate.close();
@@ -263,8 +282,8 @@ mod tests {
         use DepartureReason::{Left, Removed, Restarted, Silent};
         for why in [Some(Left), Some(Removed), Some(Restarted), Some(Silent), None] {
             let mut gate = NewcomerGate::new(true);
-            gate.handle_member_event(&joined(1));
-            gate.handle_member_event(&NodeEvent::Left(id(1)));
+            gate.handle_member_event(&joined(1), LocalTime::START);
+            gate.handle_member_event(&NodeEvent::Left(id(1)), LocalTime::START);
             gate.handle_departure(Departure { id: id(1), why });
             let is_final = matches!(why, Some(Left | Removed));
             assert_eq!(gate.admits(id(1), None, clock::now()), is_final, "{why:?}");
@@ -272,21 +291,30 @@ mod tests {
     }
 
     #[test]
+    fn only_a_message_from_before_a_left_passes_without_another_joined() {
+        let (mut gate, left_at) = (NewcomerGate::new(true), LocalTime::START + JOINED_TIMEOUT);
+        gate.handle_member_event(&joined(1), LocalTime::START);
+        gate.handle_member_event(&NodeEvent::Left(id(1)), left_at);
+        assert!(gate.has_left_since(id(1), left_at.minus_millis(1_u8)));
+        assert!(!gate.has_left_since(id(1), left_at) && !gate.admits(id(1), None, clock::now()));
+    }
+
+    #[test]
     fn nobody_waits_while_the_service_refuses_the_list() {
         let (mut gate, now) = (NewcomerGate::new(true), clock::now());
         assert!(!gate.admits(id(1), None, now));
         gate.hold(gap(1));
-        gate.handle_member_event(&NodeEvent::WatchFailed(MembersError::Disabled));
+        gate.handle_member_event(&NodeEvent::WatchFailed(MembersError::Disabled), LocalTime::START);
         assert_eq!(released(&mut gate), [gap(1)]);
         assert!(gate.admits(id(2), None, now));
-        gate.handle_member_event(&NodeEvent::Host(Host { id: id(1), epoch: 1 }));
+        gate.handle_member_event(&NodeEvent::Host(Host { id: id(1), epoch: 1 }), LocalTime::START);
         assert!(!gate.admits(id(2), None, now));
     }
 
     #[test]
     fn forged_senders_take_bounded_memory_and_displace_no_member() {
         let (mut gate, mut now) = (NewcomerGate::new(true), clock::now());
-        gate.handle_member_event(&joined(0));
+        gate.handle_member_event(&joined(0), LocalTime::START);
         for round in 0..3 {
             for sender in (1..=2 * SENDERS_MAX as u64).map(|it| 10_000 * round + it) {
                 gate.admits(id(sender), None, now);

@@ -58,7 +58,7 @@ impl IncomingMessages {
         let next = order.next;
         if transport.logs.is_receiving
             && next <= message.order.number
-            && (reader.must_wait(|| admits(sender.member, sender.log))
+            && (reader.must_wait(|| admits(sender.member, sender.log, now))
                 || !self.try_overtake(transport, &sender, &message))
         {
             transport.peers.get_mut(id)?.inbound.message = Some(message);

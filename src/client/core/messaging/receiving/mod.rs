@@ -91,7 +91,7 @@ impl IncomingMessages {
                     // The messages that wait on a link are lost with it. If its peer may have
                     // crashed, they must not wait for that peer's admission any longer.
                     let is_silent = links.is_silent(id);
-                    let admits = &mut |sender, log| admits(sender, log) || is_silent;
+                    let admits = &mut |sender, log, date| admits(sender, log, date) || is_silent;
                     let Some(channel) = links.frames(id) else { continue };
                     if self.settle_next(transport, id, reader, admits, channel).is_some() {
                         self.unread_links.push_back(id);

@@ -473,7 +473,7 @@ impl World {
         while let Some(arrival) = engine.receiving.poll_arrival(
             &mut engine.transport,
             reader(unread_bytes),
-            &mut |_, _| true,
+            &mut |_, _, _| true,
             links,
         ) {
             if let ReaderEvent::Message(message) = &arrival {

@@ -4,7 +4,7 @@ use super::{
     History, expect_kept,
     guarantees::{
         Millis,
-        record::{MessageId, Outcome},
+        record::{MessageId, Outcome, Seen},
         script::{Act, Mode, Script},
     },
 };
@@ -144,6 +144,15 @@ fn a_message_that_a_restarted_member_has_skipped_gets_no_receipt() {
         1.76 * outage 0.7; 1.82 c cut 5.8; 1.99 d kill; 2.5 a send d 20; 2.64 d start; \
         7.36 a send d 20",
     ));
+}
+
+#[test]
+fn the_last_message_of_a_crashed_member_waits_for_no_joined() {
+    let steps = "0 a start; 0.1 b start; 0.2 c start; 2 c pause 10; 3 a send all 20; 4 a kill";
+    let record = expect_kept(&Script::parse(steps)).record;
+    let seen = &record.lives[2].seen;
+    assert!(seen.iter().any(|it| it.1 == Seen::Left(record.lives[0].id.unwrap())), "{record}");
+    assert!(record.lives[2].arrivals()[&(0, 0)] < 13_000, "{record}");
 }
 
 /// With this seed, `b` hears that `c` has gone before it reads the message on their link.

@@ -59,9 +59,9 @@ impl ReaderState {
     }
 }
 
-/// Returns whether the application may get a message from this member and log yet. If not, the
+/// Returns whether the application may get a message of this member, log and date yet. If not, the
 /// message waits as it does for a full queue.
-pub(crate) type SenderFilter<'a> = &'a mut dyn FnMut(MemberId, MessageLogId) -> bool;
+pub(crate) type SenderFilter<'a> = &'a mut dyn FnMut(MemberId, MessageLogId, LocalTime) -> bool;
 
 /// A complete message, reassembled from the chunks of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -366,7 +366,9 @@ impl LogReceiver {
             (entry.is_owed || is_sealed) && id != view.own_log && (to.is_none() || to == view.id);
         let is_wanted = is_meant && view.is_receiving;
         let sender = store.get(id).and_then(|log| log.sender);
-        if is_wanted && reader.must_wait(|| sender.is_none_or(|sender| admits(sender, id))) {
+        if is_wanted
+            && reader.must_wait(|| sender.is_none_or(|sender| admits(sender, id, entry.date)))
+        {
             self.pending.remove(id);
             self.blocked.insert(id);
             return None;
