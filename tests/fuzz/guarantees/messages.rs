@@ -199,7 +199,13 @@ impl Oracle<'_> {
     /// Returns when a message may wait for an earlier one that only its silent sender has.
     fn order_waits(&self, (sender, number): MessageId, reader: usize) -> Vec<Span> {
         let addressed = (0..number).map(|it| (sender, it)).filter(|it| self.sent(*it).to.is_some());
-        let arrivals = addressed.filter(|it| self.is_owed(*it, reader));
+        // A restarted reader cannot tell a message from just before its start from an owed message.
+        let may_be_owed = |id| {
+            let age = self.lives[reader].start.start.saturating_sub(self.sent(id).at);
+            let is_recent = 0 < age && age <= self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR);
+            self.is_owed(id, reader) || self.is_for(id, reader) && is_recent
+        };
+        let arrivals = addressed.filter(|it| may_be_owed(*it));
         let addressed = arrivals.map(|it| self.arrival(it, reader).unwrap_or(NEVER));
         let broadcasts = (0..number).filter_map(|it| self.searched_until((sender, it), reader));
         let complete_at = addressed.chain(broadcasts).max();

@@ -236,3 +236,17 @@ fn a_message_that_never_arrives_earns_time_on_a_slow_line_only_after_its_upload(
     record.lives[0].calls[0].at = 28 * SECOND;
     assert!(has_breach(&record, Breach::Stall));
 }
+
+/// `e` writes to its link with the dead `f`, broadcasts, and goes offline.
+#[test]
+#[ignore = "slow"]
+fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_before_its_start() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 31087242; 0.78 e trip 0.15; 0.78 e start; 0.97 f no-udp; 0.97 f start; \
+        1.27 g start; 3.12 e send all 20; 5.47 f kill; 6.16 e send f 5000; 6.43 f start; \
+        6.91 e send all 1500; 7.44 e cut 46.5",
+    ))
+    .record;
+    record.lives[0].sent[1].at = 5400;
+    assert!(has_breach(&record, Breach::Stall));
+}
