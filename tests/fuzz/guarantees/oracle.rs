@@ -33,6 +33,9 @@ pub(super) const NEWCOMER: Millis = 2 * SECOND;
 /// How long nodes have to return after an outage of the service.
 const RETURN: Millis = 12 * SECOND;
 
+/// A session that ends this soon after it has resumed is not taken for a crash.
+const RESUME: Millis = 3 * SECOND;
+
 /// How long it takes to pass a message or a piece of news along a whole chain.
 pub(super) const TRANSIT: Millis = SECOND;
 
@@ -375,7 +378,11 @@ impl<'a> Oracle<'a> {
         self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
             let end = self.lives[index].end.end;
             let outage = self.outages.touching(end..end).map(|it| it.end).max();
+            // The service gives a member that vanishes just after its return the time to come back.
+            let has_just_returned =
+                self.absences(index).any(|it| it.end < end && end < it.end + RESUME);
             let death = outage.map(|until| end..until + ABSENCE - RETURN);
+            let death = death.or_else(|| has_just_returned.then(|| end..end + RETURN));
             let as_member =
                 self.absences(index).filter(move |it| self.lives[index].joined_at <= it.start);
             as_member.chain(death).filter(move |span| self.is_unseen(index, span.start))

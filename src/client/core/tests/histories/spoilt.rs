@@ -250,3 +250,15 @@ fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_
     record.lives[0].sent[1].at = 5400;
     assert!(has_breach(&record, Breach::Stall));
 }
+
+/// `b` never has a link, and is killed just after it has resumed its session.
+#[test]
+fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 31088583; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
+        2.53 b suspend 5.61; 9.42 b kill",
+    ))
+    .record;
+    record.faults[0].2.end = 6400;
+    assert!(has_breach(&record, Breach::Hang));
+}
