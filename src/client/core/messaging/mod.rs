@@ -331,7 +331,7 @@ impl Messaging {
             && let Some(event) = next()
         {
             self.reader.take(0);
-            self.newcomers.handle_member_event(&event, self.reliable.transport.now());
+            self.newcomers.handle_member_event(&event, self.reliable.clock.local(self.now));
             self.deliver(event);
         }
         // With a full queue, a `Joined` may have come from the service and be waiting for room.

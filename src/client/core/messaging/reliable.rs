@@ -31,7 +31,7 @@ pub(super) struct ReliableDelivery {
     pub(super) transport: MessageTransport,
     pub(super) sending: OutgoingMessages,
     pub(super) receiving: IncomingMessages,
-    clock: NodeClock,
+    pub(super) clock: NodeClock,
     /// When to run an extra turn, in order to reroute messages after the set of links has changed.
     wake_at: Option<LocalTime>,
 }
