@@ -25,7 +25,7 @@ const SENDERS_MAX: usize = 1024;
 /// The most events that are held. Beyond it, the oldest unreliable message is dropped.
 const HELD_MAX: usize = 1024;
 
-/// Why a sender's messages need not wait.
+/// What the application knows of a sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SenderStanding {
     /// The application has its `Joined`. The log is that of the process which has sent since then.
@@ -33,8 +33,8 @@ enum SenderStanding {
     Listed(Option<MessageLogId>),
     /// No `Joined` is expected, because it has not come in time or the member has left for good.
     Excused,
-    /// The application got its `Left` at this time. Only later messages wait for another `Joined`.
-    Left(LocalTime),
+    /// The application has its `Left`, so another `Joined` is due.
+    Left,
 }
 
 /// Decides whose messages the application may get yet.
@@ -43,8 +43,9 @@ pub(super) struct NewcomerGate {
     is_watching: bool,
     /// Whether the service refuses to list the members.
     has_watch_failed: bool,
-    /// Sorted by id. A map would add to a web page's download.
-    admitted: Vec<(MemberId, SenderStanding)>,
+    /// Each sender's standing, and the time of its last `Left`. Sorted by id, because a map would
+    /// add to a web page's download.
+    admitted: Vec<(MemberId, SenderStanding, LocalTime)>,
     /// How many senders were excused or have left since such senders were last forgotten.
     excuses: usize,
     /// The senders that wait and their deadlines, the earliest first.
@@ -73,7 +74,7 @@ impl NewcomerGate {
         if let Ok(at) = self.find(sender) {
             match &mut self.admitted[at].1 {
                 SenderStanding::Excused => return true,
-                SenderStanding::Left(_) => {}
+                SenderStanding::Left => {}
                 SenderStanding::Listed(known) => {
                     *known = known.or(log);
                     if log.is_none() || log == *known {
@@ -92,11 +93,10 @@ impl NewcomerGate {
         false
     }
 
-    /// Returns whether a message of this date predates its sender's `Left`. If the sender has
-    /// crashed, no `Joined` would end the message's wait.
+    /// Returns whether a message of this date predates its sender's last `Left`. If the sending
+    /// process has crashed, no `Joined` would end the message's wait.
     pub(super) fn has_left_since(&self, sender: MemberId, date: LocalTime) -> bool {
-        let standing = self.find(sender).map(|at| self.admitted[at].1);
-        matches!(standing, Ok(SenderStanding::Left(at)) if date < at)
+        self.find(sender).is_ok_and(|at| date < self.admitted[at].2)
     }
 
     /// Keeps an unreliable message or a gap of a sender that was not admitted.
@@ -117,9 +117,10 @@ impl NewcomerGate {
         if let NodeEvent::Joined(member) = event {
             self.admit(member.id, SenderStanding::Listed(None));
         } else if let NodeEvent::Left(id) = event
-            && self.find(*id).is_ok()
+            && let Ok(at) = self.find(*id)
         {
-            self.unlist(*id, SenderStanding::Left(now));
+            self.admitted[at].2 = now;
+            self.unlist(*id, SenderStanding::Left);
         } else if let NodeEvent::WatchFailed(_) = event {
             self.has_watch_failed = true;
             self.end_all_waits();
@@ -174,7 +175,7 @@ impl NewcomerGate {
     }
 
     fn find(&self, sender: MemberId) -> Result<usize, usize> {
-        self.admitted.binary_search_by_key(&sender, |(id, _)| *id)
+        self.admitted.binary_search_by_key(&sender, |(id, ..)| *id)
     }
 
     fn is_waiting(&self, sender: MemberId) -> bool {
@@ -184,7 +185,7 @@ impl NewcomerGate {
     fn admit(&mut self, sender: MemberId, admission: SenderStanding) {
         match self.find(sender) {
             Ok(at) => self.admitted[at].1 = admission,
-            Err(at) => self.admitted.insert(at, (sender, admission)),
+            Err(at) => self.admitted.insert(at, (sender, admission, LocalTime::MIN)),
         }
         self.waits.retain(|(id, _)| *id != sender);
         self.may_release = true;
@@ -198,7 +199,7 @@ impl NewcomerGate {
         self.excuses += 1;
         if self.excuses > SENDERS_MAX {
             self.excuses = 1;
-            self.admitted.retain(|(_, admission)| matches!(admission, SenderStanding::Listed(_)));
+            self.admitted.retain(|it| matches!(it.1, SenderStanding::Listed(_)));
         }
         self.admit(sender, standing);
     }

@@ -10,6 +10,7 @@
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
 mod backlog;
+mod coincidences;
 pub(super) mod internet;
 mod program;
 mod scripted;
