@@ -327,10 +327,12 @@ impl IncomingMessages {
                     transport.logs.newest_date(log).max(sender.alive_at) + ABSENCE_MAX <= now;
                 let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
                 let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
-                // Even if the sender has ended, another member may still hold the awaited message.
-                // So a barrier is given up before its 30 s timeout only if this node has every
-                // entry of the sender's log that any present member has.
-                if now < heard_at + ABSENCE_MAX && !(has_ended && transport.logs.has_all_of(log)) {
+                // Even if the sender has ended or is silent, another member may still hold the
+                // awaited message, and the silence may be due to this node's own absence. So while
+                // the history lasts, a barrier is given up only if this node has every entry of the
+                // sender's log that any present member has.
+                let is_over = has_ended || heard_at + ABSENCE_MAX <= now;
+                if now < heard_at + HISTORY_TIME && !(is_over && transport.logs.has_all_of(log)) {
                     break;
                 }
                 log::debug!(?log, has_ended, "gave up the message before a barrier");
