@@ -21,3 +21,22 @@ fn a_barrier_outlasts_an_absence_of_its_reader() {
         2.11 a send b 20; 2.11 a send all 150000; 4.5 b cut 27.92",
     ));
 }
+
+/// `a` broadcasts while `c` sleeps, and detaches after `e` has joined.
+#[test]
+fn a_lone_member_leaves_its_history_with_a_newcomer() {
+    expect_kept(&Script::parse(
+        "seed 31202304; 0 a start; 0.37 c start; 3.59 c suspend 11.19; 4 a send all 20; \
+        8.84 d start; 8.9 d suspend 10.18; 9.74 e start; 11.01 a send all 20; 12.64 a detach",
+    ));
+}
+
+/// `a` has the addressed message, but cannot know that the log has it again.
+#[test]
+fn a_lone_member_leaves_an_envelope_with_a_newcomer() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31205126; 0 a start; 0.42 c start; 0.6 d start; 5.74 c send a 20; \
+        5.76 c cut 20.85; 10.71 c flush; 11.47 c send all 20; 11.76 c detach; \
+        19.81 a cut 22.61; 19.97 d detach; 25.31 f start; 40.06 e start",
+    ));
+}

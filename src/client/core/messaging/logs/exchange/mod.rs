@@ -555,8 +555,10 @@ impl NeighbourExchange {
         let is_omitted =
             || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
         if cursor.search_at <= view.now || !is_omitted() {
-            let since = self.wants_since.unwrap_or(LocalTime::MIN);
-            let since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
+            let mut since = self.wants_since.unwrap_or(LocalTime::MIN);
+            if log.entries.get(log.index_of(cursor.sent)).is_some_and(|it| it.sent_at < since) {
+                since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
+            }
             let wanted = Wanted { span: cursor.sent..log.end, since };
             let entry = opposite.find_or_fetch(id, log, wanted, store, view)?;
             if entry.cause != HoleCause::NotFound {
@@ -584,23 +586,26 @@ impl NeighbourExchange {
         None
     }
 
-    /// Returns the date of a log's oldest unstable chunk, if this node may hold its only copy
-    /// because this side has no link. A newcomer on the other side is sent such *stranded* chunks
-    /// although it is not owed them, provided that they are too few to delay it for long.
+    /// Returns from which date on this node may hold the only copy of a log's chunks, because this
+    /// side has no link. A newcomer on the other side is sent such *stranded* chunks although it is
+    /// not owed them, provided that they are too few to delay it for long.
     ///
-    /// Suppose that A broadcasts while it is offline, returns behind the newcomer N, and crashes
-    /// before N has fetched the broadcast for the older members. No search could then find the
-    /// broadcast, and A's later messages would wait until the search ends.
+    /// Suppose that A broadcasts while B is absent, and ends after the newcomer N has joined. When
+    /// B returns, no search could find the broadcast, and A's later messages would wait until the
+    /// search ends.
     fn stranded_since(
         &self,
         log: &SenderLog,
         store: &MessageStore,
         view: &NodeView,
     ) -> Option<LocalTime> {
-        if self.mode.has_neighbour() || store.unstable_bytes() > view.limits.window_initial {
+        if self.mode.has_neighbour() {
             return None;
         }
-        log.entry_at(log.stable).filter(|entry| entry.chunk.is_some()).map(|entry| entry.sent_at)
+        let room = view.limits.window_initial.checked_sub(store.unstable_bytes())?;
+        let first = if store.history_bytes() <= room { 0 } else { log.index_of(log.stable) };
+        let chunks = log.entries.range(first..).rev().take_while(|entry| entry.chunk.is_some());
+        chunks.last().map(|entry| entry.sent_at)
     }
 
     /// Returns the next entry of the ranges that the neighbour has requested with a fetch.

@@ -565,7 +565,6 @@ impl MessageStore {
         self.feedback.push_back(SenderFeedback::NoLargeInProgress(id));
     }
 
-    #[cfg(test)]
     pub(super) fn history_bytes(&self) -> usize {
         self.history_bytes
     }
