@@ -178,7 +178,17 @@ impl Audience {
     }
 
     /// Takes the mode that each side's link suggests.
-    pub(super) fn set_links(&mut self, links: Sides<SideMode>, view: &NodeView) {
+    pub(super) fn set_links(&mut self, mut links: Sides<SideMode>, view: &NodeView) {
+        // The service calls a node the first if its predecessor stays silent, although earlier
+        // members may be present, and still be returning after an outage.
+        if links[Part::Tail] == SideMode::End
+            && view.modes[Part::Tail] == SideMode::Waiting
+            && view.now < self.whole_at[Part::Tail] + LINK_DELIVERY_TIMEOUT
+            && !self.may_end_at(Part::Tail)
+        {
+            links[Part::Tail] = SideMode::Waiting;
+            self.is_needed = true;
+        }
         for part in Part::BOTH {
             let had_neighbour = self.links[part].has_neighbour();
             let has_neighbour = links[part].has_neighbour();

@@ -40,3 +40,12 @@ fn a_lone_member_leaves_an_envelope_with_a_newcomer() {
         19.81 a cut 22.61; 19.97 d detach; 25.31 f start; 40.06 e start",
     ));
 }
+
+/// `d` joins behind the dead `c` after an outage, while `b` has yet to return.
+#[test]
+fn a_flush_waits_for_the_members_in_front_of_a_node_that_counts_as_first() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31205657; 0 a start; 0.21 b start; 0.27 c start; 3 c kill; \
+        3.78 * outage 5.52; 4.39 d start; 4.8 b send c 20; 6.36 e start",
+    ));
+}
