@@ -445,6 +445,13 @@ impl ServiceClient {
                 self.send_request(request);
                 // The repair depends on this connection, so check it now.
                 self.session.ping_at = now;
+                // After a break, TCP may deliver the instance's messages long before it repeats
+                // this node's requests.
+                let round_trip = &self.session.round_trip;
+                let timeout = round_trip.timeout(PONG_TIMEOUT);
+                if round_trip.waiting_since().is_some_and(|since| since + timeout <= now) {
+                    self.session.doubt_instance(now);
+                }
                 if self.is_isolated() {
                     let by = self.isolated_pong_deadline();
                     self.session.pong_by = Some(self.session.pong_by.map_or(by, |at| at.min(by)));

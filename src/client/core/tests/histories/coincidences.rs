@@ -49,3 +49,12 @@ fn a_flush_waits_for_the_members_in_front_of_a_node_that_counts_as_first() {
         3.78 * outage 5.52; 4.39 d start; 4.8 b send c 20; 6.36 e start",
     ));
 }
+
+/// The connection of `a` outlasts the cut, but its TCP has backed off.
+#[test]
+fn a_session_that_only_receives_after_a_break_is_replaced() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31253126; 0 a start; 0.33 b start; 3.2 b pause 22.14; \
+        5.15 a cut 8.86; 10.3 a send all 20; 11.12 c start",
+    ));
+}
