@@ -402,7 +402,10 @@ impl<'a> Oracle<'a> {
             || self.has_only_stale_links(victim, at)
             || self.outages.touches(at..around.end)
             || others().any(has_failed_too);
-        lacks_witness && !others().flat_map(|it| &self.lives[it].seen).any(is_down)
+        // If it has never had a link, any `Down` is due to another fault.
+        let is_link = |it: &(Millis, Seen)| it.1 == Seen::Up(self.lives[victim].id);
+        let seen = || others().flat_map(|it| &self.lives[it].seen);
+        lacks_witness && !(seen().any(is_down) && seen().any(is_link))
     }
 
     /// Returns whether a process has only just returned from an absence during which the chain has

@@ -262,3 +262,17 @@ fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
     record.faults[0].2.end = 6400;
     assert!(has_breach(&record, Breach::Hang));
 }
+
+/// `c` loses its link with `a` just as `b` is killed.
+#[test]
+#[ignore = "slow"]
+fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 31088583; 0 a start; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
+        2.53 b suspend 5.61; 7.54 a pause 18.49; 9.42 b kill; 9.51 c send all 20; 9.51 c flush",
+    ))
+    .record;
+    let link = Seen::Up(record.lives[1].id);
+    record.lives[2].seen.push((2 * SECOND, link));
+    assert!(has_breach(&record, Breach::Hang));
+}
