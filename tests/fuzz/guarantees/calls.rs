@@ -17,7 +17,10 @@ impl Oracle<'_> {
         for &Call { act, at, sent, result } in &life.calls {
             let name = format!("calls {act} at {}", seconds(at));
             let done = result.map_or(life.end.end.min(self.record.now), |it| it.0);
-            let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(at + KEPT));
+            // A sender that is offline begins to wait for the others when it returns.
+            let returns = self.absences(sender).map(|it| it.end).filter(|end| *end < done);
+            let until = returns.fold(at, Millis::max) + KEPT;
+            let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(until));
             let wait = self.delays_between(sender, sender).with(unnoticed).longest_break(at..done);
             let limit = self
                 .repair_time()

@@ -276,3 +276,16 @@ fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
     record.lives[2].seen.push((2 * SECOND, link));
     assert!(has_breach(&record, Breach::Hang));
 }
+
+/// `b` goes offline during an outage, while `a` is offline too.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_its_own_return() {
+    let mut record = expect_kept(&Script::parse(
+        "mode strict; seed 31204153; 0 a start; 0.08 b start; 0.12 c start; 5.95 a cut 16.55; \
+        6.4 a send c 20; 6.4 a flush; 7.97 c kill; 9.79 * outage 2.33; 9.83 b cut 39.16",
+    ))
+    .record;
+    record.lives[0].calls[0].result = Some((48 * SECOND, Outcome::NotConfirmed));
+    assert!(has_breach(&record, Breach::Hang));
+}
