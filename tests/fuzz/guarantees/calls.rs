@@ -4,10 +4,13 @@ use super::{
     Millis, NEVER,
     excuses::Excuse,
     oracle::{Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
-    record::{Call, MessageId, Outcome, Seen},
+    record::{Call, MessageId, Outcome, Seen, Sent},
     script::Act,
     seconds,
 };
+
+/// A node that has asked the service about one recipient waits this long before its next query.
+const QUERY_INTERVAL: Millis = 125;
 
 impl Oracle<'_> {
     pub(super) fn judge_calls(&self, sender: usize, report: &mut impl FnMut(Breach, String)) {
@@ -139,7 +142,11 @@ impl Oracle<'_> {
                 matches!(seen, Seen::Message { id, .. } if id.0 == it)
                     && at.abs_diff(*when) < TRANSIT
             });
-            let can_ask_at = at.max(self.lives[id.0].joined_at);
+            let is_recent = |it: &&Sent| it.to.is_some() && at < it.at + QUERY_INTERVAL;
+            let mut earlier = self.lives[id.0].sent[..id.1].iter().filter(is_recent);
+            let other = earlier.rfind(|it| it.to != self.sent(id).to);
+            let free_at = other.map_or(at, |it| it.at + QUERY_INTERVAL);
+            let can_ask_at = free_at.max(self.lives[id.0].joined_at);
             let trip = 20.max(self.record.slow_trip);
             let asked_at = if is_heard { at } else { can_ask_at.saturating_add(trip) };
             self.is_leaving(it, done) && asked_at <= self.lives[it].end.start

@@ -289,3 +289,17 @@ fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_its_own_return() {
     record.lives[0].calls[0].result = Some((48 * SECOND, Outcome::NotConfirmed));
     assert!(has_breach(&record, Breach::Hang));
 }
+
+/// `f` asks the service about `d`, and can ask about `b` only after `b` has left.
+#[test]
+#[ignore = "slow"]
+fn an_error_may_be_unexpected_only_if_another_query_has_delayed_the_question() {
+    let mut record = expect_kept(&Script::parse(
+        "mode chain-only; seed 31204073; 0.18 b start; 0.53 c start; 5.11 d start; 6.67 e start; \
+        11.21 f start; 21.36 b send c 20; 21.36 b flush; 21.36 b leave; 21.42 f send d 20; \
+        21.42 f send all 20; 21.42 f send b 20",
+    ))
+    .record;
+    record.lives[4].sent[0].at -= 125;
+    assert!(has_breach(&record, Breach::Unexpected));
+}
