@@ -334,6 +334,7 @@ fn an_unreachable_neighbour_is_reported_once_with_its_cause() {
             let peer = format!(r#""ip":"{ip}","name":"bob","key":"{key}""#);
             node.reply(&format!(r#"{{"msg":"CONNECT","part":"head","link":{link},{peer}}}"#));
             node.wait(4500);
+            node.reply(r#"{"msg":"PONG"}"#);
         }
         let [text] = &node.troubles[..] else { panic!("{:?}", node.troubles) };
         assert!(["bob", ip, cause, "UNREACHABLE"].iter().all(|part| text.contains(part)), "{text}");
