@@ -286,9 +286,11 @@ impl ChainLogs {
 
 /// The calls that send this node's own messages.
 impl ChainLogs {
-    /// Returns whether [`Self::send`] can take another message.
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.sender.has_capacity() && self.receiver.loopback_bytes() < QUEUED_BYTES_MAX
+    /// Returns whether [`Self::send`] can take another message for this recipient, or for all.
+    pub(crate) fn has_capacity(&self, to: Option<MemberId>) -> bool {
+        let is_loopback = to.is_some() && to == self.id;
+        (is_loopback || self.sender.has_capacity())
+            && self.receiver.loopback_bytes() < QUEUED_BYTES_MAX
     }
 
     /// Stamps a message from the application with its date. `to` is `None` for a broadcast.

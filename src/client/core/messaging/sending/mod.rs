@@ -228,11 +228,11 @@ impl OutgoingMessages {
             None => {
                 // A recipient without a key is an older client, which ignores barriers. So the
                 // broadcast waits until any message that may be for such a client is in the log.
-                transport.logs.has_capacity()
+                transport.logs.has_capacity(None)
                     && self.may_overtake(transport, message)
                     && self.active_queues().all(|queue| !queue.may_go_plain)
             }
-            to if to == transport.logs.id() => transport.logs.has_capacity(),
+            to if to == transport.logs.id() => transport.logs.has_capacity(to),
             Some(to) => self.active.len() < BARRIER_ADDRESSEES_MAX || self.active.contains(&to),
         }
     }

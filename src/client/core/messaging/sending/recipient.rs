@@ -195,7 +195,10 @@ impl OutgoingMessages {
             } else if link.is_none() && is_linking && is_large && now < patient_until {
                 queue.wake_at = Some(patient_until);
             }
-            if link.is_some() || queue.wake_at.is_some() || !transport.logs.has_capacity() {
+            if link.is_some()
+                || queue.wake_at.is_some()
+                || !transport.logs.has_capacity(Some(member))
+            {
                 return;
             }
             match self.advance_backlog(transport, member, keying, links) {

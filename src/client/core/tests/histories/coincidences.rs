@@ -58,3 +58,13 @@ fn a_session_that_only_receives_after_a_break_is_replaced() {
         5.15 a cut 8.86; 10.3 a send all 20; 11.12 c start",
     ));
 }
+
+/// The message for `a` fills the log's queue, because `b` has no neighbour.
+#[test]
+fn a_message_to_the_sender_itself_does_not_wait_for_room_in_the_log() {
+    expect_kept(&Script::parse(
+        "seed 31353225; 0 a start; 0.2 b start; 1.72 b cut 20.18; 5.58 a cut 10.07; \
+        7.29 * outage 2.95; 9.01 a suspend 2.37; 10.2 b send a 150000; 16.02 a cut 17.71; \
+        23.94 b send b 1500",
+    ));
+}
