@@ -228,12 +228,11 @@ impl OutgoingMessages {
         }
         let withdrawal = encode_withdrawal(member, order.number);
         logs.send(WaitingMessage { is_auxiliary, ..auxiliary(to, withdrawal.clone(), since) });
-        // A barrier may wait for these messages at a process that is not owed that entry, or is too
-        // old to read it. A broadcast withdrawal ends that wait with a gap, which a restarted
-        // recipient must not get. It learns the number from an envelope that it skips.
-        if is_named
-            && !(cause == DropCause::Restarted && log_number(transport, member, order, since))
-        {
+        // A barrier may wait for these messages at a process that is not owed that entry. A
+        // broadcast withdrawal would end that wait with a gap, which a restarted recipient must not
+        // get, and this node may not know of the restart yet. So that process learns the number
+        // from an envelope that it skips.
+        if is_named && !log_number(transport, member, order, since) {
             transport.logs.send(auxiliary(None, withdrawal, since));
         }
         let after = self.note_logged(transport, order.number);

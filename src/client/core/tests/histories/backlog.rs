@@ -169,3 +169,16 @@ fn a_download_between_present_members_evicts_no_message_for_an_absent_member() {
     let record = expect_kept(&script).record;
     assert!(record.lives[2].arrivals().contains_key(&(3, 0)), "{record}");
 }
+
+/// The backlog overflows just after its recipient has restarted, which the sender does not know.
+#[test]
+#[ignore = "slow"]
+fn an_overflow_causes_no_gap_at_a_restarted_recipient() {
+    let sends = |count| "8.23 a send g 200000; ".repeat(count);
+    expect_kept(&Script::parse(&format!(
+        "seed 31301079; 0 a start; 0 a send all 20; 0.78 e start; 1.48 g start; 8.1 g detach; \
+         {}8.23 a send all 20; {}9.44 g start",
+        sends(49),
+        sends(5)
+    )));
+}
