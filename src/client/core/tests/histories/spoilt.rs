@@ -176,16 +176,18 @@ fn a_gap_excuses_a_later_message_only_if_the_reader_ends_at_once() {
     assert!(has_breach(&record, Breach::Dropped));
 }
 
-/// `b` returns after `a` has crashed. The newcomer `c` has only the second broadcast, because the
-/// first is too large to be sent to it unasked.
+/// `b` returns after `a` has crashed. The record is spoilt as if the newcomer `c` had only the
+/// second broadcast.
 #[test]
 #[ignore = "slow"]
 fn a_message_may_wait_for_a_silent_senders_broadcast_only_if_no_member_has_that_broadcast() {
     let mut record = expect_kept(&Script::parse(
-        "0 a start; 0.1 b start; 2 b cut 9; 3 a send all 300000; 9 c start; 10 a send all 20; \
+        "0 a start; 0.1 b start; 2 b cut 9; 3 a send all 20; 9 c start; 10 a send all 20; \
         10.5 a kill",
     ))
     .record;
+    let is_first = |seen: &Seen| matches!(seen, Seen::Message { id: (0, 0), .. });
+    record.lives[1].seen.retain(|it| !is_first(&it.1));
     let is_second = |seen: &Seen| matches!(seen, Seen::Message { id: (0, 1), .. });
     let second = record.lives[1].seen.iter().position(|it| is_second(&it.1)).unwrap();
     for (seconds, is_stall) in [(62, true), (39, false)] {
