@@ -20,8 +20,9 @@ impl Oracle<'_> {
         for &Call { act, at, sent, result } in &life.calls {
             let name = format!("calls {act} at {}", seconds(at));
             let done = result.map_or(life.end.end.min(self.record.now), |it| it.0);
-            // A sender that is offline begins to wait for the others when it returns.
-            let returns = self.absences(sender).map(|it| it.end).filter(|end| *end < done);
+            // A sender that lacks the service begins to wait for the others when it has it again.
+            let offline = self.outages.with(self.absences(sender));
+            let returns = offline.touching(at..done).map(|it| it.end).filter(|end| *end < done);
             let until = returns.fold(at, Millis::max) + KEPT;
             let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(until));
             let wait = self.delays_between(sender, sender).with(unnoticed).longest_break(at..done);

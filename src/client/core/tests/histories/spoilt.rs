@@ -289,6 +289,7 @@ fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_its_own_return() {
         6.4 a send c 20; 6.4 a flush; 7.97 c kill; 9.79 * outage 2.33; 9.83 b cut 39.16",
     ))
     .record;
+    record.faults[1].2.end = 10 * SECOND;
     record.lives[0].calls[0].result = Some((48 * SECOND, Outcome::NotConfirmed));
     assert!(has_breach(&record, Breach::Hang));
 }
@@ -318,4 +319,16 @@ fn a_hold_down_may_follow_a_fault_of_each_end_only_if_the_first_is_a_slow_line()
     .record;
     record.faults[0].1 = Fault::Pause;
     assert!(has_breach(&record, Breach::Stall));
+}
+
+/// `b` goes offline during an outage, so nobody sees its failure.
+#[test]
+fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_an_outage() {
+    let script = "0 a start; 0.1 b start; 2 * outage 12; 3 b cut 70; 4 a send all 20; 4 a flush";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    record.lives.iter_mut().for_each(|life| life.seen.retain(|it| it.1 != Seen::Down));
+    for (seconds, is_hang) in [(41, false), (52, true)] {
+        record.lives[0].calls[0].result = Some((seconds * SECOND, Outcome::NotConfirmed));
+        assert_eq!(has_breach(&record, Breach::Hang), is_hang);
+    }
 }
