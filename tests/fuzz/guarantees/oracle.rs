@@ -230,9 +230,9 @@ impl<'a> Oracle<'a> {
         let under_way = large.filter(|id| {
             let at = self.sent(*id).at;
             let arrivals = self.everyone().filter_map(|reader| self.arrival(*id, reader));
-            let mut spans =
-                self.upload_of(*id).into_iter().chain([at..arrivals.fold(at, Millis::max)]);
-            spans.any(|it| it.start <= period.end && period.start <= it.end)
+            let overlaps = |it: Span| it.start <= period.end && period.start <= it.end;
+            overlaps(at..arrivals.fold(at, Millis::max))
+                || self.upload_of(*id).is_some_and(overlaps)
         });
         // A node uploads a message to both of its neighbours.
         let bits: u64 = under_way.map(|id| 2 * 8 * self.sent(id).bytes as u64).sum();
