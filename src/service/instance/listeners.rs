@@ -168,7 +168,7 @@ impl Listeners {
     }
 
     /// Returns the addresses to print for clients, operators and other instances.
-    pub(super) fn banner(&self) -> Banner {
+    pub(super) fn banner(&self, config: &Config) -> Banner {
         let addresses = self.servers.addresses();
         let chains = addresses.chains.iter().map(|(address, _)| ("EMNetChain", *address));
         let mut lines: Vec<_> = chains.chain([("EMDisi", addresses.repair)]).collect();
@@ -178,7 +178,8 @@ impl Listeners {
         let http = self.http.as_ref().map(HttpServer::address);
         lines.extend(http.map(|address| ("HTTP", address)));
         let chains = addresses.chains.iter().map(|(address, _)| *address).collect();
-        Banner { lines, chains, http, default_stun: self.default_stun.clone() }
+        let has_tls = config.client_tls_cert.is_some();
+        Banner { lines, chains, has_tls, http, default_stun: self.default_stun.clone() }
     }
 }
 
@@ -188,6 +189,7 @@ pub(super) struct Banner {
     /// lines, so the other fields are only logged.
     lines: Vec<(&'static str, SocketAddr)>,
     chains: Vec<SocketAddr>,
+    has_tls: bool,
     http: Option<SocketAddr>,
     default_stun: Vec<SocketAddr>,
 }
@@ -206,7 +208,7 @@ impl Banner {
             }
         }
         for address in &self.chains {
-            log::info!("{}", join_hint(*address));
+            log::info!("{}", join_hint(*address, self.has_tls));
         }
         if let Some(address) = self.http {
             log::info!("the status page is at http://{}/", reachable(address));
@@ -218,7 +220,14 @@ impl Banner {
 }
 
 /// Tells the user how to join the chain server that listens at this address.
-fn join_hint(address: SocketAddr) -> String {
+fn join_hint(address: SocketAddr, has_tls: bool) -> String {
+    if has_tls {
+        let port = address.port();
+        return format!(
+            "join at emnets://NAME:{port}, or from a web page at wss://NAME:{port}, where NAME is \
+             in the certificate; this port also accepts clients without TLS"
+        );
+    }
     let note = match address.ip().is_unspecified() {
         true => "; on other machines, replace 127.0.0.1 with this host's name or address",
         false => "",

@@ -100,7 +100,7 @@ impl Instance {
         let (phase, watch_phase) = watch::channel(Phase::Starting);
         let (progress, watch_progress) = watch::channel("it is starting".to_owned());
         tasks::watch_disk(&mut background, &cluster, config, &metrics, reporter);
-        let banner = listeners.banner();
+        let banner = listeners.banner(config);
         let alone = matches!(bootstrap, Bootstrap::Alone(_)) && cluster.status().members.len() <= 1;
         let Listeners { servers, http, raft, .. } = listeners;
         let mut raft = raft_server(raft, security.clone(), peer_sources, &metrics);
