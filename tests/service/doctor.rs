@@ -151,7 +151,7 @@ fn a_certificate_must_be_trusted_and_have_the_name() {
     let [cert, key] = make_certificate(dir.path()).map(|path| path.display().to_string());
     let [foreign, _] = make_certificate(other.path()).map(|path| path.display().to_string());
     let service = start(dir.path(), &["--client-tls-cert", &cert, "--client-tls-key", &key]);
-    service.expect_log(&url(&service, "join at emnets://NAME:{}, "));
+    service.expect_log(&format!("join at emnets://NAME:{}, ", service.chain().port()));
     let named = url(&service, "emnets://localhost:{}");
     Report::of(&[&named, "--ca", &cert], 0)
         .has("dns", "ok", "127.0.0.1")
