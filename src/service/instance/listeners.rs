@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn the_url_to_join_is_never_a_wildcard() {
-        let hint = |address: &str| join_hint(address.parse().unwrap());
+        let hint = |address: &str| join_hint(address.parse().unwrap(), false);
         assert_eq!(hint("[::1]:9"), "join at emnet://[::1]:9, or from a web page at ws://[::1]:9");
         for wildcard in ["0.0.0.0:9", "[::]:9"] {
             assert!(hint(wildcard).starts_with(&format!("{}; on other", hint("127.0.0.1:9"))));
