@@ -33,9 +33,8 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DropCause {
     Left,
-    Restarted,
-    /// The history would not have kept them either.
-    Unkept,
+    /// The recipient has restarted, or the history would not have kept them either.
+    Obsolete,
 }
 
 impl RecipientQueue {
@@ -124,7 +123,7 @@ impl OutgoingMessages {
         let (count, cause) = match keying {
             Keying::Gone => (queue.messages.len(), DropCause::Left),
             Keying::Sealed | Keying::Plain | Keying::Unknown(_) => {
-                (queue.count_outdated(transport, member), DropCause::Restarted)
+                (queue.count_outdated(transport, member), DropCause::Obsolete)
             }
         };
         if count > 0 {
@@ -152,7 +151,7 @@ impl OutgoingMessages {
         if queue.has_before(queue.backlog.handed_over) {
             return match queue.count_excess(history, self.broadcast_bytes) {
                 0 => BacklogStep::Send,
-                excess => self.drop_oldest(transport, member, excess, DropCause::Unkept),
+                excess => self.drop_oldest(transport, member, excess, DropCause::Obsolete),
             };
         }
         if !is_awaited && let overflow @ 1.. = queue.count_overflow() {
@@ -161,7 +160,7 @@ impl OutgoingMessages {
             if is_alone && queue.messages[0].broadcast_bytes == self.broadcast_bytes {
                 return BacklogStep::Send;
             }
-            return self.drop_oldest(transport, member, overflow, DropCause::Unkept);
+            return self.drop_oldest(transport, member, overflow, DropCause::Obsolete);
         }
         // Messages expire in batches, once for each probe. A node that is alone sends no probes.
         if !is_probing && !is_alone {
@@ -192,7 +191,7 @@ impl OutgoingMessages {
             |it: &&AddressedMessage| it.message.since.max(absent_since) + HISTORY_TIME <= now;
         match queue.messages.iter().take_while(is_expired).count() {
             0 => BacklogStep::Wait,
-            expired => self.drop_oldest(transport, member, expired, DropCause::Unkept),
+            expired => self.drop_oldest(transport, member, expired, DropCause::Obsolete),
         }
     }
 
