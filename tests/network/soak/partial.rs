@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use super::service::{others, write_ballast};
 use crate::{
+    faults::fleet::RAFT_PORT,
     hosted::{Hosted, INSTANCES},
     support::{eventually, net::Firewall},
 };
-
-/// The Raft port of the hosting guide.
-const RAFT_PORT: u16 = 7000;
 
 /// Longer than a leader may take for a sync before it hands over to a follower.
 const SLOW_SYNC: Duration = Duration::from_secs(3);
