@@ -141,13 +141,15 @@ fn transfers_in_both_directions_share_a_line() {
 }
 
 /// Runs a load under BBR and a CUBIC transfer through one queue. Returns the messages that each
-/// delivered, and the packets that the queue dropped.
-fn compete(shape: LineShape, load: Traffic, millis: u64) -> ([u32; 2], u32) {
+/// delivered, and the packets that the queue dropped during the slow starts and after them.
+fn compete(shape: LineShape, load: Traffic, millis: u64) -> ([u32; 2], [u32; 2]) {
+    const SLOW_START_MILLIS: u64 = 500;
     let mut flows = [(BBR, load), (CUBIC, Traffic { has_transfer: true, ..Traffic::default() })]
         .map(|(options, traffic)| (TransportPair::established(shape, options), traffic));
     let start = flows[0].0.now.max(flows[1].0.now);
     let mut busy_until = [start; 2];
     flows.iter_mut().for_each(|(pair, _)| pair.now = start);
+    let mut overflows = [0; 2];
     for milli in 0..millis {
         // Neither flow is always the first to reach the queue.
         for turn in [milli, milli + 1] {
@@ -155,20 +157,22 @@ fn compete(shape: LineShape, load: Traffic, millis: u64) -> ([u32; 2], u32) {
             pair.busy_until = busy_until;
             traffic.run(pair, 1);
             busy_until = pair.busy_until;
+            overflows[usize::from(milli >= SLOW_START_MILLIS)] +=
+                std::mem::take(&mut pair.overflows);
         }
     }
-    let overflows = flows.iter().map(|(pair, _)| pair.overflows).sum();
     (flows.map(|(_, traffic)| traffic.transferred + traffic.delays.len() as u32), overflows)
 }
 
-/// BBR's probes are timed at random, so the bounds of this test and the next two are wide.
+/// BBR's probes are timed at random, and the library takes no seed. So the bounds of this test and
+/// the next two are wide. The slow starts precede the first probe, and overflow alike in every run.
 #[test]
 fn bbr_shares_a_line_with_cubic() {
     for (has_transfer, unreliable_per_second) in [(true, 0), (false, 800)] {
         let load = Traffic { has_transfer, unreliable_per_second, ..Traffic::default() };
-        let ([bbr, cubic], overflows) = compete(SLOW, load, 10_000);
+        let ([bbr, cubic], [at_start, later]) = compete(SLOW, load, 10_000);
         assert!(bbr.min(cubic) * 6 > bbr + cubic, "{has_transfer}: {bbr}, {cubic}");
-        assert!(overflows * 20 < bbr + cubic, "{has_transfer}: {overflows}");
+        assert!(at_start <= 110 && later * 20 < bbr + cubic, "{has_transfer}: {at_start}, {later}");
     }
 }
 
