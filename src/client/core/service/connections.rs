@@ -182,7 +182,9 @@ impl ServiceClient {
 
     /// Closes the connection to the chain server, and reports why.
     pub(super) fn abort_connection(&mut self, trouble: Trouble) {
-        let jitter = self.jitter();
+        // If the node's own network has failed, no crowd reconnects with it. And the service may
+        // have given it a new neighbour, which waits only two seconds for its candidates.
+        let jitter = if self.is_isolated() { 0.0 } else { self.jitter() };
         self.disconnect(self.connector.connection());
         self.connector.end(self.now, jitter);
         self.session.phase = SessionPhase::Idle;

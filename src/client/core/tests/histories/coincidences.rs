@@ -68,3 +68,13 @@ fn a_message_to_the_sender_itself_does_not_wait_for_room_in_the_log() {
         23.94 b send b 1500",
     ));
 }
+
+/// `a` returns from a short outage while the service's TCP stack is still backing off. Its
+/// neighbour waits only 2 s for its candidates, and a second failure would hold the link down.
+#[test]
+fn a_node_that_was_offline_answers_its_new_neighbour_in_time() {
+    expect_kept(&Script::parse(
+        "mode strict; seed 31402735; 0 a start; 0.33 b start; 0.54 c start; 0.57 d start; \
+        2.57 a send all 20; 5.85 b kill; 8.01 d send all 20; 8.02 d cut 2.96; 10.06 a cut 2.04",
+    ));
+}
