@@ -28,7 +28,10 @@ use crate::{
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
-        direct::{LogLength, MessageOrder, is_envelope_start, is_withdrawal, number_in_barrier},
+        direct::{
+            LogLength, MessageNumber, MessageOrder, is_envelope_start, is_withdrawal,
+            number_in_barrier,
+        },
         multicast::{MessageKind, MessageLogId},
     },
 };
@@ -177,11 +180,13 @@ impl IncomingMessages {
         }
         // The sender has dropped its messages up to a number. Its later messages may still come, so
         // the barriers that name them must keep waiting.
-        if is_owed
-            && is_fresh
+        if is_fresh
             && is_withdrawal(&bytes)
             && let Some(number) = transport.logs.id().and_then(|id| number_in_barrier(&bytes, id))
         {
+            if !is_owed {
+                return self.skip_addressed(transport, log, number);
+            }
             self.sender_order(transport, log).member = it.from;
             self.withdraw(log, number);
             return transport.logs.report_lost(log, count);
@@ -195,12 +200,8 @@ impl IncomingMessages {
             }
             return;
         };
-        // The envelope was meant for this member's previous process, so it is skipped without a
-        // gap. But its number releases any barrier that waits for it.
         if !is_owed {
-            let state = self.sender_order(transport, log);
-            state.next = state.next.max(header.order.number.next());
-            return self.release(log, LogLength::ZERO);
+            return self.skip_addressed(transport, log, header.order.number);
         }
         // The envelope has a timestamp, and so has the signature of its log entry. The message is
         // verified if either is recent enough to rule out a replay. An envelope that waited for a
@@ -217,6 +218,19 @@ impl IncomingMessages {
         if !self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
             transport.logs.report_lost(log, count);
         }
+    }
+
+    /// Skips the addressed messages up to a number without a gap, because they were meant for this
+    /// member's previous process. That releases the barriers that wait for them.
+    fn skip_addressed(
+        &mut self,
+        transport: &mut MessageTransport,
+        log: MessageLogId,
+        number: MessageNumber,
+    ) {
+        let state = self.sender_order(transport, log);
+        state.next = state.next.max(number.next());
+        self.release(log, LogLength::ZERO);
     }
 
     /// Returns whether a message from a link may be delivered now. It may once this node has

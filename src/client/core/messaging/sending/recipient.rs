@@ -278,7 +278,11 @@ impl OutgoingMessages {
                     %member, "dropped a message, because its addressee has no key"
                 );
                 transport.logs.outcomes().count_lost(member, 1);
-                true
+                // Unlike a broadcast, an addressed withdrawal keeps its date. So it is no gap for
+                // a process that has started since.
+                let withdrawal = encode_withdrawal(member, order.number);
+                transport.logs.send(auxiliary(Some(member), withdrawal, message.since));
+                is_named
             }
             Keying::Plain => {
                 transport.logs.send(message);

@@ -78,3 +78,14 @@ fn a_node_that_was_offline_answers_its_new_neighbour_in_time() {
         2.57 a send all 20; 5.85 b kill; 8.01 d send all 20; 8.02 d cut 2.96; 10.06 a cut 2.04",
     ));
 }
+
+/// The withdrawal enters the log behind a broadcast that is kept for a newcomer, so `f'` is owed
+/// every broadcast from there on.
+#[test]
+fn a_message_without_a_key_is_no_gap_for_a_later_process() {
+    expect_kept(&Script::parse(
+        "mode strict; seed 31452649; 1.97 * outage 8.41; 2.08 f start; 2.34 g start; \
+        13.79 g send f 20; 13.79 g send all 20; 13.9 * outage 0.89; 18.63 f kill; \
+        20.43 g send all 20; 21.11 * outage 1; 23.62 f start; 64.18 g send all 20",
+    ));
+}
