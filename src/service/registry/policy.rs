@@ -98,7 +98,8 @@ impl Rules {
     pub const V10: Self = Self(10);
     /// Keeps a silent member for the grace that it has asked for.
     pub const V11: Self = Self(11);
-    /// Checks the condition of an operator's change in the log, instead of on a replica.
+    /// Checks the condition of an operator's change in the log, instead of on a replica, and holds
+    /// no link down whose client had lost its session.
     pub const V12: Self = Self(12);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);

@@ -244,6 +244,15 @@ impl Model {
                 self.end_hold_downs(name); // 7
             }
         }
+        if before != Some(session) && self.rules >= Rules::V12 {
+            self.end_hold_downs(name); // 7
+            for part in PARTS {
+                if let Partner::Linked(other, its) = self.client(name).partners[at(part)] {
+                    self.client_mut(name).again[at(part)] = false;
+                    self.client_mut(other).again[at(its)] = false;
+                }
+            }
+        }
         if let Some(before) = before.filter(|before| *before != session) {
             self.effects.push(Effect::Release { session: before, why: Why::Superseded });
         }

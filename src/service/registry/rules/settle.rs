@@ -370,6 +370,26 @@ impl Registry {
         }
     }
 
+    /// Rule 7: keeps the failures of a client's links from causing a hold-down, because the client
+    /// has resumed on another session. Without the service it could not set a link up, and the
+    /// report of that failure may come before or after its return.
+    pub(in crate::registry) fn forgive_relinks(&mut self, returned: Serial) {
+        if self.rules() < Rules::V12 {
+            return;
+        }
+        self.end_hold_downs(returned);
+        for part in [Part::Tail, Part::Head] {
+            let Some(other) = self.linked_with(returned, part) else { continue };
+            for (owner, part) in [(returned, part), (other, part.opposite())] {
+                self.edit_client(owner, |client| {
+                    if let Side::Linked { by: by @ LinkedBy::Again, .. } = client.side_mut(part) {
+                        *by = LinkedBy::Repair;
+                    }
+                });
+            }
+        }
+    }
+
     /// Returns a socket's former partner, if a report ended their link and that client still
     /// exists.
     fn parted_from(&self, serial: Serial, part: Part) -> Option<Serial> {

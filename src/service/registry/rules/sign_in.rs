@@ -229,6 +229,7 @@ impl Registry {
         });
         if before != Some(session) {
             self.count_return(client);
+            self.forgive_relinks(client);
             self.begin_handshake(client, &profile, &request.profile);
         }
         self.resume_membership(client, &profile, &request.profile);

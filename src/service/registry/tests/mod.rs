@@ -599,7 +599,7 @@ fn scripts() {
     assert!(run_scripts("rules-8", Rules::V7) > 5);
     assert!(run_scripts("rules-10", Rules::V10) > 1);
     assert!(run_scripts("rules-11", Rules::V10) > 4);
-    assert!(run_scripts("rules-12", Rules::V11) > 2);
+    assert!(run_scripts("rules-12", Rules::V11) > 3);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

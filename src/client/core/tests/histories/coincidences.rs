@@ -89,3 +89,13 @@ fn a_message_without_a_key_is_no_gap_for_a_later_process() {
         20.43 g send all 20; 21.11 * outage 1; 23.62 f start; 64.18 g send all 20",
     ));
 }
+
+/// `e` falls asleep just as the service links it with `d` again, so their link fails twice in a
+/// row.
+#[test]
+fn a_sleep_after_the_neighbours_sleep_causes_no_hold_down() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31603334; 0 a start; 0.74 d start; 0.97 e start; \
+        2.17 d suspend 2.79; 4.97 e suspend 2.17",
+    ));
+}
