@@ -158,3 +158,17 @@ fn links_lost_by_a_power_cut(image: &Path, then: &[&str]) -> usize {
     });
     lost.count()
 }
+
+/// sled syncs once more when it is closed, and panics if that fails.
+#[test]
+#[ignore = "needs root, mkfs.ext4, python3"]
+fn a_service_whose_disk_has_failed_stops_without_a_panic() {
+    require(&["unshare", "nsenter", "mkfs.ext4", "python3"]);
+    let dir = TempDir::new().unwrap();
+    let mount = Mount::ext4(&dir.path().join("image"));
+    let mut service = start_through(&mount.wrapper(&[]), &mount.data()).expect("it starts");
+    service.expect_metric("emnetchain_image_lag_entries", 0.0);
+    mount.cut_power();
+    let _client = Client::say(service.chain(), Member(0).connect());
+    assert_disk_failed(service.wait(), &service.log(), &mount.data());
+}

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::dirs;
+use super::{dirs, panics::QuietDb};
 use crate::{
     base::{codec, ids::ClusterId},
     platform,
@@ -68,7 +68,7 @@ impl fmt::Debug for Options {
 
 /// An image that is open in sled.
 pub(super) struct Database {
-    db: sled::Db,
+    db: QuietDb,
     /// Our own handle on sled's data file.
     data: File,
     path: PathBuf,
@@ -120,7 +120,7 @@ impl Database {
         let data_path = path.join("db");
         let data = File::options().read(true).write(true).open(&data_path);
         Ok(Self {
-            db,
+            db: db.into(),
             data: data.map_err(failed("open", &data_path))?,
             path: path.to_path_buf(),
             cluster,

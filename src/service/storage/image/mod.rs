@@ -30,6 +30,7 @@ mod database;
 pub(super) mod dirs;
 mod dirty;
 mod open;
+mod panics;
 mod sled_store;
 mod writer;
 

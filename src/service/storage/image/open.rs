@@ -2,7 +2,6 @@
 //! [`FoundImage::Damaged`] or [`FoundImage::Hung`].
 
 use std::{
-    any::Any,
     fs::File,
     io,
     iter::{self, Peekable},
@@ -10,7 +9,7 @@ use std::{
     ops::Bound,
     panic::{self, AssertUnwindSafe},
     path::Path,
-    sync::{Once, mpsc},
+    sync::mpsc,
     thread,
 };
 
@@ -20,12 +19,12 @@ use super::{
         sled_config,
     },
     dirs,
+    panics::{panic_text, quiet_thread},
 };
 use crate::{
     base::{
         codec::{self, Newer},
         ids::ClusterId,
-        log,
     },
     platform,
     registry::{Image, Record, Registry, Rules, Serial, Table},
@@ -37,8 +36,6 @@ use crate::{
         image_store::{FoundImage, Intact, Stamp, Tally, read_page},
     },
 };
-
-const THREAD_NAME: &str = "image-open";
 
 /// The maximum number of threads that read the image. More threads only contend inside sled.
 const SCANS_MAX: usize = 8;
@@ -52,11 +49,9 @@ pub(super) fn open(
     if !path.exists() {
         return Ok(FoundImage::Absent);
     }
-    silence_panics();
     let (sender, receiver) = mpsc::channel();
     let (owned_path, owned_options) = (path.to_path_buf(), options.clone());
-    thread::Builder::new()
-        .name(THREAD_NAME.into())
+    quiet_thread()
         .spawn(move || {
             let load = || load(&owned_path, cluster, &owned_options);
             // The receiver may have timed out, and then nobody needs the result.
@@ -163,8 +158,7 @@ fn scan(db: &sled::Db) -> Result<Scan, Unusable> {
     let ranges = ranges(db, parts as u64)?;
     thread::scope(|scope| {
         let start = |range| {
-            let thread = thread::Builder::new().name(THREAD_NAME.into());
-            thread.spawn_scoped(scope, move || scan_range(db, range)).map_err(Unusable::Io)
+            quiet_thread().spawn_scoped(scope, move || scan_range(db, range)).map_err(Unusable::Io)
         };
         let threads = ranges.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
         let mut whole = Scan::default();
@@ -261,31 +255,6 @@ fn unusable(error: sled::Error) -> Unusable {
     } else {
         Unusable::Damaged(format!("sled cannot open it: {error}"))
     }
-}
-
-/// Returns the text of a panic.
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
-    match (panic.downcast_ref::<&str>(), panic.downcast_ref::<String>()) {
-        (Some(text), _) => text,
-        (None, Some(text)) => text,
-        (None, None) => "no reason given",
-    }
-}
-
-/// Suppresses the panic output of the threads that open the image. Such a panic only means that the
-/// image is damaged, which is logged together with the action taken.
-fn silence_panics() {
-    static INSTALLED: Once = Once::new();
-    INSTALLED.call_once(|| {
-        let print = panic::take_hook();
-        panic::set_hook(Box::new(move |info| {
-            if thread::current().name() == Some(THREAD_NAME) {
-                log::debug!(%info, "caught while opening the image");
-            } else {
-                print(info);
-            }
-        }));
-    });
 }
 
 #[cfg(test)]

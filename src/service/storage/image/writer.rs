@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::{
     dirty::{BATCH_PAGES, ImageChanges, pages_of},
-    open::panic_text,
+    panics::panic_text,
 };
 use crate::{
     base::{clock, log},
@@ -189,7 +189,7 @@ impl ImageWriter {
         };
         log::error!(%fault, "the image cannot be written");
         self.faults.report(fault);
-        // Leak the database: on drop sled would sync again, and panic if that failed too.
+        // Leak the database: on drop sled would write to the failed disk again.
         mem::forget(self.image.take());
         ControlFlow::Break(())
     }
