@@ -130,9 +130,7 @@ fn hold_downs_after_two_faults(record: &Record) -> impl Iterator<Item = Span> {
             .filter(|it| matches!(it.1, Fault::Pause | Fault::Suspend | Fault::Cut | Fault::Slow))
     };
     faults().enumerate().filter_map(move |(index, (member, _, second))| {
-        // The first fault may be a slow line at the other end of the link.
-        let earlier = faults().take(index).filter(|it| it.0 == *member || it.1 == Fault::Slow);
-        let earlier = earlier.map(|it| it.2.end);
+        let earlier = faults().take(index).filter(|it| it.0 == *member).map(|it| it.2.end);
         let back_at = earlier.max().filter(|end| second.start <= end + REPAIR)?.max(second.end);
         let life =
             record.lives.iter().rfind(|it| it.member == *member && it.start.start <= back_at)?;

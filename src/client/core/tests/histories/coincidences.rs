@@ -99,3 +99,12 @@ fn a_sleep_after_the_neighbours_sleep_causes_no_hold_down() {
         2.17 d suspend 2.79; 4.97 e suspend 2.17",
     ));
 }
+
+/// The link of `b` and `c` fails for a slow line, and then because `c` sleeps.
+#[test]
+fn a_sleep_after_the_neighbours_slow_line_causes_no_hold_down() {
+    expect_kept(&Script::parse(
+        "mode chain-only; seed 31202222; 0.32 b start; 2.04 b slow 2.43; 2.32 c start; \
+        2.99 a start; 4.48 c suspend 2.03",
+    ));
+}

@@ -5,7 +5,7 @@ use super::{
     guarantees::{
         Breach, Oracle, SECOND,
         record::{Life, Outcome, Record, Seen},
-        script::{Fault, Script},
+        script::Script,
     },
 };
 
@@ -306,19 +306,6 @@ fn an_error_may_be_unexpected_only_if_another_query_has_delayed_the_question() {
     .record;
     record.lives[4].sent[0].at -= 125;
     assert!(has_breach(&record, Breach::Unexpected));
-}
-
-/// The link of `b` and `c` fails for a slow line, and then because `c` sleeps.
-#[test]
-#[ignore = "slow"]
-fn a_hold_down_may_follow_a_fault_of_each_end_only_if_the_first_is_a_slow_line() {
-    let mut record = expect_kept(&Script::parse(
-        "mode chain-only; seed 31202222; 0.32 b start; 2.04 b slow 2.43; 2.32 c start; \
-        2.99 a start; 4.48 c suspend 2.03",
-    ))
-    .record;
-    record.faults[0].1 = Fault::Pause;
-    assert!(has_breach(&record, Breach::Stall));
 }
 
 /// `b` goes offline during an outage, so nobody sees its failure.
