@@ -65,7 +65,11 @@ fn one_far_follower_keeps_its_clients() {
 
 /// Returns the numbers that a chat has received from a sender, in order.
 fn numbers_from(chat: &Terminal, sender: &str) -> Vec<u32> {
-    let number = |line: &str| line.strip_prefix(sender)?.split_once(": ")?.1.parse().ok();
+    let number = |line: &str| {
+        // With `--details`, a line begins with its sender's verification in brackets.
+        let message = line.split_once("] ").map_or(line, |(_, message)| message);
+        message.strip_prefix(sender)?.split_once(": ")?.1.parse().ok()
+    };
     chat.output().lines().filter_map(number).collect()
 }
 
