@@ -54,6 +54,10 @@ const TWO_ATTEMPTS: Millis = 4 * SECOND;
 /// The round trip between two members on ordinary lines.
 const USUAL_TRIP: Millis = 80;
 
+/// The pace of a transfer on ordinary lines, in kbit/s. They have no limit of their own, but the
+/// windows of QUIC and of the log take a round trip for each doubling.
+const USUAL_RATE: u64 = 100_000;
+
 /// Smaller messages earn no time on a slow line. Otherwise the messages that pile up during a stall
 /// would excuse that stall.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
@@ -223,7 +227,7 @@ impl<'a> Oracle<'a> {
         // about 1 / sqrt(loss) packets, here of 1,200 bytes. A bit per millisecond is a kbit/s.
         let lossy_rate =
             (loss > 0).then(|| (100 / loss).isqrt() * 1200 * 8 / USUAL_TRIP.max(2 * slow_trip));
-        let Some(rate) = slow_uplink.into_iter().chain(lossy_rate).min() else { return 0 };
+        let rate = slow_uplink.into_iter().chain(lossy_rate).fold(USUAL_RATE, u64::min);
         let large = self.messages().filter(|id| self.sent(*id).bytes > SMALL_BYTES_MAX);
         let under_way = large.filter(|id| {
             let at = self.sent(*id).at;

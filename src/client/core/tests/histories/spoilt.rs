@@ -319,3 +319,18 @@ fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_an_outage() {
         assert_eq!(has_breach(&record, Breach::Hang), is_hang);
     }
 }
+
+/// 10 MB may take 1.6 s beyond the 5 s of a repair.
+#[test]
+#[ignore = "slow"]
+fn a_large_message_earns_little_time_on_ordinary_lines() {
+    for (bytes, arrival, is_stall) in
+        [(10_000_000, 8500, false), (10_000_000, 8700, true), (16_000, 7010, true)]
+    {
+        let script = format!("0 a start; 0.1 b start; 2 a send b {bytes}");
+        let mut record = expect_kept(&Script::parse(&script)).record;
+        let is_message = |seen: &Seen| matches!(seen, Seen::Message { id: (0, 0), .. });
+        record.lives[1].seen.iter_mut().find(|it| is_message(&it.1)).unwrap().0 = arrival;
+        assert_eq!(has_breach(&record, Breach::Stall), is_stall, "{bytes} bytes at {arrival}");
+    }
+}
