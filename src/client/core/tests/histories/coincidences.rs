@@ -108,3 +108,12 @@ fn a_sleep_after_the_neighbours_slow_line_causes_no_hold_down() {
         2.99 a start; 4.48 c suspend 2.03",
     ));
 }
+
+/// `b` detaches with a full event queue, and with a message to itself.
+#[test]
+fn a_program_that_has_stopped_reading_loses_nothing_while_it_ends() {
+    expect_kept(&Script::parse(
+        "mode strict; seed 31620124; 0 a start; 0 a send all 20; 0.28 b no-udp; \
+        0.28 b trip 0.15; 0.28 b start; 1.72 b deaf 10.56; 2.99 b send b 20; 3.17 b detach",
+    ));
+}

@@ -118,7 +118,10 @@ impl Program {
         {
             self.act(act, record);
         }
-        let deaf_until = record.suffers(record.lives[self.life].member, &[Fault::Deaf]);
+        // `leave` and `detach` read the events themselves.
+        let is_ending = self.call.as_ref().is_some_and(|call| call.act != Act::Flush);
+        let member = record.lives[self.life].member;
+        let deaf_until = record.suffers(member, &[Fault::Deaf]).filter(|_| !is_ending);
         self.full_since = deaf_until.and(self.full_since.or(Some(now)));
         let stall_at = self.full_since.map(|since| since + READER_TIMEOUT);
         let room = stall_at.map_or(ReaderSpace::UNLIMITED, |at| {
