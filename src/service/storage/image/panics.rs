@@ -35,11 +35,12 @@ pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
 
 /// A sled database whose `drop` does not panic. sled syncs once more there, and unwraps the result.
 /// That failure loses nothing, because only the writer's own syncs count as durable.
-pub(super) struct QuietDb(Option<sled::Db>);
+pub(super) struct QuietDb(Option<(sled::Db, thread::Builder)>);
 
 impl From<sled::Db> for QuietDb {
     fn from(db: sled::Db) -> Self {
-        Self(Some(db))
+        // `drop` may run during a panic, when the hook can no longer be installed.
+        Self(Some((db, quiet_thread())))
     }
 }
 
@@ -47,14 +48,14 @@ impl Deref for QuietDb {
     type Target = sled::Db;
 
     fn deref(&self) -> &sled::Db {
-        self.0.as_ref().expect("only `drop` takes the database")
+        &self.0.as_ref().expect("only `drop` takes the database").0
     }
 }
 
 impl Drop for QuietDb {
     fn drop(&mut self) {
-        let db = self.0.take();
-        if let Ok(Err(panic)) = quiet_thread().spawn(move || drop(db)).map(|it| it.join()) {
+        let Some((db, thread)) = self.0.take() else { return };
+        if let Ok(Err(panic)) = thread.spawn(move || drop(db)).map(|it| it.join()) {
             log::warn!(error = panic_text(&*panic), "the image could not be closed");
         }
     }
