@@ -265,7 +265,7 @@ impl Doctor {
         if self.service.scheme == Scheme::Plain {
             self.findings.push(DoctorCheck::Tls.of(&self.service.chain).skip(
                 "not used: an on-path attacker could read tokens and replace neighbours' keys",
-                "on the internet, give the instances --client-tls-cert and use emnets://",
+                "on the internet, use emnets://, for which the instances need --client-tls-cert",
             ));
         }
         let joins = instances.iter().filter_map(|it| Some(join::check(it.clone(), chain.clone()?)));
