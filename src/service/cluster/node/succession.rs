@@ -46,16 +46,6 @@ impl HandoverReason {
             Self::FewerInstances => "fewer_instances",
         }
     }
-
-    /// Returns how long the reason must hold before the leader acts. When an instance dies, the
-    /// leader may notice a second before the successor's report shows it. While the leader still
-    /// serves a quorum, it can afford to wait longer.
-    fn confirmed_after(self) -> Duration {
-        Duration::from_millis(match self {
-            Self::NoQuorum | Self::Stalled => 1000,
-            Self::FewerInstances => 2500,
-        })
-    }
 }
 
 /// Another voter, as the leader sees it.
@@ -92,9 +82,23 @@ impl Successor {
         } else {
             // A much slower disk would lose its election to the faster voters' timers.
             let is_fast = report.sync_time <= SLOW_SYNC.max(2 * leader.sync_time);
-            let is_better = report.serves_steadily > leader.serves && is_fast && self.keeps_up();
+            let is_better = report.serves > leader.serves && is_fast && self.keeps_up();
             is_better.then_some(HandoverReason::FewerInstances)
         }
+    }
+
+    /// Returns how long a reason must hold before the leader acts. When an instance dies, the
+    /// leader may notice a second before the successor's report shows it. While the leader still
+    /// serves a quorum, it can afford to wait longer.
+    fn confirmed_after(&self, reason: HandoverReason, leader: &PeerReport) -> Duration {
+        Duration::from_millis(match reason {
+            HandoverReason::NoQuorum | HandoverReason::Stalled => 1000,
+            HandoverReason::FewerInstances if self.report.serves_steadily > leader.serves => 2500,
+            // All paths to an instance with a lossy network fail and recover in turns, so each
+            // voter looks better for some seconds. This is the longest wait that still lets all
+            // instances serve within the promised 15 s.
+            HandoverReason::FewerInstances => 10_000,
+        })
     }
 }
 
@@ -139,13 +143,14 @@ impl Succession {
             *reason == HandoverReason::Stalled || it.matched >= self.pending[&it.id].1
         });
         let is_confirmed = |(it, reason): &(&Successor, HandoverReason)| {
-            now - self.pending[&it.id].0 >= reason.confirmed_after()
+            now - self.pending[&it.id].0 >= it.confirmed_after(*reason, own)
         };
         if !better.iter().any(is_confirmed) {
             return None;
         }
         let (best, reason) = better.into_iter().max_by_key(|(it, _)| {
-            (!it.report.is_resting, it.keeps_up(), it.report.serves, it.matched)
+            let report = &it.report;
+            (!report.is_resting, it.keeps_up(), report.serves, report.serves_steadily, it.matched)
         })?;
         self.pending.clear();
         self.begin_rest((best.id, reason), now);
@@ -189,7 +194,6 @@ mod tests {
         for (leader, delay, successor, expected) in [
             (serving(3), 0, serving(3), None),
             (serving(2), 0, serving(3), Some(FewerInstances)),
-            (serving(2), 0, PeerReport { serves_steadily: 2, ..serving(3) }, None),
             (serving(2), 0, PeerReport { is_eligible: false, ..serving(3) }, None),
             (serving(2), 0, slow(500), Some(FewerInstances)),
             (serving(2), 0, slow(501), None),
@@ -226,6 +230,24 @@ mod tests {
         ] {
             let decided =
                 succession.decide(&serving(3), ms(0), Some(9), successors, start + ms(at));
+            assert_eq!(decided, expected, "at {at} ms");
+        }
+    }
+
+    #[test]
+    fn a_voter_whose_extra_connection_is_not_steady_must_stay_better_for_longer() {
+        let (mut succession, start) = (Succession::default(), clock::now());
+        let equal = [voter(2, serving(2))];
+        let better = [voter(2, PeerReport { serves_steadily: 2, ..serving(3) })];
+        for (at, successors, expected) in [
+            (0, &better, None),
+            (9999, &better, None),
+            (10_000, &equal, None),
+            (11_000, &better, None),
+            (21_000, &better, Some((InstanceId(2), FewerInstances))),
+        ] {
+            let decided =
+                succession.decide(&serving(2), ms(0), Some(9), successors, start + ms(at));
             assert_eq!(decided, expected, "at {at} ms");
         }
     }

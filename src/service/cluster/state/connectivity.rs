@@ -23,9 +23,13 @@ const PROBE_LATENESS_MAX: Duration = Duration::from_secs(1);
 /// A peer's new process counts as connected for this long, until the first probes have results.
 const FIRST_PROBES_TIME: Duration = Duration::from_secs(3);
 
-/// A connection counts as steady after this long. When an instance returns, its connections recover
-/// up to three seconds apart, and the first voter to notice must not look better than the leader.
+/// A connection counts as steady after this long. A new instance's connections open up to three
+/// seconds apart, and the first voter to notice must not look better than the leader.
 const STEADY_AFTER: Duration = Duration::from_secs(4);
+
+/// Replaces [`STEADY_AFTER`] for a connection that has failed before. Even a path that loses a
+/// third of its packets often works for several seconds.
+const STEADY_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// A fault is reported to operators after this long, which outlasts a peer's death or return.
 const FAULT_REPORTED_AFTER: Duration = Duration::from_secs(5);
@@ -78,7 +82,7 @@ pub(in crate::cluster) struct PeerReport {
     /// How many instances it could serve as the leader: itself, and the members with working paths
     /// in both directions. It is 0 if these instances are no quorum.
     pub(in crate::cluster) serves: usize,
-    /// How many of the instances in `serves` have been connected to it for [`STEADY_AFTER`].
+    /// How many of the instances in `serves` have a [steady](STEADY_AFTER) connection to it.
     pub(in crate::cluster) serves_steadily: usize,
     /// Whether the instance may campaign, and its disk and its replica are intact.
     pub(in crate::cluster) is_eligible: bool,
@@ -139,6 +143,8 @@ struct PathState {
     /// Whether the peer's DNS name fails, so that connections go to a fallback address.
     needs_fallback: bool,
     connected_since: Option<Instant>,
+    /// Whether the peer has ever been connected and then stopped being connected.
+    has_broken: bool,
     fault: Option<(PeerFault, Instant)>,
 }
 
@@ -290,10 +296,12 @@ impl Connectivity {
             report.faults.extend(lasting.map(|(fault, _)| (id, fault)));
 
             let is_connected = failure.is_none() && path.is_reached_by_peer(me, now);
+            path.has_broken |= !is_connected && path.connected_since.is_some();
             path.connected_since = is_connected.then(|| path.connected_since.unwrap_or(now));
             if let Some(since) = path.connected_since {
                 served.push((path.report(now).map(|it| it.sync_time).unwrap_or_default(), id));
-                steady += usize::from(now - since >= STEADY_AFTER);
+                let wait = if path.has_broken { STEADY_AGAIN_AFTER } else { STEADY_AFTER };
+                steady += usize::from(now - since >= wait);
             }
         }
         served.sort_unstable();
@@ -357,7 +365,7 @@ mod tests {
         let it = healthy().await;
         assert_eq!(after(&it, 1500, [WELL, SILENT]).await.serves, 3);
         assert_eq!(after(&it, 100, [WELL, SILENT]).await.serves, 2);
-        let back = after(&it, 4000, [WELL, WELL]).await;
+        let back = after(&it, 30_000, [WELL, WELL]).await;
         assert_eq!((back.serves, back.serves_steadily), (3, 2));
         assert_eq!(after(&it, 100, [WELL, WELL]).await.serves_steadily, 3);
         assert_eq!(after(&it, 1600, [SILENT, SILENT]).await.serves, 0, "no quorum");
