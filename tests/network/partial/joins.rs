@@ -55,12 +55,25 @@ impl Joins {
 
     /// Returns the longest time without a WELCOME between `since` and now.
     pub(super) fn gap(&self, since: Instant) -> Duration {
-        let mut times = self.welcomes.lock().unwrap().clone();
-        times.retain(|at| *at > since);
-        times.extend([since, clock::now()]);
-        times.sort();
-        times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap()
+        quorum_gap(&[self.welcomes()], since, clock::now())
     }
+
+    pub(super) fn welcomes(&self) -> Vec<Instant> {
+        self.welcomes.lock().unwrap().clone()
+    }
+}
+
+/// Returns the longest time in which a majority of the instances all sent no WELCOME. `welcomes`
+/// has the times of each instance's WELCOMEs.
+pub(super) fn quorum_gap(welcomes: &[Vec<Instant>], from: Instant, until: Instant) -> Duration {
+    let wait_at = |now: Instant| {
+        let last = |times: &Vec<Instant>| times.iter().copied().filter(|at| *at < now).max();
+        let last = welcomes.iter().map(|times| last(times).map_or(from, |at| at.max(from)));
+        let mut waits = Vec::from_iter(last.map(|at| now.saturating_duration_since(at)));
+        waits.sort();
+        waits[waits.len() / 2]
+    };
+    welcomes.iter().flatten().copied().map(wait_at).fold(wait_at(until), Duration::max)
 }
 
 /// Joins as a new client of protocol 2, calls `welcomed`, and leaves. Returns `None` on a failure.
@@ -82,4 +95,19 @@ pub(super) fn visit(server: SocketAddr, welcomed: impl FnOnce()) -> Option<()> {
     exchange(connect.to_string(), r#""msg":"WELCOME""#)?;
     welcomed();
     exchange(json!({"msg": "LEAVE"}).to_string(), r#""msg":"BYE""#)
+}
+
+#[test]
+fn a_quorum_has_a_gap_only_while_the_gaps_of_most_instances_overlap() {
+    let start = clock::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let gap = |silences: [std::ops::Range<u64>; 3]| {
+        let welcomes =
+            silences.map(|it| Vec::from_iter((1..30).filter(|at| !it.contains(at)).map(at)));
+        quorum_gap(&welcomes, start, at(30)).as_secs()
+    };
+    assert_eq!(gap([0..0, 1..10, 11..20]), 1);
+    assert_eq!(gap([0..0, 1..10, 4..20]), 7);
+    assert_eq!(gap([0..0, 1..10, 1..20]), 10, "from the start");
+    assert_eq!(gap([0..0, 24..30, 21..30]), 7, "until the end");
 }

@@ -11,7 +11,7 @@ use emnetchain::clock;
 use serde_json::json;
 
 use super::{
-    joins::Joins,
+    joins::{Joins, quorum_gap},
     room::{ROOM, Room},
 };
 use crate::{
@@ -29,7 +29,10 @@ const SOAK: Duration = Duration::from_secs(600);
 /// Which instances must keep serving.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Serving {
+    /// The same quorum throughout the fault.
     Quorum,
+    /// Some quorum at every moment. Random losses hit one instance after another.
+    ChangingQuorum,
     All,
 }
 
@@ -73,6 +76,10 @@ impl Row {
         sorted.sort();
         let gap = match self.serving {
             Serving::Quorum => sorted[usize::from(self.instances) / 2],
+            Serving::ChangingQuorum => {
+                let welcomes = Vec::from_iter(rig.joins.values().map(Joins::welcomes));
+                quorum_gap(&welcomes, rig.since, clock::now())
+            }
             Serving::All => sorted[sorted.len() - 1],
         };
         eprintln!(
@@ -136,7 +143,7 @@ impl Rig {
     pub(super) fn wait_for(&self, serving: Serving) {
         let now = clock::now();
         let needed = match serving {
-            Serving::Quorum => self.fleet.ids().len() / 2 + 1,
+            Serving::Quorum | Serving::ChangingQuorum => self.fleet.ids().len() / 2 + 1,
             Serving::All => self.joins.len(),
         };
         eventually(&format!("these instances serve: {serving:?}"), || {

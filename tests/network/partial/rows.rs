@@ -196,12 +196,17 @@ pub(super) fn all_reach_only_one_follower() -> Row {
     Row { instances: 5, begin: |rig| form_star(rig, rig.followers[0]), ..DEFAULT }
 }
 
+/// While the leader still commits with one follower, the other follower may wait for over 6 s.
 pub(super) fn leader_loses_packets() -> Row {
     let begin = |rig: &mut Rig| {
         rig.fleet.net.lose_from(30, &rig.followers, rig.leader);
         rig.followers.iter().for_each(|to| rig.fleet.net.lose_from(30, &[rig.leader], *to));
     };
-    Row { begin, seconds: 20, ..DEFAULT }
+    let check = |rig: &Rig| {
+        let gaps = rig.gaps();
+        assert!(rig.followers.iter().all(|id| gaps[id] <= Duration::from_secs(15)), "{gaps:?}");
+    };
+    Row { begin, check, seconds: 20, serving: Serving::ChangingQuorum, ..DEFAULT }
 }
 
 fn form_star(rig: &Rig, centre: u8) {
