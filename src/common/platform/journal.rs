@@ -15,7 +15,7 @@ pub fn receives_stderr() -> bool {
 
 /// Returns false: only Linux has systemd.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn receives_stderr() -> bool {
+pub fn receives_stderr() -> bool {
     false
 }
 
