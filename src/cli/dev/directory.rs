@@ -28,7 +28,8 @@ const RAFT_PORTS: &str = "raft-ports.txt";
 pub(super) fn raft_ports(directory: &Path) -> Option<[u16; 3]> {
     let recorded = || {
         let text = read_text(&directory.join(RAFT_PORTS)).ok()?;
-        let ports: Option<Vec<u16>> = text.split_whitespace().map(|it| it.parse().ok()).collect();
+        let ports: Option<Vec<_>> =
+            text.split_whitespace().map(|it| it.parse::<u16>().ok()).collect();
         ports?.try_into().ok()
     };
     let has_data = (1..=3).any(|id| data_dir(directory, id).exists());
