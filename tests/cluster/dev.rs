@@ -72,10 +72,13 @@ fn signal(name: &str, pid: u32) {
     assert!(Command::new("kill").args(["-s", name, &pid.to_string()]).status().unwrap().success());
 }
 
-/// An orphan that has exited stays a zombie in a container whose first process does not reap.
+/// An orphan that has exited stays a zombie in a container whose first process does not reap. Its
+/// main thread becomes a zombie while other threads may still hold its ports, so all threads count.
 fn is_any_instance_running(dev: &Process) -> bool {
     announced(dev, "started").iter().any(|(_, pid)| {
-        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let mut stats = threads.flat_map(|it| fs::read_to_string(it.path().join("stat")));
+        stats.any(|stat| !stat.contains(") Z "))
     })
 }
 
