@@ -184,6 +184,14 @@ impl Rig {
         self.fleet.take(id).kill();
     }
 
+    /// Kills an instance, starts it again after `downtime`, and waits until all instances serve.
+    pub(super) fn restart(&mut self, id: u8, downtime: Duration) {
+        self.fleet.take(id).kill();
+        thread::sleep(downtime);
+        self.fleet.start_one(id);
+        self.settle();
+    }
+
     /// Drops the packets above 1,400 bytes from the leader, and with `both_ways` also to it.
     pub(super) fn lose_large_packets(&self, both_ways: bool) {
         for follower in &self.followers {

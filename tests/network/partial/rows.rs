@@ -158,6 +158,18 @@ pub(super) fn leader_and_follower_are_separated() -> Row {
     Row { begin, check, seconds: 20, serving: Serving::All, gap_seconds_max: 15, ..DEFAULT }
 }
 
+/// The third instance's connection to the follower has just failed too, so the leader waits longer
+/// before it gives way. All three must still serve within the promised time.
+pub(super) fn leader_and_restarted_follower_are_separated() -> Row {
+    let begin = |rig: &mut Rig| {
+        let restarted = rig.followers[0];
+        rig.restart(restarted, Duration::from_secs(3));
+        assert_ne!(rig.leader, restarted, "the restart has moved the leadership");
+        rig.fleet.net.separate(rig.leader, &[restarted]);
+    };
+    Row { begin, seconds: 20, serving: Serving::All, gap_seconds_max: 15, ..DEFAULT }
+}
+
 pub(super) fn syncs_take_half_a_second() -> Row {
     let begin = |rig: &mut Rig| rig.slow_down(&rig.fleet.ids(), Duration::from_millis(500));
     Row { begin, serving: Serving::All, elections_max: 0, ..DEFAULT }

@@ -253,6 +253,17 @@ mod tests {
     }
 
     #[test]
+    fn the_longer_wait_ends_as_soon_as_the_extra_connection_is_steady() {
+        let (mut succession, start) = (Succession::default(), clock::now());
+        let mut decide = |at, serves_steadily| {
+            let better = [voter(2, PeerReport { serves_steadily, ..serving(3) })];
+            succession.decide(&serving(2), ms(0), Some(9), &better, start + ms(at))
+        };
+        assert_eq!((decide(0, 2), decide(3900, 2)), (None, None));
+        assert_eq!(decide(4000, 3), Some((InstanceId(2), FewerInstances)));
+    }
+
+    #[test]
     fn a_voter_that_lacks_committed_entries_is_chosen_only_to_depose_a_stalled_leader() {
         let (start, successors) = (clock::now(), [voter(2, serving(3))]);
         for (serves, delay, committed, expected) in [

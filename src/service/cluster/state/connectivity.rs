@@ -372,6 +372,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_connection_that_has_never_failed_is_steady_after_four_seconds() {
+        let it = Connectivity::default();
+        let new = after(&it, 4000, [WELL, WELL]).await;
+        assert_eq!((new.serves, new.serves_steadily), (3, 1));
+        assert_eq!(after(&it, 100, [WELL, WELL]).await.serves_steadily, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_peer_that_does_not_reach_this_instance_is_not_served() {
         let report = after(&healthy().await, 100, [WELL, (BOTH, Some(&[2]))]).await;
         assert_eq!((report.serves, report.reaches), (2, PEERS.into()));
