@@ -25,6 +25,10 @@ const RETURN_TIME_MAX: Duration = Duration::from_secs(3);
 /// Both bounds on a machine that may be busy.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(15);
 
+/// Has time for about 110 faults. With fewer than 100 samples, the p99 would be the maximum, which
+/// has no bound: a fault's time goes on through every return and further fault that overlaps it.
+const SOAK_SECONDS: u64 = 840;
+
 const ROUND_TRIP_MS: u64 = 100;
 const GROUP_MAX: usize = 4;
 
@@ -120,7 +124,7 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
-    let (nodes, seconds) = if is_soak() { (50, 600) } else { (16, 15) };
+    let (nodes, seconds) = if is_soak() { (50, SOAK_SECONDS) } else { (16, 15) };
     let (mut hosted, mut chance) = (Hosted::shared(ROUND_TRIP_MS), TestRng::new());
     let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
     let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
@@ -132,7 +136,7 @@ fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     let gaps = history.faults.iter().cloned().map(|(at, label)| {
         (timeline.time_to_close_gap(at).unwrap_or_else(|| panic!("never closed: {label}")), label)
     });
-    report("no gap after a fault, apart from returning nodes", gaps.collect(), 99);
+    let gap = report("no gap after a fault, apart from returning nodes", gaps.collect(), 100);
     let heals = history.faults.into_iter().map(|(at, label)| {
         (timeline.time_to_heal(at).unwrap_or_else(|| panic!("never healed: {label}")), label)
     });
@@ -142,8 +146,19 @@ fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     });
     let back = report("back after waking", returns.collect(), 95);
     if is_soak() {
+        assert!(gap <= HEAL_TIME_MAX, "a gap lasted for {gap:?}");
         assert!(heal <= HEAL_TIME_MAX && back <= RETURN_TIME_MAX, "p99 {heal:?}, p95 {back:?}");
     }
+}
+
+#[test]
+fn a_second_slow_fault_in_a_long_run_exceeds_the_p99() {
+    let is_kept = |slow_faults, percent| {
+        let time = |fault| if fault < slow_faults { 2 * HEAL_TIME_MAX } else { HEAL_TIME_MAX };
+        let times = (0..110).map(|fault| (time(fault), String::new()));
+        report("faults", times.collect(), percent) <= HEAL_TIME_MAX
+    };
+    assert_eq!([is_kept(1, 99), is_kept(2, 99), is_kept(1, 100)], [true, false, false]);
 }
 
 /// Runs a scenario that returns a time on one chain of each language at once, and checks the time.
