@@ -91,6 +91,12 @@ fn the_end_of_a_hold_down_may_be_told_before_the_link() {
     assert_agrees(390_467_556, OUTAGES);
 }
 
+/// The same coincidence, but the request belongs to the next client, so only the link is told.
+#[test]
+fn a_neighbours_expiring_request_adds_no_update() {
+    assert_agrees(856_144_615, ICE);
+}
+
 /// In this sequence, a newcomer replaces the first client of a cut-off run, and the rest of that
 /// run returns.
 #[test]

@@ -67,13 +67,14 @@ impl Model {
     }
 
     /// For an ask that expires, returns the client whose tail is the last waiting socket before the
-    /// ask's client.
+    /// ask's client, unless the two are neighbours (21).
     pub(super) fn released_before(&self, due: Due) -> Option<Name> {
         let Due::Ask((false, owner, _), _) = due else { return None };
         let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
         let asks = |name, part| self.ask_of(name, part).is_some();
         let last = earlier.skip(1).find(|it| asks(*it, Part::Head) || asks(*it, Part::Tail))?;
-        (!asks(last, Part::Head)).then_some(last)
+        let is_adjacent = self.is_v3() && self.neighbour(owner, Part::Tail) == Some(last);
+        (!asks(last, Part::Head) && !is_adjacent).then_some(last)
     }
 
     /// Tells a client that the hold-down at its tail is over, before the two are linked (21).
