@@ -68,9 +68,11 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
     let (released, site) = build_release();
     for server in [released.clone(), program().into()] {
         let (mut net, data) = (Net::new(), TempDir::new().unwrap());
-        let host = net.add(1, Access::Home);
+        net.add(1, Access::Public);
+        let (host, public) = (net.host(1), net.ip(1).to_string());
         let mut command = host.command(&server);
-        command.args(["-dis-addr", "127.0.0.1:8080", "-chain-addr", "127.0.0.1:8081"]);
+        command.args(["-dis-addr", "127.0.0.1:8080", "-chain-addr"]);
+        command.arg(format!("127.0.0.1:8081,{public}:8081"));
         let service = Process::spawn(command.arg("--data-dir").arg(data.path()));
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());
@@ -87,8 +89,10 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
             tabs.iter().filter(|tab| tab.name != sender.name).for_each(|tab| tab.hear(&line));
         }
 
-        assert_links_in_either_role(&browser, host, ("old", Path::new(program())), "direct");
-        assert_links_in_either_role(&browser, host, ("new", &released), "relayed");
+        // Firefox does not use WebRTC on loopback.
+        let ip = if browser.version().contains("Chrome") { "127.0.0.1" } else { &public };
+        assert_links_in_either_role(&browser, host, ip, ("old", Path::new(program())), "direct");
+        assert_links_in_either_role(&browser, host, ip, ("new", &released), "relayed");
 
         let example = browser.open(&format!("{SITE}/new/"));
         tabs[0].hear("hello, you");
@@ -104,13 +108,14 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
 fn assert_links_in_either_role(
     browser: &Browser,
     host: &Host,
+    ip: &str,
     (package, program): (&str, &Path),
     path: &str,
 ) {
     let start = || {
         let mut node = Node::start_as(|name| {
             let mut command = host.command(program);
-            let url = format!("emnet://127.0.0.1/{package}");
+            let url = format!("emnet://{ip}/{package}");
             command.args(["node", &url, "--json", "--stdin", "--name", name]);
             command
         });
@@ -119,7 +124,7 @@ fn assert_links_in_either_role(
     };
     let first = start();
     let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
-    tab.join(format!("ws://127.0.0.1:8081/{package}"));
+    tab.join(format!("ws://{ip}:8081/{package}"));
     for (node, part) in &mut [(first, "tail"), (start(), "head")] {
         tab.expect_path(part, path);
         tab.hear(&node.say(""));
