@@ -19,6 +19,7 @@ use crate::{
         net::{Access, Net, SERVICE_NAME},
         operator::is_ready,
         privileged::require,
+        proofs::self_signed,
         slow::{Syncs, make_library},
     },
     terminal::{Language, Terminal},
@@ -260,7 +261,7 @@ impl Hosted {
     pub(crate) fn enable_tls(&self) -> PathBuf {
         let names = INSTANCES.map(|id| format!("host{id}.test"));
         let names = [&[SERVICE_NAME.to_owned()][..], &names].concat();
-        let made = rcgen::generate_simple_self_signed(names).unwrap();
+        let made = self_signed(names);
         for id in INSTANCES {
             fs::write(self.home(id).join("fullchain.pem"), made.cert.pem()).unwrap();
             fs::write(self.home(id).join("privkey.pem"), made.signing_key.serialize_pem()).unwrap();

@@ -5,6 +5,7 @@
 use std::{cell::RefCell, io, path::Path, rc::Rc, sync::Arc};
 
 use emnetchain::clock;
+use emnetchain_test_support::proofs::self_signed;
 use serde::Deserialize;
 use tokio::{task::LocalSet, try_join};
 use tokio_rustls::{
@@ -38,8 +39,7 @@ pub(crate) struct Entrance {
 /// # Errors
 /// If the files cannot be written.
 pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConnector)> {
-    let made =
-        rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(io::Error::other)?;
+    let made = self_signed(["localhost".to_owned()]);
     let mut arguments = Vec::new();
     for (flag, pem) in [
         ("--client-tls-cert", made.cert.pem()),
