@@ -138,9 +138,11 @@ impl Soak<'_> {
     fn round(&mut self, service: ServiceFault) {
         let slots = self.chance.shuffled(&Vec::from_iter(0..MEMBERS.len()));
         let members = [slots[0], slots[1]].map(|slot| (slot, Room::draw(slot, &mut self.chance)));
-        // With a member missing, a flush may rightly end in doubt. So one leaves in the calm.
+        // With a member missing or the chain broken, a flush may rightly end in doubt. So a member
+        // leaves only when both are over.
         if members.iter().any(|(_, fault)| *fault == MemberFault::Leave) {
             self.expect_exact_members();
+            self.room.wait_until_chain_is_whole();
         }
         let victims = members.map(|(slot, _)| self.room.name(slot));
         self.watcher.iter_mut().for_each(|it| it.excuse(victims.clone()));

@@ -18,7 +18,7 @@ use crate::{
     support::{
         TestRng,
         backend::sign,
-        eventually,
+        eventually, eventually_eq,
         net::{Access, SERVICE_NAME},
         proofs::write_token,
     },
@@ -86,14 +86,17 @@ impl Player<'_> {
         }
     }
 
-    fn life(&mut self, ended_at: Option<Instant>) -> Life {
-        let events = match &mut self.program {
+    fn events(&mut self) -> Vec<(Instant, Value)> {
+        match &mut self.program {
             Program::Native(node) => node.events().to_vec(),
             Program::Page(tab) => tab.events_of(&tab.name),
-        };
+        }
+    }
+
+    fn life(&mut self, ended_at: Option<Instant>) -> Life {
         Life {
             name: self.name().to_owned(),
-            events,
+            events: self.events(),
             sent: std::mem::take(&mut self.sent),
             ended_at,
         }
@@ -117,6 +120,25 @@ pub(super) struct Room<'a> {
 
 fn site(slot: usize) -> u8 {
     FIRST_SITE + slot as u8
+}
+
+/// Returns how many of a member's two links are up after these events.
+fn links_up(events: &[(Instant, Value)]) -> usize {
+    let is_up = |part: &&str| {
+        // A Python member prints the `repr` of these events.
+        let is = |event: &Value, name: &str, class: &str| {
+            event["event"] == name && event["part"] == *part
+                || event["event"]
+                    .as_str()
+                    .is_some_and(|it| it.strip_prefix(class).is_some_and(|it| it.starts_with(part)))
+        };
+        let latest = events.iter().rev().find_map(|(_, event)| {
+            let is_up = is(event, "up", "Up(part='");
+            (is_up || is(event, "down", "Down(part='")).then_some(is_up)
+        });
+        latest == Some(true)
+    };
+    ["tail", "head"].into_iter().filter(is_up).count()
 }
 
 impl<'a> Room<'a> {
@@ -258,6 +280,15 @@ impl<'a> Room<'a> {
         assert!(missing.is_empty(), "these members lack lines: {missing:?}");
     }
 
+    /// Waits until all links of the chain are up. That all members hear each other does not show
+    /// this, because broadcasts also travel over direct links.
+    pub(super) fn wait_until_chain_is_whole(&self) {
+        let ends = || -> usize {
+            self.state().players.iter_mut().flatten().map(|it| links_up(&it.events())).sum()
+        };
+        eventually_eq("the number of linked sockets", ends, 2 * (MEMBERS.len() - 1));
+    }
+
     /// Waits until the first two members, a native node and a page, exchange their messages on a
     /// direct path.
     pub(super) fn expect_direct_path_to_page(&self) {
@@ -304,4 +335,18 @@ impl<'a> Room<'a> {
         let State { players, ended, .. } = &mut *self.state();
         ended.drain(..).chain(players.iter_mut().flatten().map(|it| it.life(None))).collect()
     }
+}
+
+#[test]
+fn only_the_latest_event_of_a_link_counts() {
+    let count = |events: &[&Value]| {
+        links_up(&Vec::from_iter(events.iter().map(|it| (clock::now(), (*it).clone()))))
+    };
+    let up = json!({"event": "up", "part": "tail"});
+    let down = json!({"event": "down", "part": "tail"});
+    let python_up = json!({"event": "Up(part='head', peer=Peer())"});
+    let python_down = json!({"event": "Down(part='head', why='it left')"});
+    assert_eq!(count(&[&down, &up, &python_down, &python_up]), 2);
+    assert_eq!(count(&[&up, &down, &python_up]), 1);
+    assert_eq!(count(&[&python_up, &python_down]), 0);
 }
