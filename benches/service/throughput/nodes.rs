@@ -5,12 +5,13 @@
 use std::{cell::RefCell, io, path::Path, rc::Rc, sync::Arc};
 
 use emnetchain::clock;
+use emnetchain_common::platform::tls_provider::tls_provider;
 use emnetchain_test_support::proofs::self_signed;
 use serde::Deserialize;
 use tokio::{task::LocalSet, try_join};
 use tokio_rustls::{
     TlsConnector,
-    rustls::{ClientConfig, RootCertStore, crypto::ring},
+    rustls::{ClientConfig, RootCertStore},
 };
 
 use super::{
@@ -51,8 +52,7 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
     }
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).map_err(io::Error::other)?;
-    #[allow(deprecated, reason = "the product uses ring too")]
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
     let config = config.with_root_certificates(roots).with_no_client_auth();
     Ok((arguments, TlsConnector::from(Arc::new(config))))

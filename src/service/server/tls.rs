@@ -18,7 +18,8 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{
-    self, ServerConfig, ServerConnection, pki_types::CertificateDer, version::TLS13,
+    self, ServerConfig, ServerConnection, pki_types::CertificateDer, server::Acceptor,
+    version::TLS13,
 };
 
 use super::{proxy, stream::ClientStream};
@@ -27,7 +28,7 @@ use crate::{
     net::certificates::{
         CertificateFileError, Dates, check_chain_dates, read_certificates, read_key,
     },
-    platform::tls_provider::tls_provider,
+    platform::tls_provider::{tls_provider, tls_server_provider},
 };
 
 /// The first byte of a handshake.
@@ -39,6 +40,8 @@ pub struct ClientTls {
     path: PathBuf,
     certificates: Vec<CertificateDer<'static>>,
     config: Arc<ServerConfig>,
+    /// For clients that offer no key exchange but P-384.
+    fallback: Arc<ServerConfig>,
 }
 
 impl ClientTls {
@@ -50,15 +53,33 @@ impl ClientTls {
         let certificates = read_certificates(certificate)?;
         let key = read_key(key)?;
         let unusable = |error: rustls::Error| CertificateFileError::unusable(certificate, error);
-        let mut config = ServerConfig::builder_with_provider(Arc::new(tls_provider()))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(unusable)?
-            .with_no_client_auth()
-            .with_single_cert(certificates.clone(), key)
-            .map_err(unusable)?;
-        // Clients reconnect rarely, and often to another instance, which cannot resume the session.
-        config.send_tls13_tickets = 0;
-        Ok(Self { path: certificate.to_owned(), certificates, config: Arc::new(config) })
+        let configure = |provider| {
+            let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
+                .with_protocol_versions(&[&TLS13])?
+                .with_no_client_auth()
+                .with_single_cert(certificates.clone(), key.clone_key())?;
+            // Clients reconnect rarely, and often to another instance, which cannot resume the
+            // session.
+            config.send_tls13_tickets = 0;
+            Ok(Arc::new(config))
+        };
+        let config = configure(tls_server_provider()).map_err(unusable)?;
+        let fallback = configure(tls_provider()).map_err(unusable)?;
+        Ok(Self { path: certificate.to_owned(), certificates, config, fallback })
+    }
+
+    /// Returns the configuration for a client whose handshake begins with these bytes. A hello that
+    /// is too long for one read gets the usual configuration: such a hello comes from a client with
+    /// a post-quantum key share, which also offers the usual groups.
+    fn config_for(&self, mut first: &[u8]) -> Arc<ServerConfig> {
+        let mut acceptor = Acceptor::default();
+        let accepted = acceptor.read_tls(&mut first).ok().and_then(|_| acceptor.accept().ok()?);
+        let usual = &self.config.crypto_provider().kx_groups;
+        let needs_fallback = accepted.is_some_and(|accepted| {
+            let offered = accepted.client_hello().named_groups().unwrap_or_default();
+            !usual.iter().any(|group| offered.contains(&group.name()))
+        });
+        Arc::clone(if needs_fallback { &self.fallback } else { &self.config })
     }
 
     /// Returns the period in which the whole chain is valid, or `None` if no certificate parses.
@@ -172,9 +193,9 @@ impl MaybeTls {
             let _ = self.secure.set(None);
             return Ok(count);
         }
-        let connection =
-            ServerConnection::new(Arc::clone(&self.tls.config)).map_err(io::Error::other)?;
         let first = buffer[..count].to_vec();
+        let connection =
+            ServerConnection::new(self.tls.config_for(&first)).map_err(io::Error::other)?;
         let secure =
             TlsState { connection, first, unread: 0, peer_has_closed: false, is_ending: false };
         let _ = self.secure.set(Some(Box::new(Mutex::new(secure))));

@@ -15,7 +15,7 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use tokio_rustls::rustls::{
     RootCertStore,
@@ -85,14 +85,14 @@ pub fn make_certs(
         let key = KeyPair::from_pem(&text)?;
         Issuer::new(ca_params(cluster), key)
     } else {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let params = ca_params(cluster);
         files.push((ca_pem.clone(), params.self_signed(&key)?.pem()));
         files.push((ca_key, key.serialize_pem()));
         Issuer::new(params, key)
     };
     for (node, hosts) in nodes {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let params = node_params(NodeName { cluster, node: *node }, hosts)?;
         let certificate = params.signed_by(&key, &authority)?;
         if files.is_empty() && !is_signed_by(certificate.der(), &ca_pem)? {
@@ -147,6 +147,11 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &Path) -> Result<bool, Cer
 
 fn read(path: &Path) -> Result<String, CertsError> {
     read_text(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
+}
+
+/// Generates a P-256 key. The default of rcgen is P-384, which makes each handshake much slower.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 /// Writes new files, if none of them is there. Only keys are private: the service's user must be
@@ -225,6 +230,10 @@ mod tests {
             let is_key = read(file).unwrap().contains("PRIVATE KEY");
             let expected = if is_key { 0o600 } else { platform::files::mode(&ordinary) };
             assert_eq!(platform::files::mode(file), expected, "{}", file.display());
+            if is_key {
+                let key = KeyPair::from_pem(&read(file).unwrap()).unwrap();
+                assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+            }
         }
         let before: Vec<String> = first.iter().map(|file| read(file).unwrap()).collect();
 

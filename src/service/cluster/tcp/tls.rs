@@ -35,7 +35,7 @@ use crate::{
     net::certificates::{
         CertificateFileError, Dates, Reminder, check_chain_dates, read_certificates, read_key,
     },
-    platform::tls_provider::tls_provider,
+    platform::tls_provider::{tls_provider, tls_server_provider},
 };
 
 /// The paths of the certificates and the key, which are PEM files.
@@ -268,14 +268,14 @@ fn assemble(
     let of_certificate =
         |error: rustls::Error| CertificateFileError::unusable(&files.certificate, error);
 
-    let mut client = ClientConfig::builder_with_provider(Arc::clone(&provider))
+    let mut client = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(of_certificate)?
         .with_root_certificates(roots)
         .with_client_auth_cert(chain.clone(), key.clone_key())
         .map_err(of_certificate)?;
     client.resumption = Resumption::disabled();
-    let mut server = ServerConfig::builder_with_provider(provider)
+    let mut server = ServerConfig::builder_with_provider(Arc::new(tls_server_provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(of_certificate)?
         .with_client_cert_verifier(client_verifier)

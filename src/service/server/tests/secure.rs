@@ -5,7 +5,14 @@ use std::{fs, path::Path};
 use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
-    rustls::{ClientConfig, RootCertStore, version::TLS13},
+    rustls::{
+        ClientConfig, HandshakeKind, NamedGroup, RootCertStore,
+        crypto::{
+            CryptoProvider,
+            ring::kx_group::{SECP256R1, SECP384R1, X25519},
+        },
+        version::TLS13,
+    },
 };
 
 use super::*;
@@ -54,6 +61,32 @@ pub(super) fn start_with(
 pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsStream<TcpStream> {
     let connecting = connector.connect("localhost".try_into().unwrap(), stream);
     timeout(PATIENCE, connecting).await.expect("in time").expect("a handshake")
+}
+
+#[tokio::test]
+async fn the_slow_key_exchange_is_only_for_clients_that_offer_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let tls = Some(Arc::new(make_certificate(dir.path())));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(read_certificates(&dir.path().join("cert.pem")).unwrap());
+    let bench = Bench::start_with(ServerOptions { tls, ..ServerOptions::default() }, |_| {});
+    for (kx_groups, group, kind) in [
+        (tls_provider().kx_groups, NamedGroup::X25519, HandshakeKind::Full),
+        (vec![SECP256R1, SECP384R1], NamedGroup::secp256r1, HandshakeKind::Full),
+        (vec![SECP384R1, X25519], NamedGroup::X25519, HandshakeKind::FullWithHelloRetryRequest),
+        (vec![SECP384R1], NamedGroup::secp384r1, HandshakeKind::Full),
+    ] {
+        let provider = CryptoProvider { kx_groups, ..tls_provider() };
+        let config = ClientConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(&[&TLS13])
+            .unwrap()
+            .with_root_certificates(roots.clone())
+            .with_no_client_auth();
+        let client = secure(&TlsConnector::from(Arc::new(config)), bench.chain().await).await;
+        let (_, connection) = client.get_ref();
+        let chosen = connection.negotiated_key_exchange_group().unwrap().name();
+        assert_eq!((chosen, connection.handshake_kind()), (group, Some(kind)));
+    }
 }
 
 #[tokio::test]
