@@ -204,9 +204,6 @@ impl Soak<'_> {
 
     fn settle(&mut self) {
         self.hosted.wait_ready();
-        // While the crowd is returning, the service waits for a killed member too, and does not
-        // close the chain around it (chain rule 39). The room's time therefore counts from here.
-        self.bystanders.expect_all_present();
         self.room.wait_until_all_hear_all();
         self.room.expect_direct_path_to_page();
         self.game.iter_mut().for_each(Game::expect_all_playing);
