@@ -18,7 +18,9 @@ use std::{
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::{
-    self, ServerConfig, ServerConnection, pki_types::CertificateDer, server::Acceptor,
+    self, ServerConfig, ServerConnection,
+    pki_types::CertificateDer,
+    server::{AcceptedAlert, Acceptor, ClientHello},
     version::TLS13,
 };
 
@@ -68,18 +70,12 @@ impl ClientTls {
         Ok(Self { path: certificate.to_owned(), certificates, config, fallback })
     }
 
-    /// Returns the configuration for a client whose handshake begins with these bytes. A hello that
-    /// is too long for one read gets the usual configuration: such a hello comes from a client with
-    /// a post-quantum key share, which also offers the usual groups.
-    fn config_for(&self, mut first: &[u8]) -> Arc<ServerConfig> {
-        let mut acceptor = Acceptor::default();
-        let accepted = acceptor.read_tls(&mut first).ok().and_then(|_| acceptor.accept().ok()?);
+    /// Returns the configuration that has a key exchange in common with this client.
+    fn config_for(&self, hello: &ClientHello<'_>) -> Arc<ServerConfig> {
+        let offered = hello.named_groups().unwrap_or_default();
         let usual = &self.config.crypto_provider().kx_groups;
-        let needs_fallback = accepted.is_some_and(|accepted| {
-            let offered = accepted.client_hello().named_groups().unwrap_or_default();
-            !usual.iter().any(|group| offered.contains(&group.name()))
-        });
-        Arc::clone(if needs_fallback { &self.fallback } else { &self.config })
+        let is_usual = usual.iter().any(|group| offered.contains(&group.name()));
+        Arc::clone(if is_usual { &self.config } else { &self.fallback })
     }
 
     /// Returns the period in which the whole chain is valid, or `None` if no certificate parses.
@@ -121,7 +117,7 @@ pub(super) struct MaybeTls {
 /// The state of a TLS connection.
 #[derive(Debug)]
 struct TlsState {
-    connection: ServerConnection,
+    phase: Phase,
     /// The bytes by which TLS was detected, until the next read processes them.
     first: Vec<u8>,
     /// Decrypted bytes that have not been read.
@@ -130,6 +126,22 @@ struct TlsState {
     peer_has_closed: bool,
     /// Whether to send the FIN once the buffered records are written.
     is_ending: bool,
+}
+
+/// The client's hello decides the configuration, so rustls has no connection before that message.
+enum Phase {
+    /// The hello is incomplete. Nothing can be sent yet.
+    Hello(Acceptor),
+    Accepted(ServerConnection),
+}
+
+impl fmt::Debug for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Hello(_) => f.write_str("Hello"),
+            Self::Accepted(connection) => connection.fmt(f),
+        }
+    }
 }
 
 /// The TCP connection as rustls reads and writes it.
@@ -193,58 +205,87 @@ impl MaybeTls {
             let _ = self.secure.set(None);
             return Ok(count);
         }
-        let first = buffer[..count].to_vec();
-        let connection =
-            ServerConnection::new(self.tls.config_for(&first)).map_err(io::Error::other)?;
-        let secure =
-            TlsState { connection, first, unread: 0, peer_has_closed: false, is_ending: false };
+        let (phase, first) = (Phase::Hello(Acceptor::default()), buffer[..count].to_vec());
+        let secure = TlsState { phase, first, unread: 0, peer_has_closed: false, is_ending: false };
         let _ = self.secure.set(Some(Box::new(Mutex::new(secure))));
         Err(io::ErrorKind::WouldBlock.into())
     }
 }
 
 impl TlsState {
+    fn connection(&mut self) -> Option<&mut ServerConnection> {
+        match &mut self.phase {
+            Phase::Hello(_) => None,
+            Phase::Accepted(connection) => Some(connection),
+        }
+    }
+
     /// Reads decrypted bytes, fetching more from the socket if there are none.
-    fn read(&mut self, buffer: &mut [u8], tcp: &TcpStream) -> io::Result<usize> {
+    fn read(&mut self, buffer: &mut [u8], tcp: &TcpStream, tls: &ClientTls) -> io::Result<usize> {
         let mut first = &std::mem::take(&mut self.first)[..];
         // A client that has closed cannot finish the handshake, so the signature would be wasted.
         if !first.is_empty() && tcp.is_closed_by_peer() {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
-        while !first.is_empty() {
-            self.take(&mut first, tcp)?;
-        }
+        while !first.is_empty() && self.take(&mut first, tcp, tls)? > 0 {}
         loop {
-            match self.connection.reader().read(buffer) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            match self.connection().map(|connection| connection.reader().read(buffer)) {
+                None => {}
+                Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {}
                 // A FIN without `close_notify` is an ordinary end of input.
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
-                read => {
+                Some(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
+                Some(read) => {
                     self.unread = self.unread.saturating_sub(*read.as_ref().unwrap_or(&0));
                     return read;
                 }
             }
-            self.take(&mut TcpIo(tcp), tcp)?;
+            if self.take(&mut TcpIo(tcp), tcp, tls)? == 0 && self.connection().is_none() {
+                return Ok(0);
+            }
         }
     }
 
-    /// Processes encrypted bytes and sends any handshake response.
-    fn take(&mut self, bytes: &mut dyn io::Read, tcp: &TcpStream) -> io::Result<()> {
-        self.connection.read_tls(bytes)?;
-        let taken = self.connection.process_new_packets();
-        // On failure this sends the alert. A write error is ignored: input may remain to be read.
-        let _ = self.send(tcp);
+    /// Processes encrypted bytes and sends any handshake response. Returns how many bytes it read.
+    fn take(
+        &mut self,
+        bytes: &mut dyn io::Read,
+        tcp: &TcpStream,
+        tls: &ClientTls,
+    ) -> io::Result<usize> {
+        let count = match &mut self.phase {
+            Phase::Hello(acceptor) => acceptor.read_tls(bytes)?,
+            Phase::Accepted(connection) => connection.read_tls(bytes)?,
+        };
+        // A failure sends an alert. A write error is ignored: input may remain to be read.
         let fault = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        self.accept_hello(tls).map_err(|(error, mut alert)| {
+            let _ = alert.write_all(&mut TcpIo(tcp));
+            fault(error)
+        })?;
+        let Some(connection) = self.connection() else { return Ok(count) };
+        let taken = connection.process_new_packets();
+        let _ = self.send(tcp);
         let state = taken.map_err(fault)?;
         self.unread = state.plaintext_bytes_to_read();
         self.peer_has_closed = state.peer_has_closed();
+        Ok(count)
+    }
+
+    /// Creates the connection if the client's hello has just become complete.
+    fn accept_hello(&mut self, tls: &ClientTls) -> Result<(), (rustls::Error, AcceptedAlert)> {
+        if let Phase::Hello(acceptor) = &mut self.phase
+            && let Some(accepted) = acceptor.accept()?
+        {
+            let config = tls.config_for(&accepted.client_hello());
+            self.phase = Phase::Accepted(accepted.into_connection(config)?);
+        }
         Ok(())
     }
 
     /// Writes buffered records, then the FIN if it is due. Returns true if nothing is left.
     fn send(&mut self, tcp: &TcpStream) -> io::Result<bool> {
-        while self.connection.wants_write() {
-            match self.connection.write_tls(&mut TcpIo(tcp)) {
+        while let Some(connection) = self.connection().filter(|tls| tls.wants_write()) {
+            match connection.write_tls(&mut TcpIo(tcp)) {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
                 Err(error) => return Err(error),
@@ -257,7 +298,9 @@ impl TlsState {
     }
 
     fn end(&mut self, tcp: &TcpStream) -> io::Result<()> {
-        self.connection.send_close_notify();
+        if let Some(connection) = self.connection() {
+            connection.send_close_notify();
+        }
         self.is_ending = true;
         self.send(tcp).map(drop)
     }
@@ -268,7 +311,7 @@ impl ClientStream for MaybeTls {
         match self.secure.get() {
             None => self.begin(buffer),
             Some(None) => self.tcp.try_read(buffer),
-            Some(Some(secure)) => mutex::lock(secure).read(buffer, &self.tcp),
+            Some(Some(secure)) => mutex::lock(secure).read(buffer, &self.tcp, &self.tls),
         }
     }
 
@@ -279,7 +322,8 @@ impl ClientStream for MaybeTls {
         if !secure.send(&self.tcp)? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let taken = secure.connection.writer().write(bytes)?;
+        let taken =
+            secure.connection().ok_or(io::ErrorKind::NotConnected)?.writer().write(bytes)?;
         secure.send(&self.tcp)?;
         Ok(taken)
     }

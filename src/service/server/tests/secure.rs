@@ -6,9 +6,9 @@ use tokio_rustls::{
     TlsConnector,
     client::TlsStream,
     rustls::{
-        ClientConfig, HandshakeKind, NamedGroup, RootCertStore,
+        ClientConfig, ClientConnection, HandshakeKind, NamedGroup, RootCertStore, StreamOwned,
         crypto::{
-            CryptoProvider,
+            CryptoProvider, SupportedKxGroup,
             ring::kx_group::{SECP256R1, SECP384R1, X25519},
         },
         version::TLS13,
@@ -63,30 +63,105 @@ pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsSt
     timeout(PATIENCE, connecting).await.expect("in time").expect("a handshake")
 }
 
-#[tokio::test]
-async fn the_slow_key_exchange_is_only_for_clients_that_offer_no_other() {
+/// Starts servers with a certificate, and returns them with the roots that trust it.
+fn start_with_roots() -> (Bench, RootCertStore) {
     let dir = tempfile::tempdir().unwrap();
     let tls = Some(Arc::new(make_certificate(dir.path())));
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read_certificates(&dir.path().join("cert.pem")).unwrap());
-    let bench = Bench::start_with(ServerOptions { tls, ..ServerOptions::default() }, |_| {});
+    (Bench::start_with(ServerOptions { tls, ..ServerOptions::default() }, |_| {}), roots)
+}
+
+fn offering(kx_groups: Vec<&'static dyn SupportedKxGroup>, roots: &RootCertStore) -> ClientConfig {
+    ClientConfig::builder_with_provider(Arc::new(CryptoProvider { kx_groups, ..tls_provider() }))
+        .with_protocol_versions(&[&TLS13])
+        .unwrap()
+        .with_root_certificates(roots.clone())
+        .with_no_client_auth()
+}
+
+/// Returns a client's connection and the records of its hello, which are not sent yet.
+fn hello(config: ClientConfig) -> (ClientConnection, Vec<u8>) {
+    let mut client =
+        ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+    let mut records = Vec::new();
+    while client.write_tls(&mut records).unwrap() > 0 {}
+    (client, records)
+}
+
+#[tokio::test]
+async fn the_slow_key_exchange_is_only_for_clients_that_offer_no_other() {
+    let (bench, roots) = start_with_roots();
     for (kx_groups, group, kind) in [
         (tls_provider().kx_groups, NamedGroup::X25519, HandshakeKind::Full),
         (vec![SECP256R1, SECP384R1], NamedGroup::secp256r1, HandshakeKind::Full),
         (vec![SECP384R1, X25519], NamedGroup::X25519, HandshakeKind::FullWithHelloRetryRequest),
         (vec![SECP384R1], NamedGroup::secp384r1, HandshakeKind::Full),
     ] {
-        let provider = CryptoProvider { kx_groups, ..tls_provider() };
-        let config = ClientConfig::builder_with_provider(Arc::new(provider))
-            .with_protocol_versions(&[&TLS13])
-            .unwrap()
-            .with_root_certificates(roots.clone())
-            .with_no_client_auth();
-        let client = secure(&TlsConnector::from(Arc::new(config)), bench.chain().await).await;
+        let connector = TlsConnector::from(Arc::new(offering(kx_groups, &roots)));
+        let client = secure(&connector, bench.chain().await).await;
         let (_, connection) = client.get_ref();
         let chosen = connection.negotiated_key_exchange_group().unwrap().name();
         assert_eq!((chosen, connection.handshake_kind()), (group, Some(kind)));
     }
+}
+
+#[tokio::test]
+async fn a_hello_may_arrive_in_several_segments_and_records() {
+    let (mut bench, roots) = start_with_roots();
+    for group in [X25519, SECP384R1] {
+        for max_fragment_size in [None, Some(64)] {
+            let mut config = offering(vec![group], &roots);
+            config.max_fragment_size = max_fragment_size;
+            let (client, records) = hello(config);
+            let mut tcp = bench.chain().await;
+            tcp.set_nodelay(true).unwrap();
+            for segment in records.chunks(100) {
+                tcp.write_all(segment).await.unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+            let tcp = tcp.into_std().unwrap();
+            tcp.set_nonblocking(false).unwrap();
+            tcp.set_read_timeout(Some(PATIENCE)).unwrap();
+            let mut client = StreamOwned::new(client, tcp);
+            let client = tokio::task::spawn_blocking(move || {
+                io::Write::write_all(&mut client, CONNECT).map(|()| client)
+            });
+            let client = client.await.unwrap().expect("a handshake");
+            assert_eq!(client.conn.negotiated_key_exchange_group().unwrap().name(), group.name());
+            let session = bench.connected().await;
+            drop(client);
+            assert_eq!(bench.command().await, Command::HalfClose { session });
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_closes_within_its_hello_is_let_go_at_once() {
+    let first_message_deadline = 10 * PATIENCE;
+    let (bench, connector) = start(ServerOptions { first_message_deadline, ..Default::default() });
+    let (_, records) = hello(ClientConfig::clone(connector.config()));
+    let mut tcp = bench.chain().await;
+    tcp.write_all(&records[..100]).await.unwrap();
+    sleep(Duration::from_millis(20)).await;
+    tcp.shutdown().await.unwrap();
+    assert!(rest(&mut tcp).await.is_empty());
+    bench.all_gone().await;
+    assert_eq!(bench.rejected("tls"), 0);
+}
+
+#[tokio::test]
+async fn a_hello_without_a_common_key_exchange_gets_an_alert() {
+    const ALERT: u8 = 21;
+    let (bench, roots) = start_with_roots();
+    let (_, mut records) = hello(offering(vec![X25519], &roots));
+    // The extension that lists the groups: its type, two lengths, and X25519. It gets X448.
+    let groups = records.windows(8).position(|bytes| bytes == [0, 10, 0, 4, 0, 2, 0, 29]).unwrap();
+    records[groups + 7] = 30;
+    let mut tcp = bench.chain().await;
+    tcp.write_all(&records).await.unwrap();
+    assert_eq!(timeout(PATIENCE, tcp.read_u8()).await.unwrap().unwrap(), ALERT);
+    eventually("it is counted", || bench.rejected("tls") == 1).await;
 }
 
 #[tokio::test]
