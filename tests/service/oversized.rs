@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::{
-    Client, Finish as _, PATIENCE, Service, backend::HttpConnection, proofs::write_token,
+    Client, Finish as _, PATIENCE, Service,
+    backend::HttpConnection,
+    proofs::{self_signed, write_token},
 };
 
 const BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -138,7 +140,7 @@ fn a_file_with_keys_tokens_or_certificates_may_have_16_mib() {
     let large = dir.path().join("large");
     write_token(&large, "");
     File::options().write(true).open(large).unwrap().set_len((16 << 20) + 1).unwrap();
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let made = self_signed(["localhost".to_owned()]);
     write_token(&dir.path().join("cert"), &made.cert.pem());
     write_token(&dir.path().join("key"), &made.signing_key.serialize_pem());
     // Each command must fail before it connects, so this listener never has to answer.

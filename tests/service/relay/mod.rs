@@ -29,7 +29,7 @@ use self::{
 };
 use crate::support::{
     Client, Finish as _, PATIENCE, Service, cluster::Cluster, eventually, eventually_eq,
-    operator::done,
+    operator::done, proofs::self_signed,
 };
 
 /// Starts an instance with nothing but its TCP addresses and these flags.
@@ -66,7 +66,7 @@ fn exchange([a, b]: &mut [End; 2]) {
 #[test]
 fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
     let dir = tempfile::tempdir().unwrap();
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let made = self_signed(["localhost".to_owned()]);
     let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
     write_secret(&cert, &made.cert.pem());
     write_secret(&key, &made.signing_key.serialize_pem());
