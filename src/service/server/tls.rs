@@ -117,7 +117,7 @@ pub(super) struct MaybeTls {
 /// The state of a TLS connection.
 #[derive(Debug)]
 struct TlsState {
-    phase: Phase,
+    phase: TlsPhase,
     /// The bytes by which TLS was detected, until the next read processes them.
     first: Vec<u8>,
     /// Decrypted bytes that have not been read.
@@ -129,13 +129,13 @@ struct TlsState {
 }
 
 /// The client's hello decides the configuration, so rustls has no connection before that message.
-enum Phase {
+enum TlsPhase {
     /// The hello is incomplete. Nothing can be sent yet.
     Hello(Acceptor),
     Accepted(ServerConnection),
 }
 
-impl fmt::Debug for Phase {
+impl fmt::Debug for TlsPhase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Hello(_) => f.write_str("Hello"),
@@ -205,7 +205,7 @@ impl MaybeTls {
             let _ = self.secure.set(None);
             return Ok(count);
         }
-        let (phase, first) = (Phase::Hello(Acceptor::default()), buffer[..count].to_vec());
+        let (phase, first) = (TlsPhase::Hello(Acceptor::default()), buffer[..count].to_vec());
         let secure = TlsState { phase, first, unread: 0, peer_has_closed: false, is_ending: false };
         let _ = self.secure.set(Some(Box::new(Mutex::new(secure))));
         Err(io::ErrorKind::WouldBlock.into())
@@ -215,8 +215,8 @@ impl MaybeTls {
 impl TlsState {
     fn connection(&mut self) -> Option<&mut ServerConnection> {
         match &mut self.phase {
-            Phase::Hello(_) => None,
-            Phase::Accepted(connection) => Some(connection),
+            TlsPhase::Hello(_) => None,
+            TlsPhase::Accepted(connection) => Some(connection),
         }
     }
 
@@ -253,8 +253,8 @@ impl TlsState {
         tls: &ClientTls,
     ) -> io::Result<usize> {
         let count = match &mut self.phase {
-            Phase::Hello(acceptor) => acceptor.read_tls(bytes)?,
-            Phase::Accepted(connection) => connection.read_tls(bytes)?,
+            TlsPhase::Hello(acceptor) => acceptor.read_tls(bytes)?,
+            TlsPhase::Accepted(connection) => connection.read_tls(bytes)?,
         };
         // A failure sends an alert. A write error is ignored: input may remain to be read.
         let fault = |error| io::Error::new(io::ErrorKind::InvalidData, error);
@@ -273,11 +273,11 @@ impl TlsState {
 
     /// Creates the connection if the client's hello has just become complete.
     fn accept_hello(&mut self, tls: &ClientTls) -> Result<(), (rustls::Error, AcceptedAlert)> {
-        if let Phase::Hello(acceptor) = &mut self.phase
+        if let TlsPhase::Hello(acceptor) = &mut self.phase
             && let Some(accepted) = acceptor.accept()?
         {
             let config = tls.config_for(&accepted.client_hello());
-            self.phase = Phase::Accepted(accepted.into_connection(config)?);
+            self.phase = TlsPhase::Accepted(accepted.into_connection(config)?);
         }
         Ok(())
     }
