@@ -41,21 +41,8 @@ pub(super) fn start_with(
     options: ServerOptions,
     prepare: impl FnOnce(&mut Servers),
 ) -> (Bench, TlsConnector) {
-    let dir = tempfile::tempdir().unwrap();
-    let tls = Some(Arc::new(make_certificate(dir.path())));
-    let mut roots = RootCertStore::empty();
-    for certificate in read_certificates(&dir.path().join("cert.pem")).unwrap() {
-        roots.add(certificate).unwrap();
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    (
-        Bench::start_with(ServerOptions { tls, ..options }, prepare),
-        TlsConnector::from(Arc::new(config)),
-    )
+    let (bench, roots) = start_with_roots(options, prepare);
+    (bench, trusting(&roots))
 }
 
 pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsStream<TcpStream> {
@@ -64,12 +51,19 @@ pub(super) async fn secure(connector: &TlsConnector, stream: TcpStream) -> TlsSt
 }
 
 /// Starts servers with a certificate, and returns them with the roots that trust it.
-fn start_with_roots() -> (Bench, RootCertStore) {
+fn start_with_roots(
+    options: ServerOptions,
+    prepare: impl FnOnce(&mut Servers),
+) -> (Bench, RootCertStore) {
     let dir = tempfile::tempdir().unwrap();
     let tls = Some(Arc::new(make_certificate(dir.path())));
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(read_certificates(&dir.path().join("cert.pem")).unwrap());
-    (Bench::start_with(ServerOptions { tls, ..ServerOptions::default() }, |_| {}), roots)
+    (Bench::start_with(ServerOptions { tls, ..options }, prepare), roots)
+}
+
+fn trusting(roots: &RootCertStore) -> TlsConnector {
+    TlsConnector::from(Arc::new(offering(tls_provider().kx_groups, roots)))
 }
 
 fn offering(kx_groups: Vec<&'static dyn SupportedKxGroup>, roots: &RootCertStore) -> ClientConfig {
@@ -91,7 +85,7 @@ fn hello(config: ClientConfig) -> (ClientConnection, Vec<u8>) {
 
 #[tokio::test]
 async fn the_slow_key_exchange_is_only_for_clients_that_offer_no_other() {
-    let (bench, roots) = start_with_roots();
+    let (bench, roots) = start_with_roots(ServerOptions::default(), |_| {});
     for (kx_groups, group, kind) in [
         (tls_provider().kx_groups, NamedGroup::X25519, HandshakeKind::Full),
         (vec![SECP256R1, SECP384R1], NamedGroup::secp256r1, HandshakeKind::Full),
@@ -108,7 +102,7 @@ async fn the_slow_key_exchange_is_only_for_clients_that_offer_no_other() {
 
 #[tokio::test]
 async fn a_hello_may_arrive_in_several_segments_and_records() {
-    let (mut bench, roots) = start_with_roots();
+    let (mut bench, roots) = start_with_roots(ServerOptions::default(), |_| {});
     for group in [X25519, SECP384R1] {
         for max_fragment_size in [None, Some(64)] {
             let mut config = offering(vec![group], &roots);
@@ -153,7 +147,7 @@ async fn a_client_that_closes_within_its_hello_is_let_go_at_once() {
 #[tokio::test]
 async fn a_hello_without_a_common_key_exchange_gets_an_alert() {
     const ALERT: u8 = 21;
-    let (bench, roots) = start_with_roots();
+    let (bench, roots) = start_with_roots(ServerOptions::default(), |_| {});
     let (_, mut records) = hello(offering(vec![X25519], &roots));
     // The extension that lists the groups: its type, two lengths, and X25519. It gets X448.
     let groups = records.windows(8).position(|bytes| bytes == [0, 10, 0, 4, 0, 2, 0, 29]).unwrap();
@@ -247,12 +241,7 @@ async fn a_stalled_tls_handshake_times_out_and_counts_as_silent() {
     eventually("it is counted", || bench.rejected("tls") == 1).await;
 
     // A client that does not trust the certificate aborts its handshake. The next client is served.
-    let strict = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
-        .with_protocol_versions(&[&TLS13])
-        .unwrap()
-        .with_root_certificates(RootCertStore::empty())
-        .with_no_client_auth();
-    let strict = TlsConnector::from(Arc::new(strict));
+    let strict = trusting(&RootCertStore::empty());
     let refused = strict.connect("localhost".try_into().unwrap(), bench.chain().await).await;
     assert!(refused.is_err());
     drop(secure(&connector, bench.chain().await).await);
