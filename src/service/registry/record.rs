@@ -497,6 +497,17 @@ impl Side {
     pub fn is_linked(&self) -> bool {
         matches!(self, Self::Linked { .. })
     }
+
+    /// Returns whether the socket's client needs no update for the change from `self` to `next`.
+    ///
+    /// A link that merely stops counting as a relink (rule 7) is still the same link. An update
+    /// would give it a new number, and both ends would close their working connection.
+    pub(super) fn is_same_state(&self, next: &Self) -> bool {
+        match (self, next) {
+            (Self::Linked { since, .. }, Self::Linked { since: next, .. }) => since == next,
+            _ => self == next,
+        }
+    }
 }
 
 /// The eviction order within one quota: reported or new clients first, then other silent clients,

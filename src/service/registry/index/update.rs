@@ -137,7 +137,7 @@ impl Index {
         }
         if let (Some(old), Some(new), Some(_)) = (old, new, self.accounts.of(serial)) {
             let changed = [Part::Tail, Part::Head].into_iter();
-            let changed = changed.filter(|part| old.side(*part) != new.side(*part));
+            let changed = changed.filter(|part| !old.side(*part).is_same_state(new.side(*part)));
             changed.for_each(|part| self.accounts.mark_dirty(serial, part));
         }
         for part in [Part::Tail, Part::Head] {
