@@ -76,6 +76,8 @@ pub(crate) struct Weights {
     /// Whether the rules are raised to version 7 or later instead, and most clients with `ice` have
     /// keys.
     keys: bool,
+    /// Whether the rules are raised to the newest version, whatever the fields above say.
+    newest: bool,
 }
 
 /// The commands of honest clients and an honest operator.
@@ -100,6 +102,7 @@ pub(crate) const HONEST: Weights = Weights {
     ice: false,
     outages: false,
     keys: false,
+    newest: false,
 };
 
 /// Every kind of command, often with mismatched sockets, sources and chains.
@@ -124,6 +127,7 @@ pub(crate) const ANYTHING: Weights = Weights {
     ice: false,
     outages: false,
     keys: false,
+    newest: false,
 };
 
 /// Small limits and short timeouts, so that tables fill up and deadlines pass.
@@ -153,6 +157,7 @@ pub(crate) const RUNS: Weights = Weights {
     ice: false,
     outages: false,
     keys: false,
+    newest: false,
 };
 
 /// Neighbours that repeatedly report each other, which causes hold-downs (rule 7).
@@ -183,6 +188,7 @@ pub(crate) const CROWD: Weights = Weights {
     ice: false,
     outages: false,
     keys: false,
+    newest: false,
 };
 
 /// Protocol 2 clients among legacy clients. They report each other, change their sockets, and send
@@ -219,6 +225,13 @@ pub(crate) const OUTAGES: Weights =
 
 /// Clients bind keys, replace them and lose them, also in a strict chain.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
+
+/// Returns one of the mixes with protocol 2 clients, under the newest rules. By themselves, most of
+/// these mixes stay at the rules version that they were written for, which no new cluster uses.
+pub(crate) fn under_newest_rules(seed: u64) -> Weights {
+    let mixes = [PROTOCOL_2, CHURN, ICE, OUTAGES, KEYS];
+    Weights { newest: true, ..mixes[TestRng::from_seed(!seed).below(mixes.len())] }
+}
 
 /// Generates the steps of one sequence. It is shown the registry's effects, so that it knows which
 /// sessions are still open.
@@ -352,6 +365,7 @@ impl Generator {
             let with_keys = if self.is_frozen { Rules::V7 } else { latest };
             let newest = if self.weights.keys { with_keys } else { newest };
             let rules = if self.weights.ice { newest } else { Rules::V3 };
+            let rules = if self.weights.newest { Rules::NEWEST } else { rules };
             self.has_graces = rules >= Rules::V11;
             self.has_operations = rules >= Rules::V12;
             self.pending.push(Command::Raise { rules });

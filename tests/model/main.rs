@@ -28,7 +28,7 @@ use emnetchain::registry::{Registry, Rules};
 use emnetchain_fuzz::TestRng;
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, OUTAGES, PROTOCOL_2, RUNS, TIGHT,
-    Weights,
+    Weights, under_newest_rules,
 };
 use liveness::survivors_become_one_path as assert_heals;
 use model::{Model, Planted};
@@ -64,6 +64,7 @@ properties! {
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
     clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
+    clients_under_the_newest_rules: 3_000, |seed| assert_agrees(seed, under_newest_rules(seed));
     rooms_with_tokens_removals_and_state: 1_000, |seed| rooms::assert_agrees(seed, Rules::V7);
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
