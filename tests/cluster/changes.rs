@@ -18,10 +18,11 @@ use crate::{
 /// Starts a cluster whose member list says that a member is not heard.
 fn with_a_dead_follower() -> (Cluster, usize, usize, usize) {
     let mut cluster = Cluster::start(&[]);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
-    let (dead, living) = (followers[0], followers[1]);
+    let dead = cluster.followers()[0];
     cluster.kill(dead);
     cluster.wait_ready();
+    // The quorum now needs both survivors, so on a busy machine the kill can cause an election.
+    let (leader, living) = (cluster.leader(), cluster.followers()[0]);
     (cluster, leader, dead, living)
 }
 
