@@ -187,8 +187,7 @@ found! {
     clock_in_apply ClockInApply Wild 1 "S10: replicas agree"
     clock_runs_in_pauses ClockRunsInPauses AllSleep 0
         "log-time: log time passes while its stamper runs"
-    commands_lost CommandsLost Wild 1
-        "L3: a majority that is well answers or I7: everything comes right"
+    commands_lost CommandsLost Wild 1 "L3: or I7: everything comes right"
     differs_and_serves DiffersAndServes Damaged 0
         "divergence: a replica that differs leaves service"
     durable_too_early DurableTooEarly Wild 1 "S12: what is applied is on the disks of a majority"
@@ -217,8 +216,7 @@ found! {
     reads_anywhere ReadsAnywhere Rooms 0 "R2: versions never go back"
     secrets_by_prefix SecretsByPrefix Wild 1 "P5: a wrong secret never gets a place"
     seqs_ignored SeqsIgnored Wild 3 "P4: a stale seq changes nothing"
-    sessions_outlive_lives SessionsOutliveLives Wild 19
-        "L3: a majority that is well answers or I7: "
+    sessions_outlive_lives SessionsOutliveLives Wild 19 "L3: or I7: "
     sides_swapped SidesSwapped Wild 1 "P6: the present state follows WELCOME"
     snapshot_without_callers SnapshotWithoutCallers Wild 1 "S10: replicas agree"
     stale_requests_count StaleRequestsCount LateRequest 0
