@@ -288,7 +288,7 @@ impl Generator {
         };
         let mut extra = TestRng::from_seed(!seed);
         let raise_at = match extra.under(4) {
-            0 => None,
+            0 if !weights.newest => None,
             1 => Some(extra.under(left)),
             _ => Some(left),
         };
@@ -349,23 +349,30 @@ impl Generator {
         self.v2_sessions.retain(|_, open| *open != session);
     }
 
-    /// Returns the next step, or `None` at the end of the sequence.
-    pub(crate) fn step(&mut self) -> Option<Step> {
-        if self.raise_at.take_if(|at| *at == self.left).is_some() {
-            self.is_raised = true;
-            let released = if self.is_frozen { Rules::V4 } else { Rules::V5 };
-            let newest = if self.weights.outages { Rules::V6 } else { released };
-            let latest = match self.left % 5 {
+    /// Returns the rules version to which the sequence raises its registry.
+    fn raised_rules(&self) -> Rules {
+        match self.weights {
+            Weights { newest: true, .. } => Rules::NEWEST,
+            Weights { ice: false, .. } => Rules::V3,
+            Weights { keys: true, .. } if self.is_frozen => Rules::V7,
+            Weights { keys: true, .. } => match self.left % 5 {
                 0 => Rules::V8,
                 1 => Rules::V9,
                 2 => Rules::V10,
                 3 => Rules::V11,
                 _ => Rules::V12,
-            };
-            let with_keys = if self.is_frozen { Rules::V7 } else { latest };
-            let newest = if self.weights.keys { with_keys } else { newest };
-            let rules = if self.weights.ice { newest } else { Rules::V3 };
-            let rules = if self.weights.newest { Rules::NEWEST } else { rules };
+            },
+            Weights { outages: true, .. } => Rules::V6,
+            _ if self.is_frozen => Rules::V4,
+            _ => Rules::V5,
+        }
+    }
+
+    /// Returns the next step, or `None` at the end of the sequence.
+    pub(crate) fn step(&mut self) -> Option<Step> {
+        if self.raise_at.take_if(|at| *at == self.left).is_some() {
+            self.is_raised = true;
+            let rules = self.raised_rules();
             self.has_graces = rules >= Rules::V11;
             self.has_operations = rules >= Rules::V12;
             self.pending.push(Command::Raise { rules });

@@ -71,7 +71,9 @@ impl Run {
         self.follow_hosts(&outcome.member_changes)?;
         let applied = outcome.applied.clone();
         let mut expected = self.model.apply(at, &self.with_model_numbers(&step.command));
-        self.rename(&applied.effects, &mut expected.effects)?;
+        self.rename(&applied.effects, &mut expected.effects).map_err(|why| {
+            format!("{why}\nthe registry: {:?}\nthe model: {:?}", applied.effects, expected.effects)
+        })?;
         same_effects(&applied.effects, &expected)?;
         self.same_departures(&outcome.member_changes, &expected)?;
         for effect in &mut expected.ice_effects {
