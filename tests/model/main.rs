@@ -98,6 +98,12 @@ fn a_neighbours_expiring_request_adds_no_update() {
     assert_agrees(856_144_615, ICE);
 }
 
+/// In this sequence, a membership times out in the same millisecond as a hold-down.
+#[test]
+fn the_newest_rules_end_a_hold_down_with_only_the_link() {
+    assert_agrees(1_052_725_623, under_newest_rules(1_052_725_623));
+}
+
 /// In this sequence, a newcomer replaces the first client of a cut-off run, and the rest of that
 /// run returns.
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use emnetchain::{
     ids::{ChainName, Part, Timestamp},
-    registry::Why,
+    registry::{Rules, Why},
 };
 
 use super::{
@@ -67,17 +67,17 @@ impl Model {
     }
 
     /// For an ask that expires, returns the client whose tail is the last waiting socket before the
-    /// ask's client, unless the two are neighbours (21).
+    /// ask's client, unless the two are neighbours. Only versions before 12 send it an extra update.
     pub(super) fn released_before(&self, due: Due) -> Option<Name> {
         let Due::Ask((false, owner, _), _) = due else { return None };
         let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
         let asks = |name, part| self.ask_of(name, part).is_some();
         let last = earlier.skip(1).find(|it| asks(*it, Part::Head) || asks(*it, Part::Tail))?;
         let is_adjacent = self.is_v3() && self.neighbour(owner, Part::Tail) == Some(last);
-        (!asks(last, Part::Head) && !is_adjacent).then_some(last)
+        (!asks(last, Part::Head) && !is_adjacent && self.rules < Rules::V12).then_some(last)
     }
 
-    /// Tells a client that the hold-down at its tail is over, before the two are linked (21).
+    /// Tells a client that the hold-down at its tail is over, before the two are linked.
     pub(super) fn send_hold_down_end(&mut self, name: Name) {
         let client = self.clients.iter().find(|it| it.name == name);
         let is_released = |gap: &Gap| {

@@ -9,7 +9,7 @@ use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
         Asked, Cause, ConnectionState, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
-        RegistryEvent, Request, Room, Serial, index::timers::Timer,
+        RegistryEvent, Request, Room, Rules, Serial, index::timers::Timer,
     },
 };
 
@@ -26,7 +26,10 @@ impl Registry {
         while let Some(due @ (deadline, timer)) = self.next_due(now) {
             repeats = if last.replace(due) == Some(due) { repeats + 1 } else { 0 };
             debug_assert!(repeats < REPEATS_MAX, "a deadline that is carried out goes: {due:?}");
-            self.image.meta.now = self.now().max(deadline);
+            if deadline > self.now() {
+                self.image.meta.now = deadline;
+                self.unsettle_due_heads();
+            }
             // Requests that become free at this time (rule 11) do so before any other deadline of
             // the same time is processed.
             let free = self.index.timers.at(deadline, Timer::Free(crate::registry::index::LOWEST));
@@ -47,6 +50,21 @@ impl Registry {
             self.extend_feed();
         }
         self.image.meta.now = now;
+    }
+
+    /// Marks the heads whose window or hold-down ends now as unsettled. A hold-down is over as soon
+    /// as the clock reaches its end. If the two sockets were not linked until their own deadline's
+    /// turn, another deadline of the same time could first tell them that their partner is lost.
+    fn unsettle_due_heads(&mut self) {
+        if self.rules() < Rules::V12 {
+            return;
+        }
+        let due = self.index.timers.at(self.now(), Timer::Gather(Serial(0)));
+        for timer in due.collect::<Vec<_>>() {
+            if let Timer::Gather(left) = timer {
+                self.unsettle_client(left);
+            }
+        }
     }
 
     /// A pending request times out. A client has one deadline for both of its requests.
@@ -82,6 +100,11 @@ impl Registry {
     /// Handles the expiry deadline of a record. A client that is evidently alive is refreshed
     /// instead of removed.
     fn expire_record(&mut self, serial: Serial) {
+        if self.rules() >= Rules::V12 {
+            // A gap's window may count from a client's last refresh (rule 9). A replica that loads
+            // an image computes the window anew, so a running replica must do so too.
+            self.unsettle_client(serial);
+        }
         if let Some(session) = self.session_of(serial) {
             // An open session shows that the client is alive.
             return self.mark_active(serial, session);

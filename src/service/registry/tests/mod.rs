@@ -15,7 +15,7 @@ mod operation;
 pub(crate) mod recovery;
 mod room;
 
-use std::{collections::BTreeMap, error::Error, fmt::Write};
+use std::{collections::BTreeMap, error::Error, fmt::Write, time::Duration};
 
 use goldenscript::{ArgumentConsumer, Block, Command as Line, Context};
 
@@ -487,8 +487,8 @@ impl goldenscript::Runner for Script {
             }
             // wait SECONDS: log time passes
             "wait" => {
-                let seconds: u64 = args.next_pos().ok_or("how long?")?.parse()?;
-                let at = self.registry.now().plus_ms(seconds * 1000);
+                let time = Duration::from_secs_f64(args.next_pos().ok_or("how long?")?.parse()?);
+                let at = self.registry.now().plus_ms(time.as_millis().try_into()?);
                 self.registry.apply(&Proposal { at, batch: None, commands: vec![Command::Tick] })
             }
             "restart" | "restore" | "new-leader" => self.disrupt(&line.name)?,
