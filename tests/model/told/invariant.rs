@@ -136,7 +136,10 @@ impl Told {
         // Only checked for unknown sockets: a client's partner may have switched to another repair
         // id on a new session while its address was offered.
         let waited = |r: &Request| r.id.as_ref() == Some(id) && covers(r, tell.partner);
-        if tell.request.stranger {
+        // An offer can become the cached answer without a further message (rules 14 and 15), and
+        // that answer outlasts the socket's client.
+        let was_offered = self.offered_repairs.contains(&(tell.me.clone(), tell.partner));
+        if tell.request.stranger && !was_offered {
             require(self.requests.iter().any(waited), "S7: the partner waited with the same id")?;
         }
         self.answers.insert(key, (tell.partner, seen.since));
@@ -166,4 +169,51 @@ impl Told {
 
 fn require(holds: bool, promise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(promise.to_owned()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use emnetchain::{
+        ids::{Incarnation, InstanceId, Socket, Timestamp},
+        registry::{Applied, Command, Policy, Then},
+    };
+
+    use super::*;
+
+    /// Gives a RECONNECT a protocol 2 partner: as an offer to a client's socket, or as the answer
+    /// to the same socket after its client was removed.
+    fn answer(told: &mut Told, id: &str, port: u16, then: Then) -> Result<bool, String> {
+        let [socket, partner] =
+            [1, port].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
+        let source = Source::from(IpAddr::from([10, 0, 0, 1]));
+        let (id, stranger) = (Some(RepairId(id.into())), then != Then::Confirm);
+        let me = (socket, source, id.clone().filter(|_| stranger));
+        let session =
+            SessionId { instance: InstanceId(1), incarnation: Incarnation(1), connection: 1 };
+        let sockets = vec![(socket, None)];
+        let request = Request { session, source, chain: None, sockets, id, stranger, gone: false };
+        let seen = Seen {
+            command: &Command::Tick,
+            applied: &Applied::default(),
+            since: Timestamp(0),
+            now: Timestamp(0),
+            policy: &Policy::default(),
+            known: &[],
+            clients: (0, 0),
+        };
+        told.v2_sockets.insert(partner);
+        told.told(&Tell { me, partner, request: &request }, then, seen, false)
+    }
+
+    #[test]
+    fn a_retry_may_get_only_the_partner_that_its_id_was_offered() {
+        let refusal = Some("S7: the partner waited with the same id");
+        for (id, port, expected) in [("a", 2, None), ("a", 3, refusal), ("b", 2, refusal)] {
+            let mut told = Told::default();
+            answer(&mut told, "a", 2, Then::Confirm).unwrap();
+            assert_eq!(answer(&mut told, id, port, Then::Close).err().as_deref(), expected);
+        }
+    }
 }

@@ -100,6 +100,8 @@ pub(crate) struct Told {
     facts: BTreeMap<Key, Fact>,
     /// The offers to half-closed sessions whose delivery is not confirmed yet.
     offers: BTreeMap<Key, (Endpoint, SessionId)>,
+    /// Each partner that a RECONNECT was offered, with the request's repair id.
+    offered_repairs: BTreeSet<(Key, Endpoint)>,
     /// When each socket's answer last stopped being in force.
     invalidated_at: BTreeMap<Key, u64>,
     /// When all answers last stopped being in force.
@@ -386,6 +388,8 @@ impl Told {
                 self.invariant_s9_i5_no_phantom(tell)?;
             }
             self.offers.insert(tell.me.clone(), (tell.partner, tell.request.session));
+            let repair = tell.request.id.clone().map(|id| (socket, source, Some(id)));
+            self.offered_repairs.extend(repair.map(|key| (key, tell.partner)));
             return Ok(false);
         }
         self.invariant_s7_i4_exactly_two(tell, seen)?;
