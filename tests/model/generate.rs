@@ -226,10 +226,15 @@ pub(crate) const OUTAGES: Weights =
 /// Clients bind keys, replace them and lose them, also in a strict chain.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
-/// Returns one of the mixes with protocol 2 clients, under the newest rules. By themselves, most of
-/// these mixes stay at the rules version that they were written for, which no new cluster uses.
-pub(crate) fn under_newest_rules(seed: u64) -> Weights {
-    let mixes = [PROTOCOL_2, CHURN, ICE, OUTAGES, KEYS];
+/// The mixes that have only legacy clients.
+pub(crate) const LEGACY_MIXES: &[Weights] = &[HONEST, ANYTHING, TIGHT, RUNS, HOLD_DOWNS, CROWD];
+
+/// The mixes that also have protocol 2 clients.
+pub(crate) const PROTOCOL_2_MIXES: &[Weights] = &[PROTOCOL_2, CHURN, ICE, OUTAGES, KEYS];
+
+/// Returns one of `mixes`, under the newest rules. By themselves, most mixes stay at the rules
+/// version that they were written for, which no new cluster uses.
+pub(crate) fn under_newest_rules(seed: u64, mixes: &[Weights]) -> Weights {
     Weights { newest: true, ..mixes[TestRng::from_seed(!seed).below(mixes.len())] }
 }
 

@@ -27,8 +27,8 @@ use client_sim::Scenario;
 use emnetchain::registry::{Registry, Rules};
 use emnetchain_fuzz::TestRng;
 use generate::{
-    ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, OUTAGES, PROTOCOL_2, RUNS, TIGHT,
-    Weights, under_newest_rules,
+    ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, LEGACY_MIXES, OUTAGES, PROTOCOL_2,
+    PROTOCOL_2_MIXES, RUNS, TIGHT, Weights, under_newest_rules,
 };
 use liveness::survivors_become_one_path as assert_heals;
 use model::{Model, Planted};
@@ -64,7 +64,8 @@ properties! {
     clients_with_ice_beside_others: 500, |seed| assert_agrees(seed, ICE);
     clients_that_outlast_outages: 2_000, |seed| assert_agrees(seed, OUTAGES);
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
-    clients_under_the_newest_rules: 3_000, |seed| assert_agrees(seed, under_newest_rules(seed));
+    clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, PROTOCOL_2_MIXES);
+    legacy_clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, LEGACY_MIXES);
     rooms_with_tokens_removals_and_state: 1_000, |seed| rooms::assert_agrees(seed, Rules::V7);
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
@@ -101,7 +102,7 @@ fn a_neighbours_expiring_request_adds_no_update() {
 /// In this sequence, a membership times out in the same millisecond as a hold-down.
 #[test]
 fn the_newest_rules_end_a_hold_down_with_only_the_link() {
-    assert_agrees(1_052_725_623, under_newest_rules(1_052_725_623));
+    assert_newest_agrees(1_052_725_623, PROTOCOL_2_MIXES);
 }
 
 /// In this sequence, a newcomer replaces the first client of a cut-off run, and the rest of that
@@ -190,6 +191,10 @@ fn assert_agrees(seed: u64, weights: Weights) {
              model sample\n{failure}"
         );
     }
+}
+
+fn assert_newest_agrees(seed: u64, mixes: &[Weights]) {
+    assert_agrees(seed, under_newest_rules(seed, mixes));
 }
 
 fn assert_scenarios_pass(seed: u64) {
