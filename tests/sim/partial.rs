@@ -60,6 +60,9 @@ pub(crate) enum PartialFailure {
     BacklogOnThinLink,
     /// The leader and one follower lose each other.
     OneLinkCut,
+    /// The same, just after that follower has restarted with entries that were never committed. It
+    /// needs a snapshot, so this is the slowest way back into service.
+    OneLinkCutAfterRestart,
     /// The link between the leader and one follower is cut and healed every 4 s.
     OneLinkFlaps,
 }
@@ -91,6 +94,8 @@ impl PartialFailure {
             Self::OneDiskSlow => (1, Some(8), 0),
             Self::StarWithFailedTransfer | Self::StarWithStalledDisks => (6, Some(6), 0),
             Self::OneLinkCut | Self::OneLinkFlaps => (1, Some(15), 1),
+            // The follower's gap includes its downtime. The oracle checks the 15 s from its start.
+            Self::OneLinkCutAfterRestart => (1, None, 2),
         };
         let any_gap = any_gap.map(Duration::from_secs);
         Bounds { quorum_gap: Duration::from_secs(quorum_gap), any_gap, elections }
@@ -171,6 +176,23 @@ impl World {
         self.run_for(ms(5_000)).await;
     }
 
+    /// Isolates the leader until the other instances have compacted their logs, restarts it, and
+    /// then cuts its link to the new leader.
+    async fn restart_behind_the_log(&mut self, id: InstanceId) {
+        self.cut_pairs(&self.routes_of(id, Direction::Outgoing));
+        self.update_health();
+        self.run_for(ms(12_000)).await;
+        self.crash(id);
+        self.heal_routes();
+        self.update_health();
+        self.run_for(ms(2_000)).await;
+        let (leader, _) = self.roles();
+        self.start(id);
+        self.update_health();
+        self.run_for(ms(300)).await;
+        self.cut_pairs(&[(leader, id)]);
+    }
+
     /// Starts a scripted failure.
     async fn inject(&mut self, failure: PartialFailure) {
         let (leader, others) = self.roles();
@@ -218,6 +240,7 @@ impl World {
             PartialFailure::OneLinkCut | PartialFailure::OneLinkFlaps => {
                 self.cut_pairs(&[(leader, others[0])]);
             }
+            PartialFailure::OneLinkCutAfterRestart => self.restart_behind_the_log(leader).await,
         }
         self.update_health();
     }
@@ -349,5 +372,7 @@ survives! {
     a_stall_of_all_disks_leaves_the_leader_in_office: PartialFailure::StarWithStalledDisks,
     a_backlog_on_a_thin_link_does_not_delay_the_election: PartialFailure::BacklogOnThinLink,
     the_voter_that_reaches_all_instances_takes_over: PartialFailure::OneLinkCut,
+    a_restarted_instance_that_needs_a_snapshot_serves_in_time:
+        PartialFailure::OneLinkCutAfterRestart,
     a_flapping_link_does_not_make_the_leadership_flap: PartialFailure::OneLinkFlaps,
 }

@@ -96,8 +96,9 @@ impl Successor {
             HandoverReason::FewerInstances if self.report.serves_steadily > leader.serves => 2500,
             // All paths to an instance with a lossy network fail and recover in turns, so each
             // voter looks better for some seconds. This is the longest wait that still lets all
-            // instances serve within the promised 15 s.
-            HandoverReason::FewerInstances => 10_000,
+            // instances serve within the promised 15 s: the failure of a new connection shows only
+            // after 3 s, and an instance that needs a snapshot may wait 2 s before installing it.
+            HandoverReason::FewerInstances => 9000,
         })
     }
 }
@@ -241,10 +242,10 @@ mod tests {
         let better = [voter(2, PeerReport { serves_steadily: 2, ..serving(3) })];
         for (at, successors, expected) in [
             (0, &better, None),
-            (9999, &better, None),
-            (10_000, &equal, None),
+            (8999, &better, None),
+            (9000, &equal, None),
             (11_000, &better, None),
-            (21_000, &better, Some((InstanceId(2), FewerInstances))),
+            (20_000, &better, Some((InstanceId(2), FewerInstances))),
         ] {
             let decided =
                 succession.decide(&serving(2), ms(0), Some(9), successors, start + ms(at));
