@@ -219,6 +219,12 @@ impl Registry {
         }
         // The gap is empty: the two sockets face each other (rule 5).
         if inner == right {
+            // Rule 8 has priority. A change at a distant position also settles this head, possibly
+            // before the search for obstacles at the head's own position.
+            if self.rules() >= Rules::V12 && self.cut_obstacle_around(chain, left) {
+                self.unsettle_client(left);
+                return None;
+            }
             let until = self.hold_down_between(left, right);
             if until.is_none() {
                 self.link_or_offer(a, b, LinkedBy::Join);
