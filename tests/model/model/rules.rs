@@ -67,7 +67,7 @@ impl Model {
     }
 
     /// For an ask that expires, returns the client whose tail is the last waiting socket before the
-    /// ask's client, unless the two are neighbours. Only versions before 12 send it an extra update.
+    /// ask's client, unless the two are neighbours. Only versions before 12 send an extra update.
     pub(super) fn released_before(&self, due: Due) -> Option<Name> {
         let Due::Ask((false, owner, _), _) = due else { return None };
         let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
