@@ -138,7 +138,8 @@ impl Told {
         let waited = |r: &Request| r.id.as_ref() == Some(id) && covers(r, tell.partner);
         // An offer can become the cached answer without a further message (rules 14 and 15), and
         // that answer outlasts the socket's client.
-        let was_offered = self.offered_repairs.contains(&(tell.me.clone(), tell.partner));
+        let offer = (tell.me.clone(), tell.partner);
+        let was_offered = self.offered_repairs.values().any(|offered| *offered == offer);
         if tell.request.stranger && !was_offered {
             require(self.requests.iter().any(waited), "S7: the partner waited with the same id")?;
         }
@@ -177,10 +178,19 @@ mod tests {
 
     use emnetchain::{
         ids::{Incarnation, InstanceId, Socket, Timestamp},
-        registry::{Applied, Command, Policy, Then},
+        registry::{Applied, Command, Effect, Ended, Note, Policy, Then, What, Why},
     };
 
     use super::*;
+
+    const SESSION: SessionId =
+        SessionId { instance: InstanceId(1), incarnation: Incarnation(1), connection: 1 };
+    const REFUSAL: Option<&str> = Some("S7: the partner waited with the same id");
+
+    fn tick<'a>(applied: &'a Applied, policy: &'a Policy) -> Seen<'a> {
+        let (since, now) = (Timestamp(0), Timestamp(0));
+        Seen { command: &Command::Tick, applied, since, now, policy, known: &[], clients: (0, 0) }
+    }
 
     /// Gives a RECONNECT a protocol 2 partner: as an offer to a client's socket, or as the answer
     /// to the same socket after its client was removed.
@@ -190,30 +200,33 @@ mod tests {
         let source = Source::from(IpAddr::from([10, 0, 0, 1]));
         let (id, stranger) = (Some(RepairId(id.into())), then != Then::Confirm);
         let me = (socket, source, id.clone().filter(|_| stranger));
-        let session =
-            SessionId { instance: InstanceId(1), incarnation: Incarnation(1), connection: 1 };
-        let sockets = vec![(socket, None)];
+        let (session, sockets) = (SESSION, vec![(socket, None)]);
         let request = Request { session, source, chain: None, sockets, id, stranger, gone: false };
-        let seen = Seen {
-            command: &Command::Tick,
-            applied: &Applied::default(),
-            since: Timestamp(0),
-            now: Timestamp(0),
-            policy: &Policy::default(),
-            known: &[],
-            clients: (0, 0),
-        };
         told.v2_sockets.insert(partner);
-        told.told(&Tell { me, partner, request: &request }, then, seen, false)
+        let tell = Tell { me, partner, request: &request };
+        told.told(&tell, then, tick(&Applied::default(), &Policy::default()), false)
     }
 
     #[test]
     fn a_retry_may_get_only_the_partner_that_its_id_was_offered() {
-        let refusal = Some("S7: the partner waited with the same id");
-        for (id, port, expected) in [("a", 2, None), ("a", 3, refusal), ("b", 2, refusal)] {
+        for (id, port, expected) in [("a", 2, None), ("a", 3, REFUSAL), ("b", 2, REFUSAL)] {
             let mut told = Told::default();
             answer(&mut told, "a", 2, Then::Confirm).unwrap();
             assert_eq!(answer(&mut told, id, port, Then::Close).err().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn a_retry_may_not_get_the_partner_of_an_offer_that_expired() {
+        for (expires, expected) in [(false, None), (true, REFUSAL)] {
+            let (mut told, mut applied) = (Told::default(), Applied::default());
+            answer(&mut told, "a", 2, Then::Confirm).unwrap();
+            let what = What::Ended(Ended::HungUp);
+            let expiry = Note { about: [None, None], session: Some(SESSION), what };
+            applied.notes.extend(expires.then_some(expiry));
+            applied.effects.push(Effect::Release { session: SESSION, why: Why::Answered });
+            told.see(tick(&applied, &Policy::default())).unwrap();
+            assert_eq!(answer(&mut told, "a", 2, Then::Close).err().as_deref(), expected);
         }
     }
 }

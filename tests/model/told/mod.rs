@@ -100,8 +100,8 @@ pub(crate) struct Told {
     facts: BTreeMap<Key, Fact>,
     /// The offers to half-closed sessions whose delivery is not confirmed yet.
     offers: BTreeMap<Key, (Endpoint, SessionId)>,
-    /// Each partner that a RECONNECT was offered, with the request's repair id.
-    offered_repairs: BTreeSet<(Key, Endpoint)>,
+    /// The partner that each RECONNECT was offered, unless that offer has expired untaken.
+    offered_repairs: BTreeMap<SessionId, (Key, Endpoint)>,
     /// When each socket's answer last stopped being in force.
     invalidated_at: BTreeMap<Key, u64>,
     /// When all answers last stopped being in force.
@@ -157,7 +157,12 @@ impl Told {
                     let new = self.told(&tell, *then, seen, unsure)?;
                     fresh.extend(new.then_some((tell.me, partner)));
                 }
-                Effect::Release { session, why: Why::Answered } => closed.push(*session),
+                Effect::Release { session, why: Why::Answered } => {
+                    if has_ended(seen, *session, Ended::HungUp) {
+                        self.offered_repairs.remove(session);
+                    }
+                    closed.push(*session);
+                }
                 Effect::Release { session, .. } => {
                     self.offers.retain(|_, (_, other)| other != session);
                     self.close(*session);
@@ -389,7 +394,8 @@ impl Told {
             }
             self.offers.insert(tell.me.clone(), (tell.partner, tell.request.session));
             let repair = tell.request.id.clone().map(|id| (socket, source, Some(id)));
-            self.offered_repairs.extend(repair.map(|key| (key, tell.partner)));
+            let session = tell.request.session;
+            self.offered_repairs.extend(repair.map(|key| (session, (key, tell.partner))));
             return Ok(false);
         }
         self.invariant_s7_i4_exactly_two(tell, seen)?;
@@ -505,10 +511,13 @@ impl Told {
 
 /// The session of the step's request, if the registry has ignored it as superseded.
 fn superseded(seen: Seen<'_>) -> Option<SessionId> {
-    let session = seen.command.session()?;
-    let is_ignored =
-        |note: &Note| note.what == What::Ended(Ended::Superseded) && note.session == Some(session);
-    seen.applied.notes.iter().any(is_ignored).then_some(session)
+    seen.command.session().filter(|session| has_ended(seen, *session, Ended::Superseded))
+}
+
+/// Whether the step has ended a request of this session, for this reason.
+fn has_ended(seen: Seen<'_>, session: SessionId, why: Ended) -> bool {
+    let ends = |note: &Note| note.what == What::Ended(why) && note.session == Some(session);
+    seen.applied.notes.iter().any(ends)
 }
 
 /// Returns the partners that a session gets in a step.
