@@ -187,7 +187,8 @@ found! {
     clock_in_apply ClockInApply Wild 1 "S10: replicas agree"
     clock_runs_in_pauses ClockRunsInPauses AllSleep 0
         "log-time: log time passes while its stamper runs"
-    commands_lost CommandsLost Wild 1 "L3: or I7: everything comes right"
+    commands_lost CommandsLost Wild 1
+        "L3: a majority that is well answers or I7: everything comes right"
     differs_and_serves DiffersAndServes Damaged 0
         "divergence: a replica that differs leaves service"
     durable_too_early DurableTooEarly Wild 1 "S12: what is applied is on the disks of a majority"
