@@ -270,6 +270,7 @@ pub(crate) async fn play(world: &mut World, failure: PartialFailure) {
     let settling = world.rng.between(7_000, 8_000);
     world.run_for(ms(settling)).await;
     let (term, incarnations) = (world.term(), world.incarnations());
+    let first_leader = world.leader();
     world.inject(failure).await;
     let ids = world.ids();
     let pairs = ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to)));
@@ -300,6 +301,11 @@ pub(crate) async fn play(world: &mut World, failure: PartialFailure) {
         world.oracle.fail(format!("L3: the cluster serves through a partial failure: {figures}"));
     } else if elections > bounds.elections || (is_disk && lost != Some(0)) {
         world.oracle.fail(format!("L5: leadership and sessions are stable: {figures}"));
+    } else if failure == PartialFailure::OneLinkCutAfterRestart {
+        let restarted = first_leader.and_then(|id| world.instances[&id].cluster());
+        if restarted.is_none_or(|cluster| cluster.view().installed() == 0) {
+            world.oracle.fail("the scenario's restarted instance needed no snapshot".to_owned());
+        }
     }
 }
 

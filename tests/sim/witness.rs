@@ -322,7 +322,8 @@ impl Witness {
     }
 
     /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. It also
-    /// counts the snapshots that were installed, which show as gaps in the applied indexes.
+    /// counts the snapshots that were installed, which show as gaps in the applied indexes. A
+    /// snapshot before the first entry after a restart leaves no gap, and is not counted.
     pub(crate) fn alter_applied(&self, mut entry: Entry) -> Entry {
         let follows = {
             let mut state = self.state.lock().unwrap();
