@@ -15,7 +15,7 @@ use crate::{
     manual::{ROOT, blocks, page},
     program,
     support::{
-        Service, eventually,
+        Finish, Service, eventually,
         net::{Access, Net, SERVICE_NAME},
         operator::is_ready,
         privileged::require,
@@ -247,6 +247,17 @@ impl Hosted {
 
     pub(crate) fn disk(&self, id: u8) -> &Syncs {
         &self.disks[&id]
+    }
+
+    /// Shrinks a tmpfs to the size of its contents. The kernel refuses that size if the instance
+    /// has written more since `df` ran, so this measures again until the kernel accepts it.
+    pub(crate) fn fill_disk(&self, id: u8, mount_point: &str) {
+        let used = format!("$(df -k --output=used {mount_point} | tail -n 1 | tr -d ' ')");
+        let script = format!("mount -o remount,size={used}k {mount_point}");
+        eventually(&format!("this command succeeds: {script}"), || {
+            let output = self.net.host(id).command("sh").args(["-ec", &script]).finish();
+            output.status.success().then_some(())
+        });
     }
 
     pub(crate) fn kill(&mut self, id: u8) {

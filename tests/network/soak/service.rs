@@ -112,8 +112,7 @@ impl ServiceFault {
             }
             Self::Unplug(id) => hosted.net.unplug(id),
             Self::FullDisk(id) => {
-                let used = "$(df -k --output=used /var/lib | tail -n 1 | tr -d ' ')";
-                hosted.net.host(id).shell(&format!("mount -o remount,size={used}k /var/lib"));
+                hosted.fill_disk(id, "/var/lib");
                 let mut instance = hosted.take(id);
                 let status = eventually("it meets the full disk", || {
                     (0..4).for_each(|_| _ = write_ballast(hosted, LONG_LIVED));

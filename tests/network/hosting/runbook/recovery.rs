@@ -142,12 +142,11 @@ cp -a data/. /var/lib/emnetchain
 systemctl start emnetchain
 mkdir /var/lib/emnetchain/registry.bad-1
 fallocate -l 100M /var/lib/emnetchain/registry.bad-1/db
-mount -o remount,size=$(df -k --output=used /var/lib/emnetchain | tail -n 1 | tr -d ' ')k \\
-    /var/lib/emnetchain
 ";
 
 fn free_a_full_disk(hosted: &mut Hosted) {
     hosted.follow(3, SMALL_DISK);
+    hosted.fill_disk(3, "/var/lib/emnetchain");
     let (mut instance, mut number) = (hosted.take(3), 100);
     let status = eventually("the disk is full", || {
         for _ in 0..20 {
