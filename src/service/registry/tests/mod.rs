@@ -551,6 +551,7 @@ fn hash(text: &str) -> SecretHash {
 fn settings(mut policy: Policy, args: &mut ArgumentConsumer<'_>) -> Result<Policy, Box<dyn Error>> {
     while let Some((key, value)) = args.next_key() {
         *match key {
+            "client_retention_ms" => &mut policy.client_retention_ms,
             "clients_max" => &mut policy.clients_max,
             "clients_per_source_max" => &mut policy.clients_per_source_max,
             "repairs_max" => &mut policy.repairs_max,
