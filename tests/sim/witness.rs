@@ -52,6 +52,8 @@ struct State {
     next: u64,
     /// The term of the last entry applied.
     term: u64,
+    /// The installed snapshots that the statistics have counted.
+    snapshots: u64,
     /// Counts down the entries whose effects [`Planted::WaiterNotTold`] drops.
     entries_to_drop: u32,
     /// The batches that this process has appended as the leader, for [`Planted::AppliedTwice`].
@@ -322,17 +324,16 @@ impl Witness {
     }
 
     /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. It also
-    /// counts the snapshots that were installed, which show as gaps in the applied indexes. A
-    /// snapshot before the first entry after a restart leaves no gap, and is not counted.
+    /// counts the snapshots that were installed since the previous entry.
     pub(crate) fn alter_applied(&self, mut entry: Entry) -> Entry {
         let follows = {
             let mut state = self.state.lock().unwrap();
             let next = entry.log_id.index + 1;
             let is_normal = matches!(entry.payload, EntryPayload::Normal(_));
             let follows = state.next == entry.log_id.index || entry.log_id.index == 0;
-            if !follows && state.next > 0 {
-                self.oracle.count(|stats| stats.snapshots += 1);
-            }
+            let installed = self.view.get().map_or(0, RegistryView::installed);
+            let counted = std::mem::replace(&mut state.snapshots, installed);
+            self.oracle.count(|stats| stats.snapshots += installed - counted);
             if is_normal || follows {
                 state.next = next;
             }
