@@ -352,14 +352,19 @@ impl<'a> Crowd<'a> {
             let sockets = waiting.iter().map(|(_, socket)| socket);
             sockets.filter(|_| talks.is_err()).for_each(|socket| self.doubt(socket));
             let Ok(talks) = talks else { continue };
-            let mut untold = Vec::new();
-            for (request, talk) in waiting.into_iter().zip(talks) {
-                if self.hear_repaired(talk, &request.1).is_err() {
-                    self.doubt(&request.1);
-                    untold.push(request);
-                }
-            }
-            waiting = untold;
+            // Both sides wait at the same time, as two real clients do. While one instance of three
+            // is down, five attempts in nine fail, so a repair can need many attempts. Waiting in
+            // turn would double the time of each attempt, and exceed a test's patience by chance.
+            waiting = thread::scope(|scope| {
+                let sides = waiting.into_iter().zip(talks).map(|(request, talk)| {
+                    scope.spawn(move || {
+                        let Lost = self.hear_repaired(talk, &request.1).err()?;
+                        self.doubt(&request.1);
+                        Some(request)
+                    })
+                });
+                Vec::from_iter(sides).into_iter().filter_map(|side| side.join().unwrap()).collect()
+            });
         }
         self.history.repaired(repair);
     }
