@@ -128,8 +128,12 @@ stage_shell() {
 
 stage_deny() { cargo deny --locked --workspace check bans licenses sources; }
 
-# The README's command, with the number of threads from .cargo/config.toml.
-stage_test() { bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast; }
+# The README's command, with the number of threads from .cargo/config.toml, and with the open file
+# limit of a login shell. Containers and CI machines usually have a higher limit.
+stage_test() {
+    ulimit -Sn 1024
+    bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast
+}
 
 list_tests() { "$@" --list | sed -n 's/: test$//p' | sort; }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use emnetchain::clock;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use emnetchain_common::platform::process::raise_descriptor_limit;
 use serde_json::{Value, json};
 
 use super::instances::Setup;
@@ -106,8 +106,7 @@ impl Members {
         room_size: usize,
     ) -> Self {
         // The crowd's processes inherit the limit.
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        raise_descriptor_limit().unwrap();
         // A member that moves keeps its old connection while it dials the other instances.
         let descriptors = capacity * usize::from(setup.instances);
         let processes = (FIRST_SITE..).take(descriptors.div_ceil(DESCRIPTORS_MAX)).map(|site| {

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use emnetchain::clock;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use emnetchain_common::platform::process::raise_descriptor_limit;
 
 use super::*;
 use crate::support::{
@@ -79,8 +79,7 @@ fn a_slow_reader_gets_a_list_of_14000_members_and_a_stalled_reader_is_dropped() 
     // A busy instance serves the newest handshake first, so more threads could starve each other.
     const THREADS: u32 = 4;
     let (service, _dir) = start(&[]);
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+    raise_descriptor_limit().unwrap();
     let join_share = |first| {
         let numbers = (first..=MEMBERS).step_by(THREADS as usize);
         // With these names, the list is longer than the buffers of a connection.

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::{
     honest::{Honest, waiting},
-    kernel::{Cost, crowd_turn, has_ended, room_for},
+    kernel::{Cost, crowd_turn, has_ended},
 };
 use crate::support::{Client, Member, Service, eventually, told};
 
@@ -29,7 +29,7 @@ fn a_thousand_silent_connections_hold_up_no_client() {
     let mut honest = Honest::begin(&service);
     honest.rounds(10);
     let cost = Cost::begin(&service);
-    let count = room_for(1000);
+    let count = 1000;
     let silent = honest.beside("silent connections", || {
         let silent: Vec<_> = (0..count).map(|_| connect(&service)).collect();
         service.expect_metric(CHAIN, count as f64 + 1.0);
@@ -97,7 +97,7 @@ fn a_slow_request_must_be_complete_by_the_deadline() {
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--first-message-deadline", "5s"]);
-    let count = room_for(300);
+    let count = 300;
     let mut tip = waiting(&service, Member(0));
     let began = clock::now();
     let mut honest = Honest::pairs(&service);
@@ -156,7 +156,7 @@ fn a_thousand_clients_that_never_read_hold_up_no_other() {
     let mut honest = Honest::pairs(&service);
     honest.rounds(10);
     let cost = Cost::begin(&service);
-    let count = u16::try_from(room_for(1000)).expect("at most a thousand");
+    let count = 1000_u16;
     let mut members: Vec<_> = honest.beside("clients that never read", || {
         let members = (0..count).map(|n| {
             let mut stream = connect(&service);

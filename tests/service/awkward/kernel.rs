@@ -1,5 +1,4 @@
-//! What the kernel knows of the service and of its connections, and how many of them there is
-//! room for.
+//! What the kernel knows of the service and of its connections.
 
 use std::{
     fs,
@@ -9,6 +8,7 @@ use std::{
 };
 
 use emnetchain::clock;
+use emnetchain_common::platform::process::raise_descriptor_limit;
 
 use crate::support::{Service, cpu_time, eventually};
 
@@ -46,22 +46,12 @@ pub(super) fn has_ended(stream: &TcpStream) -> bool {
 }
 
 /// Takes the turn of one crowd: two at a time would share one process's descriptors, and spoil
-/// each other's measurements.
+/// each other's measurements. It also raises the open file limit, because a crowd needs more than
+/// the 1,024 descriptors of a login shell.
 pub(super) fn crowd_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
+    raise_descriptor_limit().unwrap();
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// How many of the `wanted` connections this process and the service can hold at a time.
-pub(super) fn room_for(wanted: usize) -> usize {
-    let limits = fs::read_to_string("/proc/self/limits").unwrap();
-    let line = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
-    let files = line.split_whitespace().nth(3).unwrap().parse().unwrap_or(usize::MAX);
-    let room = wanted.min(files / 2);
-    if room < wanted {
-        println!("only {room} of {wanted} connections, for a process may open {files} files");
-    }
-    room
 }
 
 /// Memory and processor time of the service, from one point on.

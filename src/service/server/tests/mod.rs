@@ -30,6 +30,7 @@ use crate::{
         ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket},
         limits::JUNK_BYTES_MAX,
     },
+    platform::process::raise_descriptor_limit,
     registry::{AfterSend, Command, Effect},
 };
 
@@ -63,6 +64,8 @@ impl Bench {
     }
 
     fn start_with(options: ServerOptions, prepare: impl FnOnce(&mut Servers)) -> Self {
+        // As an instance does. Some tests need more than the 1,024 descriptors of a login shell.
+        raise_descriptor_limit().unwrap();
         let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
         let wanted = Addresses {
             chains: vec![(any, ChainName::default()), (any, ChainName("blue".into()))],

@@ -48,6 +48,8 @@ impl ChildServers {
             serve_for_parent();
             panic!("the parent test is gone");
         }
+        // This process holds the other end of each connection.
+        raise_descriptor_limit().unwrap();
         let mut process = Process::new("bash")
             .args(["-c", r#"ulimit -n "$1"; exec "$2" --exact --nocapture "$3""#, "bash"])
             .arg(descriptors.to_string())
