@@ -168,8 +168,12 @@ fn ten_thousand_connects_and_disconnects_leave_nothing_behind() {
                 client.shutdown(std::net::Shutdown::Write).unwrap();
             }
             reset(client);
+            // Otherwise thousands of connections pile up in the listen backlog, and on a busy
+            // machine the last wait times out while the servers are still accepting them.
+            if (number + 1) % 500 == 0 {
+                servers.wait_for_sessions(0);
+            }
         }
-        servers.wait_for_sessions(0);
         resident_kib(servers.process.id())
     };
     let before = churn(500); // warm up, to exclude one-time allocations
