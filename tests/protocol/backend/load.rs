@@ -11,8 +11,8 @@ use crate::support::{
     slow::{Syncs, make_library},
 };
 
-/// Starts an instance whose commits take 0.3 s.
-fn start_slow() -> (Service, TempDir) {
+/// Starts an instance whose syncs take this long.
+fn start_slow(sync_time: Duration) -> (Service, TempDir) {
     let dir = TempDir::new().unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
     let wrapper = syncs.wrapper();
@@ -20,7 +20,7 @@ fn start_slow() -> (Service, TempDir) {
     let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
     let service = Service::try_start_through(&wrapper, &dir.path().join("data"), flags).unwrap();
     service.wait_ready();
-    syncs.take(Duration::from_millis(300));
+    syncs.take(sync_time);
     (service, dir)
 }
 
@@ -37,17 +37,20 @@ fn send_at_once(service: &Service, count: usize) -> Vec<HttpConnection> {
 
 #[test]
 fn more_requests_than_connections_wait_for_their_turn() {
-    let (service, _dir) = start_slow();
+    // An instance refuses changes once a write has waited for 1.25 s. A write may wait for two
+    // syncs, and on a busy machine also for the CPU, so longer syncs would leave too little margin.
+    let (service, _dir) = start_slow(Duration::from_millis(100));
     let mut pool = send_at_once(&service, 300);
     assert_eq!(service.get("/livez").0, 200);
-    let statuses = pool.iter_mut().filter_map(|connection| connection.receive().ok());
-    assert_eq!(statuses.filter(|(status, _)| *status == 200).count(), 300);
+    let responses = pool.iter_mut().map(HttpConnection::receive).enumerate();
+    let failures = Vec::from_iter(responses.filter(|(_, it)| !matches!(it, Ok((200, _)))));
+    assert!(failures.is_empty(), "{failures:?}");
     service.expect_metric("emnetchain_rooms", 300.0);
 }
 
 #[test]
 fn an_orderly_stop_answers_the_changes_that_are_under_way() {
-    let (mut service, _dir) = start_slow();
+    let (mut service, _dir) = start_slow(Duration::from_millis(300));
     let mut pool = send_at_once(&service, 20);
     // Connections are accepted in order, so the instance has all twenty.
     assert_eq!(service.get("/livez").0, 200);
@@ -61,7 +64,7 @@ fn an_orderly_stop_answers_the_changes_that_are_under_way() {
 #[test]
 #[ignore = "long"]
 fn a_busy_connection_is_closed_after_an_answer_that_says_so() {
-    let (service, _dir) = start_slow();
+    let (service, _dir) = start_slow(Duration::from_millis(300));
     let began = clock::now();
     let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
     while !connection.is_closing {

@@ -45,8 +45,8 @@ fn begin(service: &Service) -> TcpStream {
     stream
 }
 
-/// Long enough for changes to pile up, and too short to count as a stalled disk.
-const SYNC_TIME: Duration = Duration::from_millis(300);
+/// Long enough for changes to pile up, and too short to count as a stalled disk on a busy machine.
+const SYNC_TIME: Duration = Duration::from_millis(100);
 
 /// Starts an instance with this descriptor limit, whose syncs the test can slow down.
 fn start_with_slow_disk(files_max: usize) -> (Service, Syncs, TempDir) {
