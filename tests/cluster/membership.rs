@@ -29,6 +29,19 @@ fn promote(by: &Service, id: u64) {
     eventually("it may vote", || (operate(by, &["promote", &id.to_string()]).0 == 0).then_some(()));
 }
 
+/// Runs commands of which the first transfers the leadership. On a busy machine, a further election
+/// can depose the new leader before it has answered. The commands may fail only in that case, and
+/// are then repeated.
+fn done_across_a_transfer(by: &Service, all: &[&Service], commands: &[&[&str]]) {
+    let term = || all.iter().map(|it| status(it)["term"].as_u64().unwrap()).max().unwrap();
+    eventually("no election interrupts the commands", || {
+        let planned = term() + 1;
+        let failure = commands.iter().map(|words| operate(by, words)).find(|(code, _)| *code != 0);
+        assert!(failure.is_none() || term() > planned, "{commands:?}: {failure:?}");
+        failure.is_none().then_some(())
+    });
+}
+
 #[test]
 fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
     let dir = TempDir::new().unwrap();
@@ -64,15 +77,15 @@ fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
     eventually("the fifth has caught up", || {
         [&alone, &second, &third, &fourth].into_iter().any(sees_no_lag).then_some(())
     });
-    done(&fifth, &["transfer-leader", "2"]);
-    done(&fifth, &["promote", "5"]);
-    done(&fifth, &["transfer-leader", "1"]);
+    let all = [&alone, &second, &third, &fourth, &fifth];
+    done_across_a_transfer(&fifth, &all, &[&["transfer-leader", "2"], &["promote", "5"]]);
+    done_across_a_transfer(&fifth, &all, &[&["transfer-leader", "1"]]);
     let voters = |service: &Service| {
         let status = status(service);
         let members = status["members"].as_array().unwrap().clone();
         members.iter().filter(|member| member["voter"] == true).count()
     };
-    for service in [&alone, &second, &third, &fourth, &fifth] {
+    for service in all {
         eventually("all know of five", || (voters(service) == 5).then_some(()));
         eventually_eq("the number of clients", || status(service)["chains"]["clients"].take(), 7);
     }
