@@ -39,6 +39,8 @@ pub(crate) struct Setup {
     pub(crate) requires_tokens: bool,
     /// Further members that share one public address, as the users of a school or an office do.
     pub(crate) behind_one_address: usize,
+    /// The nice value of the crowd's processes. The instances run at -10.
+    pub(crate) crowd_niceness: i8,
 }
 
 impl Default for Setup {
@@ -52,6 +54,7 @@ impl Default for Setup {
             uses_websocket: false,
             requires_tokens: false,
             behind_one_address: 0,
+            crowd_niceness: 0,
         }
     }
 }

@@ -71,7 +71,8 @@ struct CrowdProcess {
 
 impl CrowdProcess {
     fn start(net: &mut Net, site: u8, setup: &Setup, ca_flag: Option<&str>) -> Self {
-        let mut command = net.add(site, Access::Public).command(crowd_program());
+        let mut command = net.add(site, Access::Public).command("nice");
+        command.args(["-n", &setup.crowd_niceness.to_string()]).arg(crowd_program());
         command.args(ca_flag);
         command.args(setup.uses_websocket.then_some("--websocket"));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

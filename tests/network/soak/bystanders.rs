@@ -33,6 +33,10 @@ impl Bystanders {
             instances: INSTANCES.len() as u8,
             tls: Some(TlsKey::P256),
             requires_tokens: true,
+            // One thread stands for all members. At the priority of a single player, it gets so
+            // little CPU time that it reconnects them too slowly. The instances are then not
+            // behind, so they do not extend the recovery, and the last members time out.
+            crowd_niceness: -10,
             ..Setup::default()
         };
         let ca_flag = format!("--ca={}", ca.display());
