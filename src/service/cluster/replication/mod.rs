@@ -4,7 +4,6 @@
 mod gather;
 pub(super) mod heartbeat;
 pub(crate) mod housekeeping;
-mod linger;
 pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;

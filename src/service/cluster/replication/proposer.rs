@@ -4,7 +4,6 @@
 //! Commands accumulate while earlier batches are in flight. They are proposed as one entry when all
 //! earlier batches are applied, or 5 ms after the previous batch. So a lone join is proposed at
 //! once, concurrent commands share a sync, and distant instances keep several batches in flight.
-//! Under a steady load, batches wait a little longer; the module `linger` says when.
 //!
 //! Batches are numbered, and the registry applies each number once, in order. The outcome of a
 //! failed batch is unknown, so it and all later batches are retried under their original numbers.
@@ -22,7 +21,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesOrdered};
 use tokio::{sync::mpsc, time::sleep};
 
-use super::{gather::gather, linger::Linger};
+use super::gather::gather;
 use crate::{
     base::{
         clock,
@@ -117,7 +116,6 @@ pub struct Proposer<W> {
     /// The pending writes of these batches, in the same order. Each write also returns how many
     /// cancelled commands it omitted.
     in_flight: FuturesOrdered<BoxFuture<'static, (Result<WrittenEntry, WriteError>, usize)>>,
-    linger: Linger,
     last_number: u64,
     failures: u32,
 }
@@ -146,7 +144,6 @@ impl<W: EntryWriter> Proposer<W> {
             pulse,
             unacknowledged: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
-            linger: Linger::default(),
             last_number: 0,
             failures: 0,
         }
@@ -186,8 +183,6 @@ impl<W: EntryWriter> Proposer<W> {
                     open = received > 0;
                     if received == batch.len() {
                         begun = clock::now();
-                    } else {
-                        self.linger.record_growth(clock::now());
                     }
                     gather(queue, &mut batch, ENTRY_COMMANDS_MAX).await;
                     // Drop the commands of other incarnations, because the registry would attribute
@@ -211,9 +206,8 @@ impl<W: EntryWriter> Proposer<W> {
             .back()
             .map(|(.., stall_guard)| PACE.saturating_sub(stall_guard.elapsed()));
         let batching_delay = batch.iter().map(|queued| batching_delay(&queued.command)).min();
-        let now = clock::now();
-        let pause = pace.max(batching_delay.map(|it| it.saturating_sub(now - begun)));
-        pause.unwrap_or_default().max(self.linger.pause(batch.len(), now))
+        pace.max(batching_delay.map(|it| it.saturating_sub(clock::now() - begun)))
+            .unwrap_or_default()
     }
 
     fn is_of_this_incarnation(&self, command: &Command) -> bool {
@@ -221,7 +215,6 @@ impl<W: EntryWriter> Proposer<W> {
     }
 
     fn propose(&mut self, commands: Arc<[Queued]>) {
-        self.linger.record_batch(commands.len(), clock::now());
         self.last_number += 1;
         let (instance, incarnation) = (self.instance, self.incarnation);
         let batch = BatchId { instance, incarnation, number: self.last_number };
@@ -424,48 +417,13 @@ mod tests {
         (sender, log)
     }
 
-    /// Sends `commands` at once, and returns how long their entry took beyond a millisecond.
-    async fn wait_of(sender: &mpsc::Sender<Queued>, log: &Flaky, commands: usize) -> Duration {
-        let entries = *log.writes.lock().unwrap();
-        (0..commands).for_each(|_| sender.try_send(Command::Tick.into()).unwrap());
-        sleep(Duration::from_millis(1)).await;
-        let begun = clock::now();
-        while *log.writes.lock().unwrap() == entries {
-            sleep(Duration::from_millis(1)).await;
-        }
-        clock::now() - begun
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn a_steady_stream_shares_entries_and_the_wait_ends_with_it() {
+    async fn a_command_in_a_steady_stream_is_proposed_at_once() {
         let (sender, log) = started();
-        for _warm_up_and_measurement in 0..2 {
-            *log.writes.lock().unwrap() = 0;
-            for _ in 0..500 {
-                sender.send(Command::Tick.into()).await.unwrap();
-                sleep(Duration::from_millis(2)).await;
-            }
-        }
-        let entries = *log.writes.lock().unwrap();
-        assert!((90..=101).contains(&entries), "an entry every 10 ms, not {entries} in a second");
-        sleep(Duration::from_millis(25)).await;
-        assert!(wait_of(&sender, &log, 1).await.is_zero(), "the instance was idle");
-        assert!(wait_of(&sender, &log, 32).await.is_zero(), "the batch is large enough");
-        assert!(!wait_of(&sender, &log, 31).await.is_zero());
-        for _ in 0..16 {
-            assert!(wait_of(&sender, &log, 1).await <= Duration::from_millis(10));
-        }
-        assert!(wait_of(&sender, &log, 1).await.is_zero(), "waiting has stopped paying");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn clients_that_await_their_responses_are_rarely_delayed() {
-        for clients in [1, 2, 16] {
-            let ((sender, log), mut delayed) = (started(), 0);
-            for _ in 0..1000 {
-                delayed += u32::from(!wait_of(&sender, &log, clients).await.is_zero());
-            }
-            assert!(delayed < 10, "{delayed} of 1,000 batches of {clients} clients have waited");
+        for entries in 1..=1000 {
+            sender.send(Command::Tick.into()).await.unwrap();
+            sleep(Duration::from_millis(1)).await;
+            assert_eq!(*log.writes.lock().unwrap(), entries);
         }
     }
 
