@@ -101,6 +101,8 @@ impl Rules {
     /// Checks the condition of an operator's change in the log, instead of on a replica, and holds
     /// no link down whose client had lost its session.
     pub const V12: Self = Self(12);
+    /// Deletes the cached responses of a client when it is removed.
+    pub(crate) const V13: Self = Self(13);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
