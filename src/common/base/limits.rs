@@ -223,6 +223,10 @@ pub const PROPOSER_QUEUE_MAX: usize = 8192;
 /// device after 30 s, and a disk that is merely slow answers much sooner.
 pub const DISK_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// The size of one step in a transfer between instances: a request ends with the entry that reaches
+/// this size, and a snapshot's frames have this size. A step takes a second at 256 kbit/s.
+pub const TRANSFER_STEP_BYTES: usize = 32 * 1024;
+
 /// The largest frame between instances, checked before its buffer is allocated. It fits 64 entries
 /// of the largest size and their envelope.
 pub const RPC_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;

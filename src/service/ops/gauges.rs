@@ -73,7 +73,10 @@ pub(super) fn refresh_with(
     let lines = logging::lines_dropped();
     metrics.log_lines_dropped.inc_by(lines.saturating_sub(metrics.log_lines_dropped.get()));
     set_chains(&census, metrics);
-    set_members(&cluster.status(), cluster.is_needed_for_quorum(), metrics);
+    set_members(&cluster.status(), cluster.failure_tolerance(), metrics);
+    let snapshots = cluster.snapshot_progress();
+    let snapshots = snapshots.iter().map(|(to, share)| (vec![to.as_str()], *share));
+    show(&metrics.snapshot_progress, &snapshots.collect());
 }
 
 fn set_chains(census: &Census, metrics: &Metrics) {
@@ -95,14 +98,13 @@ fn set_chains(census: &Census, metrics: &Metrics) {
     show(&metrics.chain_broken_links, &gauges(|chain| chain.broken_links));
 }
 
-fn set_members(status: &ClusterStatus, is_needed_for_quorum: bool, metrics: &Metrics) {
+fn set_members(status: &ClusterStatus, failure_tolerance: Option<i64>, metrics: &Metrics) {
     let voters = status.members.values().filter(|member| member.voter).count();
     let learners = status.members.len() - voters;
     for (kind, count) in [("voter", voters), ("learner", learners)] {
         metrics.raft_members.with_label_values(&[kind]).set(count as i64);
     }
-    let most = if is_needed_for_quorum { 0 } else { i64::MAX };
-    let tolerance = status.failure_tolerance().map(|tolerance| (vec![], tolerance.min(most)));
+    let tolerance = failure_tolerance.map(|tolerance| (vec![], tolerance));
     show(&metrics.raft_failure_tolerance, &tolerance.into_iter().collect());
     let others = status.members.iter().filter(|(id, _)| **id != status.node);
     let others: Vec<_> = others.map(|(InstanceId(id), member)| (id.to_string(), member)).collect();
@@ -196,7 +198,7 @@ mod tests {
                 (InstanceId(3), member(None, Some(60))),
             ]),
         };
-        set_members(&status, false, &metrics);
+        set_members(&status, status.failure_tolerance(), &metrics);
         let text = metrics.render();
         for line in [
             "emnetchain_raft_members{kind=\"voter\"} 3",
@@ -211,7 +213,7 @@ mod tests {
         for member in status.members.values_mut() {
             (member.lag, member.silence) = (None, None);
         }
-        set_members(&status, false, &metrics);
+        set_members(&status, status.failure_tolerance(), &metrics);
         let text = metrics.render();
         assert!(!text.contains("peer=") && !text.contains("emnetchain_raft_failure_tolerance 0"));
     }

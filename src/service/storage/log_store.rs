@@ -33,7 +33,7 @@ use super::{
     },
 };
 use crate::{
-    base::{codec, ids::StoreId, log, runtime::spawn_blocking},
+    base::{codec, ids::StoreId, limits::TRANSFER_STEP_BYTES, log, runtime::spawn_blocking},
     storage::raft_types::{Entry, LogId, TypeConfig, Vote},
 };
 
@@ -285,12 +285,15 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(self.shared.lock().vote)
     }
 
+    /// Reads the entries of one request to a follower. The follower acknowledges only whole
+    /// requests, so they are small enough for a thin line to commit in small steps.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let mut entries = self.read(start, end, self.sizes.read_bytes).await?;
+        let mut entries =
+            self.read(start, end, self.sizes.read_bytes.min(TRANSFER_STEP_BYTES)).await?;
         // openraft may purge while a replication task that it has closed still reads. That task
         // would send the remaining entries as if they began at `start`, and the follower would
         // exit over the gap. For an empty result it sends a heartbeat instead.

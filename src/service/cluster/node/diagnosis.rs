@@ -11,7 +11,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{
         handshake::{handshaker::Roster, peers::Reachability},
-        state::lease::{CUT_OFF_AFTER, LOST_AFTER},
+        state::lease::CUT_OFF_AFTER,
     },
 };
 
@@ -86,17 +86,6 @@ impl Cluster {
                 "instance {} leads the other instances, but its heartbeats do not arrive here",
                 leader.0
             )
-        })
-    }
-
-    /// Describes a follower that lacks committed entries and has received none for several seconds;
-    /// `None` otherwise.
-    pub(crate) fn replication_stall(&self) -> Option<String> {
-        // The leader sends only a limited number of entries ahead of this instance's syncs.
-        let stalled = self.local.stalls().of_receiving();
-        (stalled > LOST_AFTER + 2 * self.disk.log.recent()).then(|| {
-            let seconds = stalled.as_secs();
-            format!("it lags behind the leader, and has received no log entry for {seconds} s")
         })
     }
 

@@ -5,8 +5,8 @@
 //! then wait for the resume grace period and no longer. If the instance is alive after all, it sees
 //! that its incarnation has ended and begins another.
 //!
-//! An instance that answers heartbeats, but has acknowledged no entry for [`STALLED_LOST_AFTER`],
-//! is lost too: its clients get no updates.
+//! An instance that answers heartbeats, but is more than [`LAGGING_LOST_AFTER`] behind the log,
+//! is lost too: its clients get their updates too late, or not at all.
 //!
 //! A client that the registry is probing must answer sooner than these timeouts. So once an
 //! instance has been silent for [`FRESH`], or cannot reach the leader, the leader marks it as
@@ -44,9 +44,9 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a lagging instance may acknowledge no entry before it counts as lost. This allows for
+/// How long an instance may lack a committed entry before it counts as lost. This allows for
 /// several syncs of a slow disk in a row, as when the log is compacted.
-const STALLED_LOST_AFTER: Duration = Duration::from_secs(8);
+const LAGGING_LOST_AFTER: Duration = Duration::from_secs(8);
 
 pub(super) struct FailureDetector<'a> {
     instance: InstanceId,
@@ -87,7 +87,7 @@ impl<'a> FailureDetector<'a> {
         }
     }
 
-    /// Returns the instances that are silent, stalled or cut off from this leader, and that have
+    /// Returns the instances that are silent, lagging or cut off from this leader, and that have
     /// clients which the registry is probing.
     fn unresponsive(&self) -> impl Iterator<Item = InstanceId> {
         let states = self.raft.metrics();
@@ -95,7 +95,7 @@ impl<'a> FailureDetector<'a> {
         let members = states.membership_config.membership().nodes().map(|(id, _)| InstanceId(*id));
         let is_impaired = |id: InstanceId| {
             silence_of(&states, id.0).is_none_or(|silence| silence > FRESH)
-                || self.local.stalls().of_follower(id) > FRESH
+                || self.local.stalls().of_follower(id).delay > FRESH
                 || self.connectivity.cannot_forward(id, self.instance)
         };
         let is_unheard = |id: &InstanceId| {
@@ -123,8 +123,8 @@ impl<'a> FailureDetector<'a> {
                 if logged.insert(instance, last) != Some(last) {
                     log::warn!(
                         instance = instance.0,
-                        "instance {} does not respond and is presumed failed; its clients must \
-                         reconnect",
+                        "instance {} does not respond or lags far behind, and is presumed failed; \
+                         its clients must reconnect",
                         instance.0
                     );
                 }
@@ -138,7 +138,7 @@ impl<'a> FailureDetector<'a> {
         }
     }
 
-    /// Returns the other instances that still have sessions although they are silent, stalled or no
+    /// Returns the other instances that still have sessions although they are silent, lagging or no
     /// longer members, each with its current incarnation. The list is empty unless this instance
     /// leads.
     fn lost(&self, window: &mut ObservationWindow) -> Vec<(InstanceId, Incarnation)> {
@@ -152,8 +152,8 @@ impl<'a> FailureDetector<'a> {
         let with_sessions: Vec<_> = self.view.read(|registry| registry.instances_with_sessions());
         let is_gone = |id: InstanceId| {
             let is_member = states.membership_config.membership().get_node(&id.0).is_some();
-            let is_stalled = self.local.stalls().of_follower(id) > STALLED_LOST_AFTER;
-            !is_member || is_stalled || is_lost(silence_of(&states, id.0), observed)
+            let is_lagging = self.local.stalls().of_follower(id).delay > LAGGING_LOST_AFTER;
+            !is_member || is_lagging || is_lost(silence_of(&states, id.0), observed)
         };
         with_sessions.into_iter().filter(|(id, _)| *id != self.instance && is_gone(*id)).collect()
     }

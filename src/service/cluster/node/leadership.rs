@@ -22,7 +22,7 @@ use crate::{
         replication::proposer::{EntryWriter as _, WriteError},
         state::{connectivity::PeerReport, lease::FRESH, ticker::LOOK_EVERY},
     },
-    registry::Command,
+    registry::{Command, Registry, Rules},
 };
 
 /// A write to the log is unusually slow after this long, unless recent syncs were about as slow.
@@ -52,11 +52,12 @@ impl<'a> Leadership<'a> {
             faults.update(self.0, &own);
             let successors = if handovers.is_empty() { self.successors() } else { Vec::new() };
             let stuck = self.0.disk.log.stuck().unwrap_or_default();
-            let delay = self.0.local.stalls().of_all_replication().max(stuck);
+            let mut progress = self.0.local.stalls().of_quorum().unwrap_or_default();
+            progress.lag.stall = progress.lag.stall.max(stuck);
             let committed = self.0.raft.metrics().borrow_watched().cluster_committed;
             let committed = committed.map(|id| id.index);
             if let Some(handover) =
-                succession.decide(&own, delay, committed, &successors, clock::now())
+                succession.decide(&own, progress, committed, &successors, clock::now())
             {
                 handovers.push(self.give_way(handover));
             }
@@ -86,7 +87,10 @@ impl<'a> Leadership<'a> {
         let (leader, membership) = {
             let states = cluster.raft.metrics();
             let now = states.borrow_watched();
-            cluster.local.stalls().sample(&now);
+            let commit_time = cluster.connectivity().own_report().commit_time;
+            cluster.local.stalls().sample(&now, cluster.transfers(), commit_time, |ids| {
+                is_quorum(&now.membership_config, |id| ids.contains(&id))
+            });
             let is_heard = now.state == ServerState::Leader
                 || cluster.lease.silence().is_some_and(|silence| silence <= FRESH);
             let leader = now.current_leader.filter(|_| is_heard);
@@ -96,9 +100,18 @@ impl<'a> Leadership<'a> {
         let others = others.filter(|id| *id != me);
         let peers: Vec<_> = others.map(|id| known_peer(&cluster.handshaker, id)).collect();
         let sync_time = log.recent().max(log.pending().unwrap_or_default());
-        let report =
-            PeerReport { leader, is_eligible, is_resting, sync_time, ..PeerReport::default() };
         let is_quorum = |ids: &BTreeSet<InstanceId>| is_quorum(&membership, |id| ids.contains(&id));
+        // Members that do not know rules version 13 could not decode a report with this field.
+        let is_known = cluster.view.read(Registry::rules) >= Rules::V13;
+        let probe_time = cluster.connectivity().probe_time(me, is_quorum).filter(|_| is_known);
+        let report = PeerReport {
+            leader,
+            is_eligible,
+            is_resting,
+            sync_time,
+            probe_time,
+            ..PeerReport::default()
+        };
         cluster.connectivity().assess(me, &peers, is_quorum, report);
         cluster.connectivity().own_report()
     }
@@ -114,7 +127,12 @@ impl<'a> Leadership<'a> {
         let successors = voters.map(InstanceId).filter(|id| *id != cluster.instance).map(|id| {
             let report = reports.remove(&id).or_else(|| self.assumed_report(id))?;
             let matched = replication.get(&id.0).copied().flatten().map(|last| last.index);
-            Some(Successor { id, report, matched, stall: cluster.local.stalls().of_follower(id) })
+            Some(Successor {
+                id,
+                report,
+                matched,
+                delay: cluster.local.stalls().of_follower(id).delay,
+            })
         });
         successors.flatten().collect()
     }
@@ -138,9 +156,10 @@ impl<'a> Leadership<'a> {
             HandoverReason::Stalled if self.0.disk.log.stuck().is_some() => {
                 (Urgency::Forced, "this instance's disk has stalled")
             }
-            HandoverReason::Stalled => {
-                (Urgency::Forced, "this instance commits nothing, although the disks work")
-            }
+            HandoverReason::Stalled => (
+                Urgency::Forced,
+                "this instance's entries reach no quorum in time, although the disks work",
+            ),
             HandoverReason::FewerInstances => {
                 (Urgency::Orderly, "the successor is connected to more instances")
             }

@@ -13,6 +13,7 @@ mod background_purge;
 pub mod backup;
 pub(crate) mod bootstrap;
 mod bootstrap_status;
+mod catch_up;
 mod commit;
 pub mod consistency;
 mod diagnosis;
@@ -60,6 +61,7 @@ use super::{
         fenced::FenceState,
         lease::LeaderLease,
         ticker::Ticker,
+        transfers::Transfers,
     },
 };
 use crate::{
@@ -166,6 +168,10 @@ impl Cluster {
 
     fn connectivity(&self) -> &Connectivity {
         self.handshaker.peers().connectivity()
+    }
+
+    fn transfers(&self) -> &Transfers {
+        self.network.transfers()
     }
 
     fn local_member(&self) -> LocalMember<'_> {

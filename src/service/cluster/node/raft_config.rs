@@ -7,20 +7,14 @@ use openraft::{Config, SnapshotPolicy};
 use super::error::ClusterError;
 use crate::{
     base::runtime::VOTE_TTL,
-    cluster::{
-        replication::housekeeping::LogBounds,
-        state::{lease::LEASE, ticker::LOOK_EVERY},
-    },
+    cluster::state::{lease::LEASE, ticker::LOOK_EVERY},
 };
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).expect("a short time")
 }
 
-pub(super) fn config(
-    bounds: LogBounds,
-    quorum_loss_probe: Option<Duration>,
-) -> Result<Config, ClusterError> {
+pub(super) fn config(quorum_loss_probe: Option<Duration>) -> Result<Config, ClusterError> {
     Config {
         cluster_name: "emnetchain".to_owned(),
         // A heartbeat renews the lease as it arrives, so the lease may be shorter than a sync on a
@@ -41,9 +35,10 @@ pub(super) fn config(
         // indexes.
         enable_leader_restore: Some(false),
         max_payload_entries: 64,
+        // openraft counts only entries, so `housekeeping` decides when to take a snapshot and how
+        // far to purge.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: bounds.entries_kept,
-        purge_batch_size: bounds.entries_kept.clamp(1, 1024),
+        max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: 50_000,
         ..Config::default()
     }
@@ -58,8 +53,7 @@ mod tests {
     /// Checks the settings on which the rest of the service relies.
     #[test]
     fn raft_is_set_up_as_the_rest_of_the_service_expects_it() {
-        let bounds = |entries_kept| LogBounds { snapshot_after_entries: 99, entries_kept };
-        let set = config(bounds(300), Some(Duration::from_millis(1300))).unwrap();
+        let set = config(Some(Duration::from_millis(1300))).unwrap();
         assert_eq!(set.cluster_name, "emnetchain");
         // Five heartbeats may be lost before a lease is over.
         assert_eq!((set.heartbeat_interval, set.election_timeout_max), (100, 650));
@@ -68,11 +62,8 @@ mod tests {
         assert_eq!((set.enable_pre_vote, set.enable_leader_restore), (Some(true), Some(false)));
         assert_eq!(set.quorum_loss_probe_interval, Some(1300));
         assert_eq!(set.snapshot_policy, SnapshotPolicy::Never, "`housekeeping` decides");
-        assert_eq!((set.max_in_snapshot_log_to_keep, set.purge_batch_size), (300, 300));
+        assert_eq!(set.max_in_snapshot_log_to_keep, u64::MAX, "`housekeeping` purges");
         assert_eq!((set.max_payload_entries, set.replication_lag_threshold), (64, 50_000));
-        for (kept, batch) in [(0, 1), (1, 1), (1024, 1024), (5000, 1024)] {
-            assert_eq!(config(bounds(kept), None).unwrap().purge_batch_size, batch);
-        }
-        assert_eq!(config(bounds(0), None).unwrap().quorum_loss_probe_interval, None);
+        assert_eq!(config(None).unwrap().quorum_loss_probe_interval, None);
     }
 }

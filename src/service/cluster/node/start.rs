@@ -130,7 +130,7 @@ impl Cluster {
             handshaker.acknowledged().clone(),
         )
         .waiting(patience);
-        let config = Arc::new(raft_config::config(log_bounds, patience.quiet_turn)?);
+        let config = Arc::new(raft_config::config(patience.quiet_turn)?);
         let raft = Raft::new(instance.0, config, network.clone(), BackgroundPurge(log), machine)
             .await
             .map_err(ClusterError::raft)?;

@@ -50,7 +50,7 @@ pub struct ClusterMember {
     pub lag: Option<u64>,
     /// The time since the member's last heartbeat or heartbeat response. Between followers, it is
     /// the time since the last announcement, which is sent every second. If a lagging follower has
-    /// acknowledged no entry for seconds, the leader gives that time instead.
+    /// received nothing for seconds, the leader gives that time instead.
     pub silence: Option<Duration>,
     /// The newest rules that it last reported to support; `None` before its first handshake.
     pub newest_rules: Option<Rules>,
@@ -83,14 +83,16 @@ impl Cluster {
             Some(last_log_index.saturating_sub(reached))
         };
         let leads = now.state == ServerState::Leader;
+        let snapshots = self.transfers().snapshots();
         let silence = |id: u64| {
             if leads && id == self.instance.0 {
                 Some(Duration::ZERO)
             } else if leads {
                 // A follower that answers only heartbeats is of no use to the quorum.
-                let stall = self.local.stalls().of_follower(InstanceId(id));
+                let stall = self.local.stalls().of_follower(InstanceId(id)).stall;
+                let is_stalled = stall > LOST_AFTER && !snapshots.contains_key(&InstanceId(id));
                 let silence = silence_of(&now, id).or_else(|| self.lease.silence());
-                silence.max(Some(stall).filter(|stall| *stall > LOST_AFTER))
+                silence.max(is_stalled.then_some(stall))
             } else if now.current_leader == Some(id) {
                 self.lease.silence().or_else(|| self.handshaker.peers().silence(InstanceId(id)))
             } else {

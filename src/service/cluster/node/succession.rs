@@ -15,11 +15,16 @@ use crate::{
     cluster::state::{
         connectivity::PeerReport,
         lease::{CUT_OFF_AFTER, FRESH},
+        stalls::QuorumProgress,
     },
 };
 
 /// A sync of up to this length does not count against a successor.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
+
+/// How many times faster than the leader's lines a successor's probes must be. On equal lines the
+/// factor can reach 2 by itself, because the followers share the leader's uplink.
+const FASTER_LINES: u32 = 4;
 
 /// The initial and the maximum length of a *rest*: the backoff after a handover, during which this
 /// instance avoids further handovers.
@@ -31,7 +36,7 @@ pub(super) enum HandoverReason {
     /// The leader is not connected to a quorum, and the successor is.
     NoQuorum,
     /// The leader's commits or its own disk have stalled for longer than the successor's quorum
-    /// needs for a commit.
+    /// needs for a commit, or its entries wait that long for much slower lines than the successor's.
     Stalled,
     /// The successor is connected to more instances.
     FewerInstances,
@@ -55,18 +60,30 @@ pub(super) struct Successor {
     pub(super) report: PeerReport,
     /// The index of the last entry that the voter has acknowledged.
     pub(super) matched: Option<u64>,
-    /// For how long the voter has acknowledged no entry although it lags.
-    pub(super) stall: Duration,
+    /// The age of the oldest committed entry that the voter lacks.
+    pub(super) delay: Duration,
 }
 
 impl Successor {
     fn keeps_up(&self) -> bool {
-        self.stall <= FRESH + 2 * self.report.sync_time
+        self.delay <= FRESH + 2 * self.report.sync_time
     }
 
-    /// Returns why this voter should replace a leader that has this report, and has stalled for
-    /// `delay`.
-    fn reason(&self, leader: &PeerReport, delay: Duration) -> Option<HandoverReason> {
+    /// Returns for how long the leader's entries have waited in a way that this voter would avoid.
+    ///
+    /// A leader whose bytes are moving has not stalled, unless this voter's lines are known to be
+    /// much faster. A line carries at least one large probe in a round trip, so the probes give a
+    /// lower bound for the voter's rate, even on an idle line.
+    fn avoidable_wait(&self, progress: QuorumProgress) -> Duration {
+        let is_faster = |probe_time| FASTER_LINES * probe_time < progress.line_time;
+        match self.report.probe_time.is_some_and(is_faster) && self.keeps_up() {
+            true => progress.lag.delay.max(progress.lag.stall),
+            false => progress.lag.stall,
+        }
+    }
+
+    /// Returns why this voter should replace a leader that has this report and this progress.
+    fn reason(&self, leader: &PeerReport, progress: QuorumProgress) -> Option<HandoverReason> {
         let report = &self.report;
         if !report.can_lead() {
             None
@@ -76,7 +93,7 @@ impl Successor {
             Some(HandoverReason::NoQuorum)
         } else if leader.is_resting || report.is_resting {
             None
-        } else if delay > CUT_OFF_AFTER + 2 * report.commit_time {
+        } else if self.avoidable_wait(progress) > CUT_OFF_AFTER + 2 * report.commit_time {
             // An entry may wait for a sync in progress before its own sync begins.
             Some(HandoverReason::Stalled)
         } else {
@@ -129,12 +146,12 @@ impl Succession {
     pub(super) fn decide(
         &mut self,
         own: &PeerReport,
-        delay: Duration,
+        progress: QuorumProgress,
         committed: Option<u64>,
         successors: &[Successor],
         now: Instant,
     ) -> Option<Handover> {
-        let better = successors.iter().filter_map(|it| Some((it, it.reason(own, delay)?)));
+        let better = successors.iter().filter_map(|it| Some((it, it.reason(own, progress)?)));
         let mut better: Vec<_> = better.collect();
         let pending = |id| self.pending.get(&id).copied().unwrap_or((now, committed));
         self.pending = better.iter().map(|(it, _)| (it.id, pending(it.id))).collect();
@@ -174,10 +191,14 @@ mod tests {
     use HandoverReason::{FewerInstances, NoQuorum, Stalled};
 
     use super::*;
-    use crate::base::clock;
+    use crate::{base::clock, cluster::state::stalls::Lag};
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)
+    }
+
+    fn stalled(time: u64) -> QuorumProgress {
+        QuorumProgress { lag: Lag { delay: ms(time), stall: ms(time) }, line_time: ms(0) }
     }
 
     fn serving(serves: usize) -> PeerReport {
@@ -185,7 +206,7 @@ mod tests {
     }
 
     fn voter(id: u64, report: PeerReport) -> Successor {
-        Successor { id: InstanceId(id), report, matched: Some(9), stall: Duration::ZERO }
+        Successor { id: InstanceId(id), report, matched: Some(9), delay: Duration::ZERO }
     }
 
     #[test]
@@ -209,11 +230,29 @@ mod tests {
             (resting.clone(), 9000, serving(3), None),
             (serving(0), 0, resting, Some(NoQuorum)),
         ] {
-            let reason = voter(2, successor.clone()).reason(&leader, ms(delay));
+            let reason = voter(2, successor.clone()).reason(&leader, stalled(delay));
             assert_eq!(reason, expected, "{leader:?} {delay} {successor:?}");
         }
-        let lagging = Successor { stall: ms(501), ..voter(2, serving(3)) };
-        assert_eq!(lagging.reason(&serving(2), Duration::ZERO), None);
+        let lagging = Successor { delay: ms(501), ..voter(2, serving(3)) };
+        assert_eq!(lagging.reason(&serving(2), stalled(0)), None);
+    }
+
+    #[test]
+    fn a_leader_whose_bytes_move_gives_way_only_to_much_faster_lines() {
+        for (delay, line_time, probe_time, voter_delay, expected) in [
+            (60_000, 100, Some(25), 0, None),
+            (60_000, 101, Some(25), 0, Some(Stalled)),
+            (60_000, 101, Some(25), 501, None),
+            (60_000, 101, None, 0, None),
+            (60_000, 0, Some(0), 0, None),
+            (1500, 101, Some(25), 0, None),
+        ] {
+            let lag = Lag { delay: ms(delay), stall: ms(200) };
+            let progress = QuorumProgress { lag, line_time: ms(line_time) };
+            let report = PeerReport { probe_time: probe_time.map(ms), ..serving(3) };
+            let successor = Successor { delay: ms(voter_delay), ..voter(2, report) };
+            assert_eq!(successor.reason(&serving(3), progress), expected, "{successor:?}");
+        }
     }
 
     #[test]
@@ -230,7 +269,7 @@ mod tests {
             (5100, &both, None),
         ] {
             let decided =
-                succession.decide(&serving(3), ms(0), Some(9), successors, start + ms(at));
+                succession.decide(&serving(3), stalled(0), Some(9), successors, start + ms(at));
             assert_eq!(decided, expected, "at {at} ms");
         }
     }
@@ -248,7 +287,7 @@ mod tests {
             (20_000, &better, Some((InstanceId(2), FewerInstances))),
         ] {
             let decided =
-                succession.decide(&serving(2), ms(0), Some(9), successors, start + ms(at));
+                succession.decide(&serving(2), stalled(0), Some(9), successors, start + ms(at));
             assert_eq!(decided, expected, "at {at} ms");
         }
     }
@@ -258,7 +297,7 @@ mod tests {
         let (mut succession, start) = (Succession::default(), clock::now());
         let mut decide = |at, serves_steadily| {
             let better = [voter(2, PeerReport { serves_steadily, ..serving(3) })];
-            succession.decide(&serving(2), ms(0), Some(9), &better, start + ms(at))
+            succession.decide(&serving(2), stalled(0), Some(9), &better, start + ms(at))
         };
         assert_eq!((decide(0, 2), decide(3900, 2)), (None, None));
         assert_eq!(decide(4000, 3), Some((InstanceId(2), FewerInstances)));
@@ -275,7 +314,13 @@ mod tests {
         ] {
             let (mut succession, own) = (Succession::default(), serving(serves));
             let mut decide = |at| {
-                succession.decide(&own, ms(delay), Some(committed), &successors, start + ms(at))
+                succession.decide(
+                    &own,
+                    stalled(delay),
+                    Some(committed),
+                    &successors,
+                    start + ms(at),
+                )
             };
             assert_eq!((decide(0), decide(3000).map(|it| it.1)), (None, expected));
         }

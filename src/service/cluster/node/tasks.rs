@@ -23,7 +23,12 @@ impl Cluster {
         tokio::try_join!(
             housekeeping::count_time(self.local.clone(), self.ticker),
             housekeeping::propose_ticks(self.local.clone(), self.view.next_deadline()),
-            housekeeping::compact_log(self.raft.clone(), self.log_bounds, self.metrics.clone()),
+            housekeeping::compact_log_beside(
+                self.transfers(),
+                self.raft.clone(),
+                self.log_bounds,
+                self.metrics.clone()
+            ),
             FailureDetector::new(&self).run(),
             Election::new(&self).run(),
             HeartbeatSender::new(&self).run(),

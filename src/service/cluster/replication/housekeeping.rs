@@ -15,9 +15,12 @@ use crate::{
         ids::Timestamp,
         limits::{LOG_ENTRIES_KEPT, SNAPSHOT_AFTER_ENTRIES, SNAPSHOT_AFTER_LOG_BYTES},
     },
-    cluster::state::ticker::Ticker,
+    cluster::state::{ticker::Ticker, transfers::Transfers},
     registry::Command,
-    storage::{RegistryView, StateMachine, raft_types::TypeConfig},
+    storage::{
+        RegistryView, StateMachine,
+        raft_types::{LogId, TypeConfig},
+    },
     telemetry::metrics::Metrics,
 };
 
@@ -38,7 +41,7 @@ pub struct LogBounds {
     /// the log also has at least as many bytes as the last snapshot.
     pub snapshot_after_entries: u64,
     /// The number of entries that are kept although a snapshot covers them, for members that lag a
-    /// little.
+    /// little. They are purged too if the log reaches its bound in bytes.
     pub entries_kept: u64,
 }
 
@@ -48,15 +51,59 @@ impl Default for LogBounds {
     }
 }
 
+/// The log at one check. Indexes are 0 if there is no such entry.
+#[derive(Clone, Copy, Debug, Default)]
+struct LogSize {
+    applied: u64,
+    /// The last entry of the last snapshot.
+    covered: u64,
+    purged: u64,
+    bytes: u64,
+    snapshot_bytes: u64,
+    /// Whether a snapshot is on its way between this instance and another instance.
+    has_transfer: bool,
+}
+
+/// The next step that keeps the log within its bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Compaction {
+    Snapshot,
+    /// Purges the log up to this entry. openraft waits for the followers that are being sent such
+    /// entries.
+    Purge(u64),
+    /// As `Purge`, but those followers get a snapshot instead.
+    OverduePurge(u64),
+}
+
 impl LogBounds {
-    /// Returns whether a snapshot is due. `entries` counts the entries since the last snapshot, and
-    /// `bytes` is the size of the log.
-    fn are_reached(self, entries: u64, bytes: u64, snapshot_bytes: u64) -> bool {
-        // Wait until the log is as large as the last snapshot, so that a large registry is not
-        // rewritten too often.
-        let long = entries >= self.snapshot_after_entries && bytes >= snapshot_bytes;
-        let large = bytes >= SNAPSHOT_AFTER_LOG_BYTES.max(2 * snapshot_bytes) && entries > 0;
-        long || large
+    fn next_step(self, log: LogSize) -> Option<Compaction> {
+        let LogSize { applied, covered, purged, bytes, snapshot_bytes, has_transfer } = log;
+        let bytes_max = SNAPSHOT_AFTER_LOG_BYTES.max(2 * snapshot_bytes);
+        let entries = applied.saturating_sub(covered);
+        if bytes >= bytes_max {
+            // The kept entries give way first. If they are large, they alone can exceed the bound,
+            // and no further snapshot would help.
+            return match purged < covered {
+                true if bytes >= bytes_max + bytes_max / 4 => {
+                    Some(Compaction::OverduePurge(covered))
+                }
+                true => Some(Compaction::Purge(covered)),
+                false => (entries > 0).then_some(Compaction::Snapshot),
+            };
+        }
+        let unneeded = covered.saturating_sub(self.entries_kept);
+        if has_transfer {
+            // The recipient will need all the entries after its snapshot. Otherwise a busy cluster
+            // would send it one snapshot after another.
+            None
+        } else if purged < unneeded {
+            Some(Compaction::Purge(unneeded))
+        } else {
+            // Wait until the log is as large as the last snapshot, so that a large registry is not
+            // rewritten too often.
+            let is_long = entries >= self.snapshot_after_entries && bytes >= snapshot_bytes;
+            is_long.then_some(Compaction::Snapshot)
+        }
     }
 }
 
@@ -140,8 +187,8 @@ pub(in crate::cluster) async fn store_time(
 }
 
 /// Triggers a snapshot whenever the log has many new entries and is as large as the last snapshot,
-/// or has reached both `SNAPSHOT_AFTER_LOG_BYTES` and twice that snapshot's size. openraft then
-/// purges the log.
+/// or has reached both `SNAPSHOT_AFTER_LOG_BYTES` and twice that snapshot's size. Then purges
+/// the log.
 ///
 /// # Errors
 /// If raft has stopped.
@@ -150,36 +197,61 @@ pub async fn compact_log(
     bounds: LogBounds,
     metrics: Metrics,
 ) -> Result<(), WriteError> {
-    let mut progress = raft.metrics();
+    compact_log_beside(&Transfers::default(), raft, bounds, metrics).await
+}
+
+/// As [`compact_log`], but with regard to the followers that are catching up.
+pub(in crate::cluster) async fn compact_log_beside(
+    transfers: &Transfers,
+    raft: Raft<TypeConfig, StateMachine>,
+    bounds: LogBounds,
+    metrics: Metrics,
+) -> Result<(), WriteError> {
     let mut asked_at = None;
     loop {
         tokio::time::sleep(LOG_CHECK).await;
-        let (applied, covered) = {
-            let now = progress.borrow_and_update();
-            let index = |id: &Option<crate::storage::raft_types::LogId>| {
-                id.as_ref().map_or(0, |id| id.index)
-            };
-            (index(&now.last_applied), index(&now.snapshot))
+        let log = {
+            let states = raft.metrics();
+            let now = states.borrow_watched();
+            let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+            LogSize {
+                applied: index(now.last_applied),
+                covered: index(now.snapshot),
+                purged: index(now.purged),
+                bytes: u64::try_from(metrics.log_bytes.get()).unwrap_or(0),
+                snapshot_bytes: u64::try_from(metrics.snapshot_bytes.get()).unwrap_or(0),
+                has_transfer: transfers.has_unfinished_snapshot(),
+            }
         };
-        let bytes = u64::try_from(metrics.log_bytes.get()).unwrap_or(0);
-        let snapshot_bytes = u64::try_from(metrics.snapshot_bytes.get()).unwrap_or(0);
-        let entries = applied.saturating_sub(covered);
-        if bounds.are_reached(entries, bytes, snapshot_bytes) && asked_at != Some(covered) {
-            asked_at = Some(covered);
-            raft.trigger().snapshot().await.map_err(WriteError::stopped)?;
-        }
+        let step = bounds.next_step(log);
+        let is_overdue = step == Some(Compaction::OverduePurge(log.covered));
+        transfers.set_overdue_purge(is_overdue.then_some(log.covered));
+        let asked = match step {
+            Some(Compaction::Snapshot) if asked_at != Some(log.covered) => {
+                asked_at = Some(log.covered);
+                raft.trigger().snapshot().await
+            }
+            Some(Compaction::Purge(index) | Compaction::OverduePurge(index)) => {
+                raft.trigger().purge_log(index).await
+            }
+            Some(Compaction::Snapshot) | None => Ok(()),
+        };
+        asked.map_err(WriteError::stopped)?;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use Compaction::{OverduePurge, Purge, Snapshot};
+
     use super::*;
+
+    const BOUNDS: LogBounds = LogBounds { snapshot_after_entries: 20, entries_kept: 10 };
+    const LARGE: u64 = SNAPSHOT_AFTER_LOG_BYTES;
 
     #[test]
     fn a_snapshot_is_due_by_entry_count_or_by_log_size() {
-        let bounds = LogBounds { snapshot_after_entries: 20, entries_kept: 10 };
-        const LARGE: u64 = SNAPSHOT_AFTER_LOG_BYTES;
-        for (entries, bytes, snapshot_bytes, expected) in [
+        for (applied, bytes, snapshot_bytes, expected) in [
             (19, 500, 0, false),
             (20, 500, 0, true),
             (20, 500, 500, true),
@@ -193,8 +265,26 @@ mod tests {
             (1, LARGE + 2, LARGE / 2 + 1, true),
             (0, 0, 0, false),
         ] {
-            let reached = bounds.are_reached(entries, bytes, snapshot_bytes);
-            assert_eq!(reached, expected, "{entries} {bytes} {snapshot_bytes}");
+            let log = LogSize { applied, bytes, snapshot_bytes, ..LogSize::default() };
+            assert_eq!(BOUNDS.next_step(log), expected.then_some(Snapshot), "{log:?}");
+        }
+    }
+
+    #[test]
+    fn entries_are_kept_for_followers_only_while_the_log_is_within_its_bound() {
+        for (applied, purged, bytes, has_transfer, expected) in [
+            (101, 0, 500, false, Some(Purge(90))),
+            (101, 90, LARGE - 1, false, None),
+            (101, 90, LARGE, false, Some(Purge(100))),
+            (101, 100, LARGE, false, Some(Snapshot)),
+            (101, 0, LARGE - 1, true, None),
+            (999, 90, LARGE - 1, true, None),
+            (999, 90, LARGE + LARGE / 4 - 1, true, Some(Purge(100))),
+            (999, 90, LARGE + LARGE / 4, true, Some(OverduePurge(100))),
+        ] {
+            let log =
+                LogSize { applied, covered: 100, purged, bytes, snapshot_bytes: 0, has_transfer };
+            assert_eq!(BOUNDS.next_step(log), expected, "{log:?}");
         }
     }
 }

@@ -8,5 +8,6 @@ pub mod network;
 pub(super) mod pipeline;
 pub mod proposer;
 pub(crate) mod signals;
+mod snapshots;
 pub(super) mod tracker;
 pub mod writer;

@@ -30,6 +30,7 @@ use super::{
     heartbeat::HeartbeatPipeline,
     pipeline::{AppendResults, Pipeline},
     proposer::{WriteError, WrittenEntry},
+    snapshots::SnapshotSender,
 };
 use crate::{
     base::{
@@ -41,12 +42,12 @@ use crate::{
         rpc::{
             CallError, Link, Question, Response, RpcRequest,
             link::rpc_error,
-            snapshot,
             transport::{Lane, Stream as RpcStream, Transport},
         },
         state::{
             progress::{Acknowledged, Progress},
             timeouts::Timeouts,
+            transfers::Transfers,
         },
     },
     registry::{BatchId, Command},
@@ -58,10 +59,6 @@ use crate::{
 
 // Re-exported for compatibility with version 0.2.0.
 pub use self::{MemberClient as Peer, MemberNetwork as Network};
-
-/// The timeout for the response to entries. openraft would use a heartbeat's timeout, which is too
-/// short because the follower syncs its disk first.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The connections to the other members; clones share them. The transport looks up each member's
 /// current address, because openraft keeps the address that the member had at first contact.
@@ -75,6 +72,7 @@ pub struct MemberNetwork {
     /// Records this instance's vote before it is sent, because the recipients remember it.
     acknowledged: Acknowledged,
     patience: Timeouts,
+    transfers: Arc<Transfers>,
 }
 
 type MemberLinks = BTreeMap<InstanceId, (Member, Arc<Link>)>;
@@ -88,8 +86,8 @@ impl std::fmt::Debug for MemberNetwork {
 impl MemberNetwork {
     /// Creates a network over the given transport.
     pub fn new(transport: Arc<dyn Transport>, peers: Peers, acknowledged: Acknowledged) -> Self {
-        let (calls, patience) = (Arc::default(), Timeouts::default());
-        Self { transport, calls, peers, acknowledged, patience }
+        let (calls, patience, transfers) = Default::default();
+        Self { transport, calls, peers, acknowledged, patience, transfers }
     }
 
     /// Sets the timeouts for RPCs to the other members.
@@ -100,6 +98,11 @@ impl MemberNetwork {
     /// Returns the timeouts for RPCs to the other members.
     pub(in crate::cluster) fn patience(&self) -> Timeouts {
         self.patience
+    }
+
+    /// Returns the progress of the transfers to and from the other members.
+    pub(in crate::cluster) fn transfers(&self) -> &Arc<Transfers> {
+        &self.transfers
     }
 
     /// Forwards commands to the leader, and waits up to `within` until they are applied there.
@@ -115,9 +118,22 @@ impl MemberNetwork {
         commands: Vec<Command>,
         within: Duration,
     ) -> Result<WrittenEntry, WriteError> {
+        let forwarded = timeout(within, self.forward(leader, member, batch, commands)).await;
+        forwarded.unwrap_or_else(|_| Err(failed_at(leader, &CallError::Late(within))))
+    }
+
+    /// As [`Self::propose`], but waits for as long as the connection makes progress. The leader
+    /// answers with a failure if its replication stalls.
+    pub(super) async fn forward(
+        &self,
+        leader: InstanceId,
+        member: &Member,
+        batch: Option<BatchId>,
+        commands: Vec<Command>,
+    ) -> Result<WrittenEntry, WriteError> {
         let request = RpcRequest::Propose { batch, commands };
-        let again = |error| WriteError::Again(format!("leader {}: {error}", leader.0));
-        let answer = self.calls(leader, member).call(&request, within).await.map_err(again)?;
+        let again = |error| failed_at(leader, &error);
+        let answer = self.calls(leader, member).transfer(&request).await.map_err(again)?;
         let Response::Proposed(written) = answer else { return Err(again(CallError::Mismatched)) };
         Ok(written)
     }
@@ -137,7 +153,7 @@ impl MemberNetwork {
         question.over(&self.calls(target, member), within).await
     }
 
-    /// Sends a request that has no response. Waits until it is being written or has been dropped.
+    /// Sends a request that has no response. Waits until it is written or has been dropped.
     pub(super) async fn notify(&self, target: InstanceId, member: &Member, request: &RpcRequest) {
         self.calls(target, member).notify(request).await;
     }
@@ -262,8 +278,13 @@ impl MemberNetwork {
 
     fn peer(&self, target: u64, member: &Member, appends: AppendLink) -> MemberClient {
         let (network, target) = (self.clone(), InstanceId(target));
-        MemberClient { network, target, member: member.clone(), appends }
+        let snapshot_backoff = Duration::ZERO;
+        MemberClient { network, target, member: member.clone(), appends, snapshot_backoff }
     }
+}
+
+fn failed_at(leader: InstanceId, error: &CallError) -> WriteError {
+    WriteError::Again(format!("leader {}: {error}", leader.0))
 }
 
 impl RaftNetworkFactory<TypeConfig> for MemberNetwork {
@@ -284,6 +305,7 @@ pub struct MemberClient {
     target: InstanceId,
     member: Member,
     appends: AppendLink,
+    snapshot_backoff: Duration,
 }
 
 /// The connection on which a client sends its AppendEntries requests.
@@ -332,20 +354,19 @@ impl MemberClient {
         Ok(response)
     }
 
-    /// Returns the link for AppendEntries requests, and their timeout.
-    fn append_link(&mut self, option: &RPCOption) -> (Arc<Link>, Duration) {
-        match &mut self.appends {
+    /// Returns the link for AppendEntries requests.
+    fn append_link(&mut self) -> Arc<Link> {
+        let Self { network, target, member, appends, .. } = self;
+        match appends {
             // Heartbeats use the link for calls, so that they do not queue behind entries that wait
             // for a disk.
-            AppendLink::Heartbeats(_) => {
-                (self.network.current_calls(self.target, &self.member), option.soft_ttl())
-            }
-            AppendLink::Own(link) => {
-                let link = link.get_or_insert_with(|| {
-                    Arc::new(self.network.link(self.target, &self.member, Lane::Append))
-                });
-                (Arc::clone(link), APPEND_TIMEOUT.max(option.soft_ttl()))
-            }
+            AppendLink::Heartbeats(_) => network.current_calls(*target, member),
+            AppendLink::Own(link) => Arc::clone(link.get_or_insert_with(|| {
+                let MemberNetwork { transport, transfers, .. } = network.clone();
+                let (target, member) = (*target, member.clone());
+                let on_receipt = Box::new(move |rate| transfers.record_receipt(target, rate));
+                Arc::new(Link::with_receipts(transport, target, member, Lane::Append, on_receipt))
+            })),
         }
     }
 }
@@ -359,8 +380,11 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.network.acknowledged.note(Progress::of_vote(rpc.vote));
-        let (link, within) = self.append_link(&option);
-        let asked = link.call(&RpcRequest::AppendEntries(rpc), within).await;
+        let (link, request) = (self.append_link(), RpcRequest::AppendEntries(rpc));
+        let asked = match self.appends {
+            AppendLink::Heartbeats(_) => link.call(&request, option.soft_ttl()).await,
+            AppendLink::Own(_) => link.transfer(&request).await,
+        };
         let Response::AppendEntries(response) = asked.map_err(rpc_error)? else {
             return Err(rpc_error(CallError::Mismatched));
         };
@@ -375,7 +399,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let (link, within) = self.append_link(&option);
+        let (link, within) = (self.append_link(), option.soft_ttl());
         let mine = self.network.acknowledged.clone();
         let input = input.inspect(move |rpc| mine.note(Progress::of_vote(rpc.vote)));
         if let AppendLink::Heartbeats(heartbeats) = &mut self.appends {
@@ -390,7 +414,8 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         }
         let (peers, target) = (self.network.peers.clone(), self.target);
         let note = move |progress| peers.acknowledged(target, progress);
-        let results = Pipeline::new(link, within, input.boxed(), note).into_results();
+        let transfers = Arc::clone(&self.network.transfers);
+        let results = Pipeline::new(link, transfers, input.boxed(), note).into_results();
         Box::pin(std::future::ready(Ok(results)))
     }
 
@@ -417,12 +442,15 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sending = async {
-            let transport = &self.network.transport;
-            let connected = transport.connect(self.target, &self.member, Lane::Snapshot).await;
-            let stream = connected.map_err(|error| CallError::Unreachable(error.to_string()))?;
-            snapshot::send(stream, vote, &snapshot.snapshot).await
+        let sender = SnapshotSender {
+            transport: &*self.network.transport,
+            peers: &self.network.peers,
+            transfers: &self.network.transfers,
+            target: self.target,
+            member: &self.member,
+            backoff: &mut self.snapshot_backoff,
         };
+        let sending = sender.send(vote, &snapshot.snapshot);
         tokio::select! {
             // Check for cancellation first, so that a replaced leader sends nothing more.
             biased;

@@ -1,8 +1,10 @@
 //! Pipelined AppendEntries to one follower: requests are sent without waiting, and responses are
 //! returned in order. openraft takes the stream as the state of the follower's log, so the stream
 //! ends at the first response that is not a success.
+//!
+//! Requests have no timeout. The [`Link`] fails them when its connection makes no progress.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures_util::{
     StreamExt as _,
@@ -13,12 +15,12 @@ use openraft::{
     errors::RPCError,
     raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult},
 };
-use tokio::time::sleep;
 
 use crate::{
+    base::limits::TRANSFER_STEP_BYTES,
     cluster::{
-        rpc::{CallError, Link, Response, RpcRequest, link::rpc_error},
-        state::progress::Progress,
+        rpc::{CallError, Link, Response, RpcRequest, frame, link::rpc_error},
+        state::{progress::Progress, transfers::Transfers},
     },
     storage::raft_types::{LogId, TypeConfig, Vote},
 };
@@ -30,6 +32,10 @@ const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// until they are answered. A single request may exceed the limit.
 const ENTRIES_IN_FLIGHT_MAX: usize = 512;
 
+/// The first request of a stream is checked before it is sent, if it has this many bytes. A smaller
+/// request fits into TCP's initial window, and so takes no longer than the check.
+const CHECKED_BYTES_MIN: usize = TRANSFER_STEP_BYTES / 4;
+
 pub(in crate::cluster) type AppendResult =
     Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 pub(in crate::cluster) type AppendResults<'s> = BoxStream<'s, AppendResult>;
@@ -37,7 +43,8 @@ pub(in crate::cluster) type AppendResults<'s> = BoxStream<'s, AppendResult>;
 /// The AppendEntries requests in flight, whose responses arrive in order.
 pub(in crate::cluster) struct Pipeline {
     link: Arc<Link>,
-    within: Duration,
+    transfers: Arc<Transfers>,
+    has_begun: bool,
     /// `None` once openraft has nothing more to send in this stream.
     input: Option<BoxStream<'static, AppendEntriesRequest<TypeConfig>>>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Sent, Result<Response, CallError>)>>,
@@ -55,16 +62,16 @@ struct Sent {
 }
 
 impl Pipeline {
-    /// Sends the requests of `input`, each with the timeout `within`. `note` is called with the
-    /// progress that the member acknowledges.
+    /// Sends the requests of `input`. `note` is called with the progress that the member
+    /// acknowledges.
     pub(in crate::cluster) fn new(
         link: Arc<Link>,
-        within: Duration,
+        transfers: Arc<Transfers>,
         input: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
         note: impl Fn(Progress) + Send + 'static,
     ) -> Self {
-        let (in_flight, note) = (FuturesOrdered::new(), Box::new(note));
-        Self { link, within, input: Some(input), in_flight, entries_in_flight: 0, note }
+        let (input, in_flight, note) = (Some(input), FuturesOrdered::new(), Box::new(note));
+        Self { link, transfers, has_begun: false, input, in_flight, entries_in_flight: 0, note }
     }
 
     /// Returns the stream of responses, which ends after the first error or rejection.
@@ -82,8 +89,6 @@ impl Pipeline {
 
     /// Waits for the next response, and sends new requests meanwhile.
     async fn next(&mut self) -> Option<AppendResult> {
-        let late = sleep(self.within);
-        tokio::pin!(late);
         while self.input.is_some() || !self.in_flight.is_empty() {
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX
                 && (self.entries_in_flight < ENTRIES_IN_FLIGHT_MAX || self.in_flight.is_empty());
@@ -98,13 +103,16 @@ impl Pipeline {
                     if let Ok(Ok(last @ Some(_))) = result && sent.entries > 0 {
                         (self.note)(Progress { vote: sent.vote, last });
                     }
+                    // openraft does not purge the entries that a stream has yet to send. Once this
+                    // stream has ended, it purges them and sends a snapshot instead.
+                    if self.transfers.holds_up_purge(sent.last.map(|last| last.index))
+                    {
+                        let why = "the follower is too far behind to keep its entries";
+                        return Some(Err(rpc_error(CallError::Unsendable(why.to_owned()))));
+                    }
                     return Some(result.map_err(rpc_error));
                 }
                 request = next_of(&mut self.input), if room && self.input.is_some() => {
-                    // The pipeline was idle, so the timeout starts with this request.
-                    if self.in_flight.is_empty() {
-                        late.set(sleep(self.within));
-                    }
                     match request {
                         Some(request) => {
                             if let Err(error) = self.send(request).await {
@@ -113,9 +121,6 @@ impl Pipeline {
                         }
                         None => self.input = None,
                     }
-                }
-                () = &mut late, if !self.in_flight.is_empty() => {
-                    return Some(Err(rpc_error(CallError::Late(self.within))));
                 }
             }
         }
@@ -127,10 +132,47 @@ impl Pipeline {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let sent = Sent { entries: rpc.entries.len(), vote, previous, last };
         self.entries_in_flight += sent.entries;
+        let is_first = !std::mem::replace(&mut self.has_begun, true);
+        let is_large = || frame::encode(0, &rpc).is_ok_and(|it| it.len() >= CHECKED_BYTES_MIN);
+        if is_first
+            && is_large()
+            && let Some(response) = check(&self.link, &rpc, last).await?
+        {
+            self.in_flight.push_back(Box::pin(async move { (sent, Ok(response)) }));
+            return Ok(());
+        }
         let waiting = self.link.start(&RpcRequest::AppendEntries(rpc)).await?;
         self.in_flight.push_back(Box::pin(async move { (sent, waiting.answer().await) }));
         Ok(())
     }
+}
+
+/// Returns the response to a request without sending its entries, if the follower would reject
+/// them or has them already; `None` if it needs them.
+///
+/// A new leader finds the end of a follower's log by binary search, and openraft makes each guess
+/// the first request of a stream. On a thin line, the entries of every wrong guess would take
+/// seconds.
+async fn check(
+    link: &Link,
+    rpc: &AppendEntriesRequest<TypeConfig>,
+    last: Option<LogId>,
+) -> Result<Option<Response>, CallError> {
+    let (vote, leader_commit) = (rpc.vote, rpc.leader_commit);
+    let has_entry = async |prev_log_id| {
+        let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
+        link.start(&RpcRequest::AppendEntries(empty)).await
+    };
+    let (before, after) = (has_entry(rpc.prev_log_id).await?, has_entry(last).await?);
+    let before = before.answer().await?;
+    if !matches!(before, Response::AppendEntries(AppendEntriesResponse::Success)) {
+        return Ok(Some(before));
+    }
+    // The pinned openraft responds to an empty request only when its whole log is synced, so a
+    // success acknowledges the entries up to `last`.
+    let after = after.answer().await?;
+    let lacks_entries = matches!(after, Response::AppendEntries(AppendEntriesResponse::Conflict));
+    Ok((!lacks_entries).then_some(after))
 }
 
 async fn next_of<T>(input: &mut Option<BoxStream<'static, T>>) -> Option<T> {
@@ -152,6 +194,8 @@ fn append_result(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use openraft::{
         RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _, network::RPCOption,
         vote::RaftLeaderIdExt as _,

@@ -42,9 +42,6 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a write that failed at the leader waits for a new leader before it returns the error.
 const FAILED_PAUSE: Duration = Duration::from_millis(100);
 
-/// The timeout for a write that was forwarded to the leader. The leader itself times out earlier.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
-
 /// Writes entries to raft, stamped with log time, if this instance leads.
 #[derive(Clone)]
 pub struct LocalWriter(Arc<Local>);
@@ -80,7 +77,7 @@ impl LocalWriter {
     /// Advances the log clock, and stops it while this leader cannot commit; see
     /// [`LogClock::look`].
     pub(in crate::cluster) fn count_time(&self) {
-        // A leader whose heartbeats are answered may still commit nothing.
+        // A leader whose heartbeats are answered may still commit nothing, or only very late.
         let is_stalled = self.stalls().of_commit() > CUT_OFF_AFTER;
         let is_cut_off = {
             let states = self.0.raft.metrics();
@@ -237,7 +234,7 @@ impl Router {
                 return self.local.write(batch, commands).await;
             }
             let Leader { id, member, .. } = &leader;
-            self.network.propose(*id, member, batch, commands, FORWARD_TIMEOUT).await
+            self.network.forward(*id, member, batch, commands).await
         };
         let replaced = self.replaced(&leader);
         tokio::pin!(replaced);

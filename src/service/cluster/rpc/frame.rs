@@ -113,6 +113,17 @@ pub(in crate::cluster) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, 
     })
 }
 
+/// The result of one step of an [`RpcFrameReader`].
+#[derive(Debug)]
+pub(in crate::cluster) enum Arrival {
+    /// A frame is complete.
+    Frame(RpcFrame),
+    /// Bytes have arrived, and they end inside a frame.
+    Part,
+    /// The connection has ended between frames.
+    End,
+}
+
 /// Reads frames from a byte stream.
 #[derive(Debug)]
 pub struct RpcFrameReader<R> {
@@ -120,12 +131,14 @@ pub struct RpcFrameReader<R> {
     buffer: Vec<u8>,
     /// The offset in `buffer` of the first byte that has not been consumed.
     from: usize,
+    /// The bytes that have arrived since the last call of `take_arrived_bytes`.
+    arrived_bytes: usize,
 }
 
 impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
     /// Creates a reader. `input` must be at the start of a frame.
     pub fn new(input: R) -> Self {
-        Self { input, buffer: Vec::new(), from: 0 }
+        Self { input, buffer: Vec::new(), from: 0, arrived_bytes: 0 }
     }
 
     /// Returns the next frame; `None` if the connection ends between frames. Cancel safe.
@@ -134,16 +147,38 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
     /// If the connection fails, or carries an invalid frame.
     pub async fn next(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
         loop {
-            if let Some(frame) = self.take()? {
-                return Ok(Some(frame));
-            }
-            self.reserve();
-            if self.input.read_buf(&mut self.buffer).await? == 0 {
-                let between = self.buffer.len() == self.from;
-                let cut = || io::Error::from(io::ErrorKind::UnexpectedEof).into();
-                return if between { Ok(None) } else { Err(cut()) };
+            match self.advance().await? {
+                Arrival::Frame(frame) => return Ok(Some(frame)),
+                Arrival::Part => {}
+                Arrival::End => return Ok(None),
             }
         }
+    }
+
+    /// As [`Self::next`], but reads from the connection at most once, so that the caller sees the
+    /// progress of a large frame.
+    pub(in crate::cluster) async fn advance(&mut self) -> Result<Arrival, RpcFrameError> {
+        if let Some(frame) = self.take()? {
+            return Ok(Arrival::Frame(frame));
+        }
+        self.reserve();
+        let bytes = self.input.read_buf(&mut self.buffer).await?;
+        self.arrived_bytes = self.arrived_bytes.saturating_add(bytes);
+        match bytes {
+            0 if self.is_between_frames() => Ok(Arrival::End),
+            0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            _ => Ok(self.take()?.map_or(Arrival::Part, Arrival::Frame)),
+        }
+    }
+
+    /// Returns whether every byte that has arrived has been returned in a frame.
+    pub(in crate::cluster) fn is_between_frames(&self) -> bool {
+        self.buffer.len() == self.from
+    }
+
+    /// Returns how many bytes have arrived since the last call.
+    pub(in crate::cluster) fn take_arrived_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.arrived_bytes)
     }
 
     /// Takes the next frame from the buffer, if it has arrived completely.

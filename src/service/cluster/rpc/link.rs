@@ -3,6 +3,9 @@
 //! A task owns the connection and dials on demand. While the member is unreachable, requests fail
 //! at once with the cause; raft does the retrying. One half of the task writes queued requests and
 //! flushes when the queue is empty. The other half matches responses to requests by id.
+//!
+//! A request may take any time, as long as the connection makes progress: responses or
+//! [receipts](super::receipt) keep arriving.
 
 use std::{
     collections::BTreeMap,
@@ -24,6 +27,7 @@ use tokio::{
 use super::{
     Response, RpcRequest,
     frame::{self, RpcFrameError, RpcFrameReader},
+    receipt,
 };
 use crate::{
     base::{ids::InstanceId, log, mutex, runtime},
@@ -41,9 +45,8 @@ const WRITE_BYTES: usize = 256 * 1024;
 /// ends early if the member connects to this instance.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
 
-/// A connection is closed if a write blocks for this long, or if nothing arrives for this long
-/// while a response is outstanding.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A connection is closed if nothing arrives for this long while a request is outstanding.
+pub(in crate::cluster) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The idle timeout is split into this many checks, which must all find the connection silent.
 const SILENCE_CHECKS: u32 = 4;
@@ -86,9 +89,12 @@ struct Outgoing {
     id: u64,
     frame: Vec<u8>,
     answer: ResponseSender,
-    /// Whether a response follows. If not, `answer` is dropped when the frame is written.
+    /// Whether a response follows. If not, `answer` is dropped once the frame is written.
     has_response: bool,
 }
+
+/// Is called with the rate in each receipt.
+type ReceiptHandler = Box<dyn Fn(u64) + Send + Sync>;
 
 type ResponseSender = oneshot::Sender<Result<Response, CallError>>;
 
@@ -126,8 +132,19 @@ impl Link {
         member: Member,
         lane: Lane,
     ) -> Self {
+        Self::with_receipts(transport, target, member, lane, Box::new(|_| {}))
+    }
+
+    /// Creates a link that passes on the member's receipts.
+    pub(in crate::cluster) fn with_receipts(
+        transport: Arc<dyn Transport>,
+        target: InstanceId,
+        member: Member,
+        lane: Lane,
+        on_receipt: ReceiptHandler,
+    ) -> Self {
         let (queue, outgoing) = mpsc::channel(QUEUE_MAX);
-        let dialler = LinkTarget { transport, target, member, lane };
+        let dialler = LinkTarget { transport, target, member, lane, on_receipt };
         runtime::spawn(dialler.run(outgoing));
         Self { target, queue, last_id: AtomicU64::new(0) }
     }
@@ -140,7 +157,7 @@ impl Link {
         self.enqueue(request, true).await
     }
 
-    /// Sends a request that has no response. Waits until it is being written or has been dropped.
+    /// Sends a request that has no response. Waits until it is written or has been dropped.
     pub(in crate::cluster) async fn notify(&self, request: &RpcRequest) {
         if let Ok(written) = self.enqueue(request, false).await {
             let _ = written.answer.await;
@@ -170,8 +187,16 @@ impl Link {
         request: &RpcRequest,
         within: Duration,
     ) -> Result<Response, CallError> {
-        let asking = async { self.start(request).await?.answer().await };
-        timeout(within, asking).await.unwrap_or(Err(CallError::Late(within)))
+        timeout(within, self.transfer(request)).await.unwrap_or(Err(CallError::Late(within)))
+    }
+
+    /// Sends a request of any size, and waits for its response for as long as the connection makes
+    /// progress.
+    pub(in crate::cluster) async fn transfer(
+        &self,
+        request: &RpcRequest,
+    ) -> Result<Response, CallError> {
+        self.start(request).await?.answer().await
     }
 }
 
@@ -181,6 +206,7 @@ struct LinkTarget {
     target: InstanceId,
     member: Member,
     lane: Lane,
+    on_receipt: ReceiptHandler,
 }
 
 impl LinkTarget {
@@ -198,7 +224,7 @@ impl LinkTarget {
                     pause = PAUSE.0;
                     tokio::select! {
                         biased;
-                        ended = run_connection(stream, first, &mut queue) => {
+                        ended = run_connection(stream, first, &mut queue, &self.on_receipt) => {
                             if let Err(error) = ended {
                                 self.log_failure("connection lost", &error);
                             }
@@ -252,7 +278,7 @@ async fn fail_all(
     }
 }
 
-/// The callers that wait for a response, by request id.
+/// The callers that wait for a response, or for their request to be written, by request id.
 #[derive(Default)]
 struct InFlight(Mutex<BTreeMap<u64, ResponseSender>>);
 
@@ -272,16 +298,19 @@ async fn run_connection(
     stream: Box<dyn Stream>,
     first: Outgoing,
     queue: &mut mpsc::Receiver<Outgoing>,
+    on_receipt: &ReceiptHandler,
 ) -> Result<(), RpcFrameError> {
     let (input, output) = tokio::io::split(stream);
     let in_flight = InFlight::default();
     tokio::select! {
         biased;
-        ended = dispatch_responses(input, &in_flight) => ended,
+        ended = dispatch_responses(input, &in_flight, on_receipt) => ended,
         ended = write(output, first, queue, &in_flight) => ended.map_err(RpcFrameError::Io),
     }
 }
 
+/// Writes have no timeout, because they block for long on a thin line. `dispatch_responses` notices
+/// a connection that has stopped.
 async fn write(
     mut output: impl AsyncWrite + Unpin,
     first: Outgoing,
@@ -289,19 +318,18 @@ async fn write(
     in_flight: &InFlight,
 ) -> io::Result<()> {
     let mut next = Some(first);
-    let mut out = Vec::new();
+    let (mut out, mut notifications) = (Vec::new(), Vec::new());
     while let Some(Outgoing { id, frame, answer, has_response }) = next {
         if !answer.is_closed() {
             out.extend(frame);
-            match has_response {
-                true => drop(in_flight.guard().insert(id, answer)),
-                false => drop(answer),
-            }
+            in_flight.guard().insert(id, answer);
+            notifications.extend((!has_response).then_some(id));
         }
         next = match queue.try_recv() {
             Ok(more) if out.len() < WRITE_BYTES => Some(more),
             more => {
-                write_out(&mut output, &mut out).await?;
+                flush(&mut output, &mut out).await?;
+                notifications.drain(..).for_each(|id| drop(in_flight.guard().remove(&id)));
                 match more {
                     Ok(more) => Some(more),
                     Err(_) => queue.recv().await,
@@ -312,24 +340,27 @@ async fn write(
     Ok(())
 }
 
-/// Writes and flushes the buffer, and clears it. Fails if that takes longer than `IDLE_TIMEOUT`.
+/// Writes and flushes the buffer, and clears it.
+async fn flush(output: &mut (impl AsyncWrite + Unpin), out: &mut Vec<u8>) -> io::Result<()> {
+    output.write_all(out).await?;
+    out.clear();
+    out.shrink_to(WRITE_BYTES);
+    output.flush().await
+}
+
+/// Writes a few small frames, and clears their buffer. They fit into the socket buffer of any
+/// working connection, so this fails if the write blocks for `IDLE_TIMEOUT`.
 pub(in crate::cluster) async fn write_out(
     output: &mut (impl AsyncWrite + Unpin),
     out: &mut Vec<u8>,
 ) -> io::Result<()> {
-    let writing = async {
-        output.write_all(out).await?;
-        output.flush().await
-    };
-    timeout(IDLE_TIMEOUT, writing).await.map_err(|_| io::ErrorKind::TimedOut)??;
-    out.clear();
-    out.shrink_to(WRITE_BYTES);
-    Ok(())
+    timeout(IDLE_TIMEOUT, flush(output, out)).await.map_err(|_| io::ErrorKind::TimedOut)?
 }
 
 async fn dispatch_responses(
     input: impl AsyncRead + Unpin,
     in_flight: &InFlight,
+    on_receipt: &ReceiptHandler,
 ) -> Result<(), RpcFrameError> {
     let mut frames = RpcFrameReader::new(input);
     let mut silent = (0, None);
@@ -337,6 +368,10 @@ async fn dispatch_responses(
         match timeout(IDLE_TIMEOUT / SILENCE_CHECKS, frames.next()).await {
             Ok(Ok(Some(frame))) => {
                 silent = (0, None);
+                if let Some(rate) = receipt::decode(&frame) {
+                    on_receipt(rate);
+                    continue;
+                }
                 let response = frame::decode(&frame.body)?;
                 if let Some(answer) = in_flight.guard().remove(&frame.id) {
                     // The caller may have stopped waiting.

@@ -17,6 +17,7 @@ mod fuzz;
 pub(super) mod link;
 mod message;
 pub(super) mod probe;
+pub(super) mod receipt;
 
 #[cfg(test)]
 mod golden;

@@ -15,12 +15,9 @@ use super::{
     transport::Stream,
 };
 use crate::{
-    base::ids::InstanceId,
-    cluster::state::connectivity::{Connectivity, PeerReport, ProbeSize},
+    base::{clock, ids::InstanceId},
+    cluster::state::connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
 };
-
-/// The size of a large probe. TCP sends at least one full packet for it on an ordinary network.
-const LARGE_BYTES: usize = 2048;
 
 /// The listener closes a connection on which no probe has arrived for this long.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,8 +57,9 @@ impl<'a> ProbeConnection<'a> {
     pub(in crate::cluster) async fn probe(&mut self, size: ProbeSize) -> Result<(), RpcFrameError> {
         let probe = match size {
             ProbeSize::Small => ProbeMessage::Report(self.connectivity.own_report()),
-            ProbeSize::Large => ProbeMessage::Padding("\0".repeat(LARGE_BYTES)),
+            ProbeSize::Large => ProbeMessage::Padding("\0".repeat(LARGE_PROBE_BYTES)),
         };
+        let sent_at = clock::now();
         self.send(&probe).await?;
         let response = self.receive(IDLE_TIMEOUT).await?;
         let closed = || io::Error::from(io::ErrorKind::UnexpectedEof);
@@ -69,6 +67,9 @@ impl<'a> ProbeConnection<'a> {
             self.connectivity.record_report(self.peer, report);
         }
         self.connectivity.record_answer(self.peer, size);
+        if size == ProbeSize::Large {
+            self.connectivity.record_probe_time(self.peer, clock::now() - sent_at);
+        }
         Ok(())
     }
 
@@ -119,8 +120,12 @@ mod tests {
             is_resting: false,
             sync_time: Duration::new(1, 5),
             commit_time: Duration::new(2, 6),
+            probe_time: None,
         };
         let expected = [2, 0, 1, 7, 2, 1, 2, 1, 3, 1, 3, 2, 1, 0, 1, 5, 2, 6];
+        assert_eq!(codec::encode(&ProbeMessage::Report(report.clone())), expected);
+        let report = PeerReport { probe_time: Some(Duration::new(3, 7)), ..report };
+        let expected = [&[13], &expected[1..], &[1, 3, 7]].concat();
         assert_eq!(codec::encode(&ProbeMessage::Report(report)), expected);
         assert_eq!(codec::encode(&ProbeMessage::Padding("\0".repeat(2))), [2, 1, 2, 0, 0]);
     }

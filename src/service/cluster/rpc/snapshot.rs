@@ -1,19 +1,28 @@
 //! Streams a snapshot file to another instance: a request, the file in checksummed frames, and one
 //! response after installation. At most one frame is in memory. The sender cancels by closing the
 //! connection.
+//!
+//! If the request's id is not 0, it identifies the file, and the recipient sends
+//! [receipts](super::receipt). The first receipt says how much of the file the recipient has kept
+//! from an interrupted attempt, and the sender continues from there.
 
-use std::{io, time::Duration};
+use std::{pin::pin, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use openraft::raft::SnapshotResponse;
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncWrite, AsyncWriteExt as _},
+    time::{sleep, timeout},
+};
 
 use super::{
-    Response, RpcRequest,
+    Response, RpcFrame, RpcRequest,
     frame::{self, RpcFrameError, RpcFrameReader},
-    link::{CallError, write_out},
+    link::{CallError, IDLE_TIMEOUT, write_out},
+    receipt,
 };
 use crate::{
-    base::runtime::spawn_blocking,
+    base::{limits::TRANSFER_STEP_BYTES, runtime::spawn_blocking},
     cluster::rpc::transport::Stream,
     storage::{
         SnapshotFile,
@@ -21,43 +30,98 @@ use crate::{
     },
 };
 
-/// Bytes of the file in one frame.
-const CHUNK_BYTES: usize = 256 * 1024;
-
-/// How long the sender waits for the recipient to verify and install the snapshot.
+/// How long the sender waits for the recipient to verify and install a snapshot that has arrived.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Sends a snapshot over a connection of its own, and waits until it is installed. Dropping the
-/// future cancels it.
+/// Sends a whole snapshot over a connection of its own, as a recipient of any release understands
+/// it, and waits until it is installed. Dropping the future cancels it.
 ///
 /// # Errors
 /// If the snapshot did not arrive, or was not installed.
 pub async fn send(
-    mut stream: Box<dyn Stream>,
+    stream: Box<dyn Stream>,
     vote: Vote,
     snapshot: &SnapshotFile,
 ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
-    let unreadable = |error: RpcFrameError| CallError::Unsendable(error.to_string());
-    let lost = |_: io::Error| CallError::Lost;
-    let bytes = snapshot.bytes();
-    let mut out = frame::encode(0, &RpcRequest::Snapshot { vote, bytes }).map_err(unreadable)?;
-    let mut at = 0;
-    while at < bytes {
-        let file = snapshot.clone();
-        let length = usize::try_from(bytes - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
-        let read =
-            spawn_blocking(move || frame::encode_raw(0, length, |body| file.read_at(body, at)));
-        let chunk = read.await.map_err(|_| CallError::Lost)?.map_err(unreadable)?;
-        write_out(&mut stream, &mut out).await.map_err(lost)?;
-        out = chunk;
-        at += length as u64;
+    transfer(stream, vote, snapshot, false, |_| {}).await
+}
+
+/// As [`send`]. With `resumes`, the recipient must support receipts: only the bytes that it lacks
+/// are sent, and `on_stored` is called with the bytes that it has.
+pub(in crate::cluster) async fn transfer(
+    stream: Box<dyn Stream>,
+    vote: Vote,
+    snapshot: &SnapshotFile,
+    resumes: bool,
+    on_stored: impl Fn(u64),
+) -> Result<SnapshotResponse<TypeConfig>, CallError> {
+    let (input, mut output) = tokio::io::split(stream);
+    let (mut frames, bytes) = (RpcFrameReader::new(input), snapshot.bytes());
+    let entries = snapshot.meta().last_log_id.map_or(0, |last| last.index + 1);
+    let id = if resumes { entries } else { 0 };
+    let mut request =
+        frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).map_err(unreadable)?;
+    write_out(&mut output, &mut request).await.map_err(|_| CallError::Lost)?;
+    let mut stored = None;
+    if id != 0 {
+        let first = timeout(IDLE_TIMEOUT, frames.next()).await;
+        let first = first.map_err(|_| CallError::Late(IDLE_TIMEOUT))?;
+        let first = first.ok().flatten().ok_or(CallError::Lost)?;
+        let Some(kept) = receipt::decode(&first) else { return response(&first) };
+        stored = Some(kept);
+        on_stored(kept);
     }
-    write_out(&mut stream, &mut out).await.map_err(lost)?;
-    let mut frames = RpcFrameReader::new(stream);
-    let answered = timeout(INSTALL_TIMEOUT, frames.next()).await;
-    let answered = answered.map_err(|_| CallError::Late(INSTALL_TIMEOUT))?;
-    let answer = answered.ok().flatten().ok_or(CallError::Lost)?;
-    let answer = frame::decode(&answer.body).map_err(|_| CallError::Mismatched)?;
+    let chunks = stream::try_unfold((output, stored.unwrap_or(0)), async |(mut output, at)| {
+        let written = write_chunk(&mut output, snapshot, at).await?;
+        Ok((written > 0).then_some(((), (output, at + written))))
+    });
+    let (mut chunks, mut is_written) = (pin!(chunks), false);
+    loop {
+        // Without receipts, the sender cannot tell when its socket buffer has drained.
+        let has_arrived = is_written && stored.is_none_or(|stored| stored >= bytes);
+        let patience = if has_arrived { INSTALL_TIMEOUT } else { IDLE_TIMEOUT };
+        tokio::select! {
+            // Read first, because a refusal explains why a write fails.
+            biased;
+            frame = frames.next() => {
+                let frame = frame.ok().flatten().ok_or(CallError::Lost)?;
+                let Some(number) = receipt::decode(&frame) else { return response(&frame) };
+                stored = Some(number);
+                on_stored(number);
+            }
+            chunk = chunks.next(), if !is_written => match chunk {
+                Some(Err(error)) => return Err(error),
+                more => is_written = more.is_none(),
+            },
+            () = sleep(patience) => return Err(CallError::Late(patience)),
+        }
+    }
+}
+
+/// Writes the frame that begins at this offset of the file. Returns its bytes of the file, which
+/// are 0 at the end.
+async fn write_chunk(
+    output: &mut (impl AsyncWrite + Unpin),
+    snapshot: &SnapshotFile,
+    at: u64,
+) -> Result<u64, CallError> {
+    let length = snapshot.bytes().saturating_sub(at).min(TRANSFER_STEP_BYTES as u64);
+    if length > 0 {
+        let file = snapshot.clone();
+        let read = move || frame::encode_raw(0, length as usize, |body| file.read_at(body, at));
+        let chunk = spawn_blocking(read).await.map_err(|_| CallError::Lost)?.map_err(unreadable)?;
+        output.write_all(&chunk).await.map_err(|_| CallError::Lost)?;
+        output.flush().await.map_err(|_| CallError::Lost)?;
+    }
+    Ok(length)
+}
+
+fn unreadable(error: RpcFrameError) -> CallError {
+    CallError::Unsendable(error.to_string())
+}
+
+fn response(frame: &RpcFrame) -> Result<SnapshotResponse<TypeConfig>, CallError> {
+    let answer = frame::decode(&frame.body).map_err(|_| CallError::Mismatched)?;
     if let Response::Failed(why) = answer {
         return Err(CallError::Failed(why));
     }

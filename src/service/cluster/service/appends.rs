@@ -29,8 +29,8 @@ use crate::{
 pub(super) struct Appends<'a> {
     service: &'a Service,
     session: AppendStream,
-    /// Ids and votes of the requests passed to openraft, oldest first.
-    taken: VecDeque<(u64, Vote)>,
+    /// The requests passed to openraft, oldest first: id, vote, and whether there are entries.
+    taken: VecDeque<(u64, Vote, bool)>,
     /// The response to a request that contradicts applied entries. No request is accepted after it.
     contradicted: Option<(u64, Response)>,
 }
@@ -75,13 +75,18 @@ impl RequestHandler for Appends<'_> {
         self.service.observe_leader(&rpc);
         // The channel has room for every request in flight. It closes only when raft stops, which
         // the next response reports.
-        self.taken.push_back((id, rpc.vote));
+        self.taken.push_back((id, rpc.vote, !rpc.entries.is_empty()));
         let _ = self.session.requests.try_send(without_later_commit(rpc));
         Ok(())
     }
 
     fn len(&self) -> usize {
         self.taken.len() + usize::from(self.contradicted.is_some())
+    }
+
+    fn record_receipt(&self, bytes_per_second: u64) {
+        let options = &self.service.0;
+        options.network.transfers().record_receipt(options.greeter.me(), bytes_per_second);
     }
 
     async fn next(&mut self) -> Result<Vec<(u64, Response)>, ServeError> {
@@ -91,19 +96,22 @@ impl RequestHandler for Appends<'_> {
         let Some(Ok(result)) = self.session.answers.next().await else {
             return Err(ServeError::Stopped);
         };
-        let (id, vote) = self.taken.pop_front().ok_or(ServeError::Stopped)?;
+        let (id, vote, has_entries) = self.taken.pop_front().ok_or(ServeError::Stopped)?;
         let refused = result.is_err();
         if let Ok(last @ Some(_)) = result {
             // The entries are durable. Record that before the response lets the leader rely on
             // them.
             self.service.0.greeter.acknowledged().note(Progress { vote, last });
         }
+        if has_entries && !refused {
+            self.service.4.discard();
+        }
         let mut answers = vec![(id, Response::AppendEntries(result.into()))];
         if refused {
             // The requests after a rejected request cannot match either. Both sides restart the
             // stream.
             let behind = self.taken.drain(..);
-            answers.extend(behind.map(|(id, _)| (id, failed("an earlier request was refused"))));
+            answers.extend(behind.map(|(id, ..)| (id, failed("an earlier request was refused"))));
             self.session = AppendStream::new(self.service);
         }
         Ok(answers)

@@ -20,12 +20,13 @@ use crate::{
         rpc::{BootstrapAnswer, Change, Response, RpcRequest},
         state::{gate, lease::LEASE, progress::Progress},
     },
+    registry::{BatchId, Command},
     storage::raft_types::TypeConfig,
 };
 
-/// Without a quorum a proposal never completes. Stuck proposals would fill the in-flight limit and
-/// block the votes behind them.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A proposal fails once replication has stalled for this long. Without a quorum it would never
+/// complete, and stuck proposals would fill the in-flight limit and block the votes behind them.
+const PROPOSAL_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// How long the response to a heartbeat waits for Raft. It is well within the 75 ms for which the
 /// leader waits before it sends the next heartbeat.
@@ -107,11 +108,27 @@ impl Service {
         response.map_or_else(failed, Response::AppendEntries)
     }
 
+    /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry would
+    /// only add its bytes to that line again.
+    async fn propose(&self, batch: Option<BatchId>, commands: Vec<Command>) -> Response {
+        let (mut writing, mut stall) = (self.0.proposals.write(batch, commands), Duration::ZERO);
+        while stall < PROPOSAL_STALL_MAX {
+            if let Ok(written) = timeout(PROPOSAL_STALL_MAX - stall, &mut writing).await {
+                return written.map_or_else(failed, Response::Proposed);
+            }
+            stall = self.3.stalls.of_quorum().map_or(Duration::MAX, |quorum| quorum.lag.stall);
+        }
+        failed("the write timed out")
+    }
+
     /// Handles a pre-vote request.
     ///
     /// A leader without a quorum pauses its heartbeats, so that its remaining followers can elect
     /// another leader. But its entries renew their leases too, and behind a thin link they keep
     /// arriving for many seconds. So entries alone protect a leader only if it reports a quorum.
+    ///
+    /// Once openraft's lease has been ended, it stays ended for the whole term. So this instance's
+    /// own lease decides whether a leader that is heard again is protected again.
     async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
         let Self(ServiceOptions { raft, greeter, contact, .. }, ..) = self;
         let vote = raft.metrics().borrow_watched().vote;
@@ -128,7 +145,11 @@ impl Service {
         {
             return failed(fatal);
         }
-        raft.pre_vote(rpc).await.map_or_else(failed, Response::Vote)
+        let protects = has_lease && is_protected && contact.leader_gone().is_none();
+        raft.pre_vote(rpc).await.map_or_else(failed, |mut response| {
+            response.vote_granted &= !protects;
+            Response::Vote(response)
+        })
     }
 
     /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
@@ -176,19 +197,13 @@ impl Service {
             }
             #[cfg(feature = "rules-3")]
             RpcRequest::Mark(mark) => {
-                let marks = vec![crate::registry::Command::Mark(mark)];
+                let marks = vec![Command::Mark(mark)];
                 let written = self.0.proposals.write(None, marks).await;
                 written.map_or_else(failed, Response::Proposed)
             }
             RpcRequest::AppendEntries(rpc) => self.append(rpc).await,
             RpcRequest::PreVote(rpc) => self.pre_vote(rpc).await,
-            RpcRequest::Propose { batch, commands } => {
-                let writing = timeout(PROPOSE_TIMEOUT, self.0.proposals.write(batch, commands));
-                match writing.await {
-                    Ok(written) => written.map_or_else(failed, Response::Proposed),
-                    Err(_) => failed("the write timed out"),
-                }
-            }
+            RpcRequest::Propose { batch, commands } => self.propose(batch, commands).await,
             RpcRequest::Signals(_) => failed("signals have no response"),
             RpcRequest::Snapshot { .. } => failed("snapshots have a connection of their own"),
             RpcRequest::TransferLeader(rpc) => {
@@ -200,7 +215,7 @@ impl Service {
                 self.0.upgrades.raise().await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Change(change) => {
-                let Self(ServiceOptions { view, greeter, network, .. }, .., state) = self;
+                let Self(ServiceOptions { view, greeter, network, .. }, _, _, state, _) = self;
                 let changed = Leading { raft, view, peers: greeter.peers(), network, state };
                 changed.carry_out(change).await.map_or_else(failed, Response::Changed)
             }

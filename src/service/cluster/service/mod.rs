@@ -7,6 +7,7 @@
 mod appends;
 mod calls;
 mod connections;
+mod install;
 mod request_loop;
 mod snapshot;
 
@@ -19,6 +20,7 @@ use prometheus::IntGauge;
 
 use self::{
     appends::Appends, calls::Calls, connections::OpenConnections, request_loop::serve_requests,
+    snapshot::SnapshotReceiver,
 };
 use super::{
     handshake::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
@@ -82,6 +84,7 @@ pub struct Service(
     OpenConnections,
     Option<SignalQueue>,
     Arc<LeaderState>,
+    SnapshotReceiver,
 );
 
 /// Why the server closed a connection.
@@ -126,17 +129,18 @@ impl ServeError {
 impl Service {
     /// Creates a service.
     pub fn new(options: ServiceOptions) -> Self {
-        Self(options, OpenConnections::default(), None, Arc::default())
+        let snapshots = SnapshotReceiver::new(&options);
+        Self(options, OpenConnections::default(), None, Arc::default(), snapshots)
     }
 
     /// Shares the state of this instance's writer with the changes that other instances forward.
     pub(super) fn with_leader_state(self, state: Arc<LeaderState>) -> Self {
-        Self(self.0, self.1, self.2, state)
+        Self(self.0, self.1, self.2, state, self.4)
     }
 
     /// Passes the signals of other instances to this queue. Without a queue, they are dropped.
     pub(super) fn with_signals(self, queue: SignalQueue) -> Self {
-        Self(self.0, self.1, Some(queue), self.3)
+        Self(self.0, self.1, Some(queue), self.3, self.4)
     }
 
     /// Performs the handshake, then serves requests until the connection closes or a newer
@@ -211,7 +215,7 @@ impl Service {
                 let connectivity = self.0.greeter.peers().connectivity();
                 return Ok(ProbeConnection::new(stream, peer, connectivity).serve().await?);
             }
-            Lane::Snapshot => snapshot::receive(&self.0, stream, peer).await,
+            Lane::Snapshot => self.4.receive(stream, peer).await,
         };
         // Entries or a snapshot in a newer format mean that the cluster has upgraded its rules.
         // This binary cannot follow, so the instance must exit.

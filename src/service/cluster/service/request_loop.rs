@@ -1,11 +1,14 @@
 //! Reads requests from a connection and writes their responses, with a bound on the requests in
-//! flight.
+//! flight. While requests arrive slowly, it also writes [receipts](crate::cluster::rpc::receipt).
 
 use super::{ServeError, check_author};
 use crate::{
-    base::ids::InstanceId,
+    base::{clock, ids::InstanceId},
     cluster::rpc::{
-        Response, RpcFrameError, RpcFrameReader, RpcRequest, frame, link::write_out,
+        Response, RpcFrameError, RpcFrameReader, RpcRequest,
+        frame::{self, Arrival},
+        link::write_out,
+        receipt::{self, BacklogMeter},
         transport::Stream,
     },
 };
@@ -24,6 +27,9 @@ pub(super) trait RequestHandler: Send {
     /// Returns the number of requests in flight.
     fn len(&self) -> usize;
 
+    /// Is called with the rate in each receipt that is sent.
+    fn record_receipt(&self, _bytes_per_second: u64) {}
+
     /// Waits for the next responses. Cancel-safe.
     fn next(&mut self) -> impl Future<Output = Result<Vec<(u64, Response)>, ServeError>> + Send;
 }
@@ -36,7 +42,7 @@ pub(super) async fn serve_requests(
 ) -> Result<(), ServeError> {
     let (input, mut output) = tokio::io::split(stream);
     let mut frames = RpcFrameReader::new(input);
-    let mut out = Vec::new();
+    let (mut out, mut backlog) = (Vec::new(), BacklogMeter::default());
     loop {
         tokio::select! {
             biased;
@@ -48,11 +54,23 @@ pub(super) async fn serve_requests(
                     out.extend(frame::encode(id, &response)?);
                 }
             }
-            frame = frames.next(), if work.len() < IN_FLIGHT_MAX => {
-                let Some(frame) = frame? else { return Ok(()) };
-                let request = frame::decode(&frame.body)?;
-                check_author(&request, peer)?;
-                work.begin(frame.id, request)?;
+            arrival = frames.advance(), if work.len() < IN_FLIGHT_MAX => {
+                match arrival? {
+                    Arrival::Frame(frame) => {
+                        let request = frame::decode(&frame.body)?;
+                        check_author(&request, peer)?;
+                        work.begin(frame.id, request)?;
+                    }
+                    Arrival::Part => {}
+                    Arrival::End => return Ok(()),
+                }
+                let bytes = frames.take_arrived_bytes();
+                if frames.is_between_frames() {
+                    backlog.end();
+                } else if let Some(rate) = backlog.record(bytes, clock::now()) {
+                    work.record_receipt(rate);
+                    out.extend(receipt::encode(rate));
+                }
             }
             () = std::future::ready(()), if !out.is_empty() => {
                 write_out(&mut output, &mut out).await.map_err(RpcFrameError::Io)?;

@@ -1,71 +1,67 @@
-//! Receives a snapshot into a temporary file, one frame at a time. The whole file is verified
-//! before raft installs it, and is removed on failure.
+//! Receives a snapshot into a temporary file, one frame at a time. If the connection fails, the
+//! file is kept, so that the sender's next attempt continues where this attempt has ended.
 
-use std::{io, time::Duration};
+use std::{convert::Infallible, io, sync::Arc};
 
-use openraft::{
-    Raft, RaftMetrics, errors::RaftError, raft::AppendEntriesRequest, storage::Snapshot,
-    vote::RaftLeaderId as _,
-};
+use openraft::{Raft, raft::SnapshotResponse};
 use tokio::{
-    io::{AsyncRead, AsyncWriteExt as _},
+    io::{AsyncWriteExt as _, ReadHalf, WriteHalf},
+    sync::{Mutex, oneshot},
     time::timeout,
 };
 
-use super::{ServeError, ServiceOptions, check_author};
+use super::{ServeError, ServiceOptions, check_author, install::install};
 use crate::{
-    base::{ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, log, runtime::spawn},
-    cluster::rpc::{
-        Response, RpcFrameError, RpcFrameReader, RpcRequest, frame, link::write_out,
-        transport::Stream,
+    base::{clock, ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, log, runtime::spawn},
+    cluster::{
+        rpc::{
+            Response, RpcFrame, RpcFrameError, RpcFrameReader, RpcRequest,
+            frame::{self, Arrival},
+            link::{IDLE_TIMEOUT, write_out},
+            receipt::{self, RECEIPT_INTERVAL},
+            transport::Stream,
+        },
+        state::transfers::{SnapshotProgress, Transfers, megabytes},
     },
     storage::{
-        SnapshotDraft, SnapshotInbox, StateMachine, StorageError,
+        SnapshotDraft, SnapshotInbox, StateMachine,
         fault::FaultReporter,
-        raft_types::{LogId, TypeConfig, Vote},
+        raft_types::{TypeConfig, Vote},
     },
+    telemetry::metrics::Metrics,
 };
 
 /// The largest chunk of a snapshot that is accepted in a frame.
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
 
-/// How long the receiver waits for the next frame.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Receives snapshots, one at a time. Clones share their state.
+#[derive(Clone, Debug)]
+pub(super) struct SnapshotReceiver {
+    me: InstanceId,
+    raft: Raft<TypeConfig, StateMachine>,
+    inbox: SnapshotInbox,
+    faults: FaultReporter,
+    transfers: Arc<Transfers>,
+    metrics: Metrics,
+    /// What the last attempt has left. An attempt holds the lock for as long as it runs.
+    kept: Arc<Mutex<Option<(Offer, Kept)>>>,
+}
 
-/// How long the installation of a snapshot waits for the log's entries to be applied. It spans many
-/// heartbeats.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Identifies the file that a sender offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Offer {
+    sender: InstanceId,
+    /// The id of the request; 0 if the sender can neither resume nor read receipts.
+    id: u64,
+    bytes: u64,
+}
 
-/// Receives one snapshot, has it installed, and answers.
-pub(super) async fn receive(
-    options: &ServiceOptions,
-    stream: Box<dyn Stream>,
-    peer: InstanceId,
-) -> Result<(), ServeError> {
-    let (input, mut output) = tokio::io::split(stream);
-    let mut frames = RpcFrameReader::new(input);
-    let Some(first) = frames.next().await? else { return Ok(()) };
-    let request = frame::decode(&first.body)?;
-    check_author(&request, peer)?;
-    let RpcRequest::Snapshot { vote, bytes } = request else { return Err(ServeError::WrongLane) };
-    if bytes > SNAPSHOT_BYTES_MAX {
-        return Err(RpcFrameError::Length(usize::try_from(bytes).unwrap_or(usize::MAX)).into());
-    }
-    let (raft, faults) = (options.raft.clone(), options.faults.clone());
-    let response = match receive_draft(&options.inbox, peer, bytes, &mut frames).await {
-        // Install in a separate task, so that the temporary file exists for as long as Raft needs
-        // it, even if the connection ends.
-        Ok(draft) => match spawn(install(raft, faults, draft, vote)).await {
-            Ok(response) => response,
-            Err(_) => return Err(ServeError::Stopped),
-        },
-        Err(Unfilled::Connection(error)) => return Err(error.into()),
-        Err(Unfilled::File(error)) => Response::Failed(format!("it cannot be stored: {error}")),
-    };
-    let mut out = frame::encode(first.id, &response)?;
-    write_out(&mut output, &mut out).await.map_err(RpcFrameError::Io)?;
-    output.shutdown().await.map_err(RpcFrameError::Io)?;
-    Ok(())
+#[derive(Debug)]
+enum Kept {
+    /// The start of the file.
+    Draft(SnapshotDraft),
+    /// The response to the sender with this vote, in case it was lost.
+    Installed(Vote, SnapshotResponse<TypeConfig>),
 }
 
 /// Why a snapshot could not be received into its temporary file.
@@ -74,100 +70,170 @@ enum Unfilled {
     File(io::Error),
 }
 
-impl From<io::Error> for Unfilled {
-    fn from(error: io::Error) -> Self {
-        Self::File(error)
-    }
-}
-
-async fn receive_draft(
-    inbox: &SnapshotInbox,
-    peer: InstanceId,
-    bytes: u64,
-    frames: &mut RpcFrameReader<impl AsyncRead + Unpin>,
-) -> Result<SnapshotDraft, Unfilled> {
-    let mut draft = inbox.begin(peer).await?;
-    let mut at = 0;
-    while at < bytes {
-        let next = timeout(CHUNK_TIMEOUT, frames.next()).await;
-        let frame = next.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()));
-        let frame = frame.map_err(Unfilled::Connection)?;
-        let cut = || RpcFrameError::Io(io::ErrorKind::UnexpectedEof.into());
-        let chunk = frame.ok_or_else(cut).map_err(Unfilled::Connection)?.body;
-        let length = chunk.len() as u64;
-        if chunk.is_empty() || chunk.len() > CHUNK_BYTES_MAX || length > bytes - at {
-            return Err(Unfilled::Connection(RpcFrameError::Length(chunk.len())));
-        }
-        draft = draft.write(chunk).await?;
-        at += length;
-    }
-    Ok(draft)
-}
-
-/// Waits, with a timeout, until every entry in the log is applied. openraft 0.10.0-alpha.37 purges
-/// the log behind a snapshot at once, and panics if a purged entry of the current leader was not
-/// applied: the snapshot marks it as committed, and its id is gone (openraft #2116). The next
-/// heartbeat commits such entries, so they are applied before the snapshot is installed. Entries of
-/// an earlier leader are never applied; they are harmless, but may make this wait until the
-/// timeout.
-async fn catch_up(raft: &Raft<TypeConfig, StateMachine>) {
-    let is_applied = |now: &RaftMetrics<TypeConfig>| {
-        now.last_log_index <= now.last_applied.as_ref().map(|last| last.index)
-    };
-    let waited =
-        raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_applied, "all entries are applied").await;
-    if waited.is_err() {
-        log::debug!("installing a snapshot in place of unapplied entries");
-    }
-}
-
-/// Gives raft a heartbeat from the snapshot's sender that reports the snapshot's last entry as
-/// committed. That is true of every snapshot, and raft commits only the entries that it has matched
-/// with this sender. The pinned openraft responds once everything in the log is synced.
-async fn commit_and_sync(
-    raft: &Raft<TypeConfig, StateMachine>,
+/// The connection of one attempt.
+struct Attempt {
+    offer: Offer,
     vote: Vote,
-    last: Option<LogId>,
-) -> Result<(), RaftError<TypeConfig>> {
-    let heartbeat =
-        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: last };
-    // A rejection means that the sender was replaced; its snapshot or its next request finds out.
-    raft.append_entries(heartbeat).await.map(drop)
+    frames: RpcFrameReader<ReadHalf<Box<dyn Stream>>>,
+    output: WriteHalf<Box<dyn Stream>>,
+    /// Closes when the connection must end, as when the sender has opened a newer connection.
+    closed: oneshot::Receiver<Infallible>,
 }
 
-async fn install(
-    raft: Raft<TypeConfig, StateMachine>,
-    faults: FaultReporter,
-    draft: SnapshotDraft,
-    vote: Vote,
-) -> Response {
-    let snapshot = match draft.check().await {
-        Ok(snapshot) => snapshot,
-        Err(error @ StorageError::Newer { .. }) => {
-            return Response::Failed(faults.refuse(error).to_string());
+impl SnapshotReceiver {
+    pub(super) fn new(options: &ServiceOptions) -> Self {
+        Self {
+            me: options.greeter.me(),
+            raft: options.raft.clone(),
+            inbox: options.inbox.clone(),
+            faults: options.faults.clone(),
+            transfers: Arc::clone(options.network.transfers()),
+            metrics: options.metrics.clone(),
+            kept: Arc::default(),
         }
-        Err(error) => return Response::Failed(error.to_string()),
-    };
-    let meta = snapshot.meta().clone();
-    let term = meta.last_log_id.map_or(0, |last| last.committed_leader_id().term);
-    if term > vote.leader_id.term() {
-        // openraft assumes that a snapshot is never from a later term than its sender's vote.
-        return Response::Failed("the snapshot is of a later term than its sender".to_owned());
     }
-    catch_up(&raft).await;
-    let last = meta.last_log_id;
-    let installing = async {
-        // openraft mishandles a snapshot that covers uncommitted entries of the same leader, and
-        // `catch_up` may have timed out. If the log reaches `last`, raft now skips the snapshot.
-        commit_and_sync(&raft, vote, last).await?;
-        let response = raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await?;
-        // openraft acknowledges a skipped snapshot at once, even if entries that arrived since the
-        // first sync are only in memory. The leader takes the response to mean that they are
-        // durable.
-        commit_and_sync(&raft, vote, last).await.map(|()| response)
-    };
-    match installing.await {
-        Ok(response) => Response::Snapshot(response),
-        Err(error) => Response::Failed(error.to_string()),
+
+    /// Removes the remains of an interrupted transfer. Call this when the log accepts entries,
+    /// which shows that it needs no snapshot.
+    pub(super) fn discard(&self) {
+        if let Ok(mut kept) = self.kept.try_lock() {
+            *kept = None;
+            self.transfers.end_snapshot(self.me);
+        }
+    }
+
+    /// Receives one snapshot, has it installed, and answers.
+    pub(super) async fn receive(
+        &self,
+        stream: Box<dyn Stream>,
+        sender: InstanceId,
+    ) -> Result<(), ServeError> {
+        let (input, output) = tokio::io::split(stream);
+        let mut frames = RpcFrameReader::new(input);
+        let Some(RpcFrame { id, body }) = frames.next().await? else { return Ok(()) };
+        let request = frame::decode(&body)?;
+        check_author(&request, sender)?;
+        let RpcRequest::Snapshot { vote, bytes } = request else {
+            return Err(ServeError::WrongLane);
+        };
+        if bytes > SNAPSHOT_BYTES_MAX {
+            return Err(RpcFrameError::Length(usize::try_from(bytes).unwrap_or(usize::MAX)).into());
+        }
+        // The attempt is a task of its own, because dropping it in the middle of a write or of the
+        // installation would remove the file.
+        let (_open, closed) = oneshot::channel();
+        let attempt = Attempt { offer: Offer { sender, id, bytes }, vote, frames, output, closed };
+        Ok(spawn(self.clone().run(attempt)).await.map_err(|_| ServeError::Stopped)??)
+    }
+
+    async fn run(self, mut attempt: Attempt) -> Result<(), RpcFrameError> {
+        let response = self.store_and_install(&mut attempt).await?;
+        let Attempt { offer, output, .. } = &mut attempt;
+        if let Response::Failed(why) = &response {
+            let (sender, failure) = (offer.sender.0, Some(why.clone()));
+            let progress = SnapshotProgress { stored: 0, bytes: offer.bytes, failure };
+            log::warn!(sender, "this instance {progress}");
+            self.transfers.record_snapshot(self.me, progress);
+        } else {
+            self.transfers.end_snapshot(self.me);
+        }
+        write_out(output, &mut frame::encode(offer.id, &response)?).await?;
+        output.shutdown().await?;
+        // Closing a connection with unread bytes resets it, and the sender could lose the response.
+        while attempt.next_arrival().await.is_ok() {}
+        Ok(())
+    }
+
+    async fn store_and_install(&self, attempt: &mut Attempt) -> Result<Response, RpcFrameError> {
+        let (offer, mut kept) = (attempt.offer, self.kept.lock().await);
+        let mut draft = match kept.take().filter(|(old, _)| *old == offer && offer.id != 0) {
+            Some((_, Kept::Installed(vote, response))) if vote == attempt.vote => {
+                return Ok(Response::Snapshot(response));
+            }
+            Some((_, Kept::Draft(draft))) => Some(draft),
+            Some((_, Kept::Installed(..))) | None => None,
+        };
+        let whole = match self.fill(&mut draft, attempt).await {
+            Ok(whole) => whole,
+            Err(Unfilled::Connection(error)) => {
+                *kept = draft.filter(|_| offer.id != 0).map(|draft| (offer, Kept::Draft(draft)));
+                return Err(error);
+            }
+            Err(Unfilled::File(error)) => {
+                return Ok(Response::Failed(format!("its disk cannot store it ({error})")));
+            }
+        };
+        let response = install(&self.raft, &self.faults, whole, attempt.vote).await;
+        if let Response::Snapshot(installed) = &response {
+            *kept = Some((offer, Kept::Installed(attempt.vote, installed.clone())));
+        }
+        Ok(response)
+    }
+
+    /// Receives the rest of the file, and returns the whole file. If the connection fails, `draft`
+    /// holds the part that has arrived.
+    async fn fill(
+        &self,
+        draft: &mut Option<SnapshotDraft>,
+        attempt: &mut Attempt,
+    ) -> Result<SnapshotDraft, Unfilled> {
+        let (Offer { sender, id, bytes }, mut reported_at) = (attempt.offer, None);
+        if draft.is_none() {
+            *draft = Some(self.begin(sender, bytes).await.map_err(Unfilled::File)?);
+        }
+        loop {
+            let (stored, now) = (draft.as_ref().map_or(0, SnapshotDraft::bytes), clock::now());
+            if stored == bytes || reported_at.is_none_or(|at| now - at >= RECEIPT_INTERVAL) {
+                reported_at = Some(now);
+                let progress = SnapshotProgress { stored, bytes, failure: None };
+                self.transfers.record_snapshot(self.me, progress);
+                if id != 0 {
+                    let sent = write_out(&mut attempt.output, &mut receipt::encode(stored)).await;
+                    sent.map_err(|error| Unfilled::Connection(error.into()))?;
+                }
+            }
+            if let Some(whole) = draft.take_if(|_| stored == bytes) {
+                return Ok(whole);
+            }
+            let arrived = attempt.next_arrival().await.map_err(Unfilled::Connection)?;
+            let Some(RpcFrame { body: chunk, .. }) = arrived else { continue };
+            let length = chunk.len();
+            if length == 0 || length > CHUNK_BYTES_MAX || length as u64 > bytes - stored {
+                return Err(Unfilled::Connection(RpcFrameError::Length(length)));
+            }
+            if let Some(file) = draft.take() {
+                *draft = Some(file.write(chunk).await.map_err(Unfilled::File)?);
+            }
+        }
+    }
+
+    /// Creates the temporary file, unless the snapshot would fill the disk: the next write to the
+    /// log would then end the instance.
+    async fn begin(&self, sender: InstanceId, bytes: u64) -> io::Result<SnapshotDraft> {
+        // Zero means that the disk has not been measured yet.
+        let free = u64::try_from(self.metrics.disk_free.get()).ok().filter(|free| *free > 0);
+        if let Some(free) = free.filter(|free| *free < bytes) {
+            let why = format!("only {} are free", megabytes(free));
+            return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+        }
+        self.inbox.begin(sender).await
+    }
+}
+
+impl Attempt {
+    /// Waits for more bytes, and returns a frame if they complete it.
+    async fn next_arrival(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
+        let arrival = tokio::select! {
+            biased;
+            _ = &mut self.closed, if !self.closed.is_terminated() => Arrival::End,
+            arrival = timeout(IDLE_TIMEOUT, self.frames.advance()) => {
+                arrival.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??
+            }
+        };
+        match arrival {
+            Arrival::Frame(frame) => Ok(Some(frame)),
+            Arrival::Part => Ok(None),
+            Arrival::End => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+        }
     }
 }

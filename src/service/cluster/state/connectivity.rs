@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{clock, ids::InstanceId, limits::DISK_WAIT_MAX, mutex};
 
+/// The size of a large probe. TCP sends at least one full packet for it on an ordinary network.
+pub(in crate::cluster) const LARGE_PROBE_BYTES: usize = 2048;
+
 /// How much later than its interval the response to a probe may arrive. A slow link therefore
 /// counts as working each time that a response arrives, and only a silent link stays failed.
 const PROBE_LATENESS_MAX: Duration = Duration::from_secs(1);
@@ -93,6 +96,9 @@ pub(in crate::cluster) struct PeerReport {
     pub(in crate::cluster) sync_time: Duration,
     /// The sync time of the fastest quorum that it could serve.
     pub(in crate::cluster) commit_time: Duration,
+    /// The round trip of a large probe to the nearest quorum that it could serve.
+    #[serde(with = "crate::base::codec::Since::<13>")]
+    pub(in crate::cluster) probe_time: Option<Duration>,
 }
 
 impl PeerReport {
@@ -135,6 +141,8 @@ struct PathState {
     run: Option<(u64, Instant)>,
     small_answered: Option<Instant>,
     large_answered: Option<Instant>,
+    /// The round trips of the last two large probes.
+    large_times: [Option<Duration>; 2],
     report: Option<(PeerReport, Instant)>,
     /// Whether an attempt to connect has failed since the small probes' connection was opened.
     has_failed_dial: bool,
@@ -195,12 +203,31 @@ impl Connectivity {
         });
     }
 
+    /// Records the round trip of a large probe.
+    pub(in crate::cluster) fn record_probe_time(&self, id: InstanceId, time: Duration) {
+        self.with_path(id, |path| path.large_times = [path.large_times[1], Some(time)]);
+    }
+
+    /// Returns the round trip of a large probe to the nearest quorum that is connected to `me`.
+    pub(in crate::cluster) fn probe_time(
+        &self,
+        me: InstanceId,
+        is_quorum: impl Fn(&BTreeSet<InstanceId>) -> bool,
+    ) -> Option<Duration> {
+        let results = self.lock();
+        let connected = results.paths.iter().filter(|(_, path)| path.connected_since.is_some());
+        let times = connected
+            .filter_map(|(id, path)| Some((path.large_times[0].max(path.large_times[1])?, *id)));
+        time_of_fastest_quorum(times.chain([(Duration::ZERO, me)]).collect(), is_quorum)
+    }
+
     /// Records a peer's report, which came with its probe or with its response.
     pub(in crate::cluster) fn record_report(&self, id: InstanceId, mut report: PeerReport) {
         // Cap the reported times, so that the timeouts derived from them cannot overflow. An
         // instance with a slower disk exits anyway.
         report.sync_time = report.sync_time.min(DISK_WAIT_MAX);
         report.commit_time = report.commit_time.min(DISK_WAIT_MAX);
+        report.probe_time = report.probe_time.map(|time| time.min(DISK_WAIT_MAX));
         self.with_path(id, |path| path.report = Some((report, clock::now())));
     }
 
@@ -304,18 +331,28 @@ impl Connectivity {
                 steady += usize::from(now - since >= wait);
             }
         }
-        served.sort_unstable();
-        let mut fastest = BTreeSet::new();
-        let last_of_quorum = served.iter().find(|(_, id)| {
-            fastest.insert(*id);
-            is_quorum(&fastest)
-        });
-        if let Some((commit_time, _)) = last_of_quorum {
-            (report.serves, report.serves_steadily) = (served.len(), steady);
-            report.commit_time = *commit_time;
+        let serves = served.len();
+        if let Some(commit_time) = time_of_fastest_quorum(served, is_quorum) {
+            (report.serves, report.serves_steadily) = (serves, steady);
+            report.commit_time = commit_time;
         }
         results.own = report;
     }
+}
+
+/// Returns the longest time in the quorum whose times are shortest; `None` if the instances are no
+/// quorum.
+pub(super) fn time_of_fastest_quorum(
+    mut times: Vec<(Duration, InstanceId)>,
+    is_quorum: impl Fn(&BTreeSet<InstanceId>) -> bool,
+) -> Option<Duration> {
+    times.sort_unstable();
+    let mut fastest = BTreeSet::new();
+    let last = times.into_iter().find(|(_, id)| {
+        fastest.insert(*id);
+        is_quorum(&fastest)
+    });
+    last.map(|(time, _)| time)
 }
 
 #[cfg(test)]

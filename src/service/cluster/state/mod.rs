@@ -12,3 +12,4 @@ pub mod progress;
 pub(super) mod stalls;
 pub(crate) mod ticker;
 pub(crate) mod timeouts;
+pub(super) mod transfers;

@@ -275,6 +275,9 @@ fn assemble(
         .with_client_auth_cert(chain.clone(), key.clone_key())
         .map_err(of_certificate)?;
     client.resumption = Resumption::disabled();
+    // The recipient sees only whole records. At the default of 16 kB, a thin line would seem to
+    // make no progress for seconds.
+    client.max_fragment_size = Some(4096);
     let mut server = ServerConfig::builder_with_provider(Arc::new(tls_server_provider()))
         .with_protocol_versions(&[&TLS13])
         .map_err(of_certificate)?

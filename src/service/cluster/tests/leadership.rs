@@ -206,7 +206,28 @@ async fn an_instance_that_returns_is_ready_only_when_it_could_replace_another() 
     assert_eq!(three[2].unready_reason(), None, "it hears the leader");
     wires.set_apart(2, 3, false);
     assert_says(&check_for(5.0).await, &["catching up"]);
-    assert_says(&three[2].replication_stall().unwrap(), &["has received no log entry for"]);
+    assert_says(&three[2].replication_lag().unwrap(), &["has received no log entry for"]);
     wires.0.lock().unwrap().blocks_entries = false;
-    assert_eq!((check_for(2.0).await.as_str(), three[2].replication_stall()), ("", None));
+    assert_eq!((check_for(2.0).await.as_str(), three[2].replication_lag()), ("", None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_once_took_its_leader_for_dead_protects_it_again() {
+    runtime::follow_seed(78);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    lead(&three, 1).await;
+    seconds(5.0).await;
+    let term = three[0].status().term;
+    wires.0.lock().unwrap().rejected.insert((InstanceId(2), InstanceId(1)));
+    wires.set_cut(2, 1, true);
+    wires.set_cut(2, 1, false);
+    seconds(0.9).await;
+    wires.0.lock().unwrap().rejected.clear();
+    seconds(10.0).await;
+    wires.set_cut(1, 3, true);
+    seconds(1.3).await;
+    wires.set_cut(1, 3, false);
+    seconds(5.0).await;
+    assert!(three.iter().all(|it| it.status().term == term), "a healthy leader was deposed");
 }

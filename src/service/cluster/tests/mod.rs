@@ -16,6 +16,7 @@ mod leadership;
 mod outcomes;
 mod regions;
 mod snapshots;
+mod thin_lines;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -143,6 +144,10 @@ struct Wired {
     open: Vec<(Way, oneshot::Sender<()>)>,
     /// The round trip to each instance that is far from the others.
     round_trips: BTreeMap<InstanceId, Duration>,
+    /// The instances whose connections have a limited rate.
+    lines: BTreeMap<InstanceId, latency::ThinLine>,
+    /// The directions in which a firewall rejects attempts to connect.
+    rejected: BTreeSet<Way>,
 }
 
 impl Wires {
@@ -216,11 +221,12 @@ impl Transport for Wire {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "no connection in time"));
             }
             let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, "Connection refused");
-            let (id, listener) = listening.ok_or_else(refused)?;
+            let is_rejected = wires.0.lock().unwrap().rejected.contains(&(from, target));
+            let (id, listener) = listening.filter(|_| !is_rejected).ok_or_else(refused)?;
             let (mut near, far) = tokio::io::duplex(256 * 1024);
             if let Some(round_trip) = round_trip {
                 sleep(round_trip).await; // TLS
-                near = latency::delayed(near, round_trip);
+                near = latency::delayed(near, round_trip, wires.line((from, target), lane));
             }
             let (keeps, broken) = oneshot::channel();
             let incoming: Incoming = (Box::new(far), from, broken);

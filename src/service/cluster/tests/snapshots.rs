@@ -34,7 +34,7 @@ async fn one() -> (Instance, SnapshotFile) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_is_sent_in_256_kib_frames_and_its_response_is_returned() {
+async fn a_snapshot_is_sent_in_32_kib_frames_and_its_response_is_returned() {
     runtime::follow_seed(61);
     let (_one, file) = one().await;
     let (bytes, vote) = (bytes_of(&file), Vote::new_committed(7, 1));
@@ -61,7 +61,7 @@ async fn a_snapshot_is_sent_in_256_kib_frames_and_its_response_is_returned() {
             let mut taken = Vec::new();
             while taken.len() < bytes.len() {
                 let chunk = frames.next().await.unwrap().unwrap().body;
-                assert_eq!(chunk.len(), (256 * KIB).min(bytes.len() - taken.len()));
+                assert_eq!(chunk.len(), (32 * KIB).min(bytes.len() - taken.len()));
                 taken.extend(chunk);
             }
             assert!(taken == bytes, "it arrives as it is in the file");
@@ -85,7 +85,7 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     let open = || greeted.connect(two[0].id, &two[0].members()[&two[0].id], Lane::Snapshot);
     let refused = |reason| two[0].metrics.raft_refused.with_label_values(&[reason]).get();
     let vote = Vote::new_committed(99, 2);
-    let announce = |bytes| frame::encode(7, &RpcRequest::Snapshot { vote, bytes }).unwrap();
+    let announce = |bytes| frame::encode(0, &RpcRequest::Snapshot { vote, bytes }).unwrap();
     let chunk = |length| {
         let fill = |body: &mut [u8]| {
             body.fill(9);
@@ -114,8 +114,8 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
         let answer = tokio::time::timeout(PATIENCE, frames.next()).await.expect("it ends");
         assert!(!matches!(answer, Ok(Some(_))), "it is not answered: {answer:?}");
         let took = (clock::now() - begun).as_secs();
-        // The receiver waits ten seconds for a missing chunk.
-        assert_eq!(took, if reason.is_some() { 0 } else { 10 }, "{bytes} {chunks:?}");
+        // The receiver waits three seconds for missing bytes.
+        assert_eq!(took, if reason.is_some() { 0 } else { 3 }, "{bytes} {chunks:?}");
         let count = refused("frame") - before;
         assert_eq!(count, u64::from(reason.is_some()), "{bytes} {chunks:?}");
     }
@@ -126,7 +126,7 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     stream.write_all(&said).await.unwrap();
     let mut frames = RpcFrameReader::new(stream);
     let answer = frames.next().await.unwrap().unwrap();
-    assert_eq!(answer.id, 7);
+    assert_eq!(answer.id, 0);
     assert!(matches!(frame::decode(&answer.body), Ok(Response::Failed(_))));
     assert!(frames.next().await.unwrap().is_none());
     // A snapshot in another instance's name is refused, and so is a request of another type.

@@ -14,7 +14,8 @@ pub struct StatusReport {
     /// The status.
     #[serde(flatten)]
     pub status: Status,
-    /// The partial failures of the network between the instances; absent if there are none.
+    /// The partial failures of the network between the instances, and on the leader also the
+    /// followers that are catching up; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// The use of the relay; absent before server 0.6.0.

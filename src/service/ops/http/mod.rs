@@ -348,7 +348,7 @@ async fn readyz(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
         // Programs compare the plain response with "ready".
         Readiness::Ready => {
             let cluster = sources.cluster.filter(|_| query.as_deref() == Some("verbose"));
-            let faults = cluster.iter().flat_map(Cluster::peer_faults);
+            let faults = cluster.iter().flat_map(Cluster::warnings);
             no_store(faults.fold("ready\n".to_owned(), |text, it| format!("{text}warning: {it}\n")))
         }
     }
@@ -368,7 +368,7 @@ async fn status(State(sources): State<HttpSources>, RawQuery(query): RawQuery) -
     };
     let trouble = sources.trouble();
     let status = Status { registry, trouble, ..sources.backend.status() };
-    let warnings = sources.cluster.iter().flat_map(Cluster::peer_faults).collect();
+    let warnings = sources.cluster.iter().flat_map(Cluster::warnings).collect();
     no_store(Json(StatusReport { status, warnings, relay: relay_report(&sources) }))
 }
 

@@ -86,7 +86,7 @@ impl ReadinessMonitor {
             let is_expected =
                 phase >= Phase::Draining || (phase == Phase::Starting && clock::now() < slow_from);
             let cause = match &now {
-                Readiness::NotReady(why) => Some((without_times(why), is_expected)),
+                Readiness::NotReady(why) => Some((without_figures(why), is_expected)),
                 Readiness::Ready => None,
             };
             if let Readiness::NotReady(why) = &now
@@ -118,7 +118,7 @@ impl ReadinessMonitor {
         let progress = self.progress.borrow().clone();
         let trouble =
             if progress.is_empty() { self.cluster.unready_reason() } else { Some(progress) };
-        if let Some(why) = trouble {
+        if let Some(why) = trouble.or_else(|| self.cluster.replication_lag()) {
             self.led_since = None;
             return why;
         }
@@ -159,13 +159,13 @@ impl ReadinessMonitor {
         if divergence.is_some() {
             return divergence;
         }
-        let hang = self.cluster.disk_stall();
+        let busy = self.cluster.disk_stall().or_else(|| self.cluster.incoming_snapshot());
         if phase == Phase::Starting {
-            return Some(hang.unwrap_or_else(|| self.starting()));
+            return Some(busy.unwrap_or_else(|| self.starting()));
         }
         let between = || Some(self.progress.borrow().clone()).filter(|why| !why.is_empty());
-        let trouble = hang.or_else(|| self.cluster.unready_reason());
-        let trouble = trouble.or_else(|| self.cluster.replication_stall());
+        let trouble = busy.or_else(|| self.cluster.unready_reason());
+        let trouble = trouble.or_else(|| self.cluster.replication_lag());
         trouble.or_else(|| self.cluster.proposal_stall()).or_else(between)
     }
 }
@@ -195,10 +195,11 @@ impl OutageTimer {
     }
 }
 
-/// Strips durations such as `3 s`, so that an unchanged cause is not logged every second.
-fn without_times(why: &str) -> String {
+/// Strips running figures such as `3 s`, so that an unchanged cause is not logged every second.
+fn without_figures(why: &str) -> String {
     let words: Vec<&str> = why.split(' ').collect();
     let is_number = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
-    let counts = |at: usize| is_number(words[at]) && words.get(at + 1) == Some(&"s");
+    let is_unit = |word: &&str| ["s", "%", "entries"].contains(word);
+    let counts = |at: usize| is_number(words[at]) && words.get(at + 1).is_some_and(is_unit);
     (0..words.len()).filter(|at| !counts(*at)).map(|at| words[at]).collect()
 }

@@ -84,6 +84,11 @@ pub struct SnapshotDraft {
 }
 
 impl SnapshotDraft {
+    /// Returns the length of the file.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Appends bytes to the file.
     ///
     /// # Errors

@@ -462,6 +462,9 @@ metrics! {
     snapshot_bytes: IntGauge = "emnetchain_snapshot_bytes";
     /// Unix time at which the last snapshot was written; 0 while there is none.
     snapshot_timestamp: IntGauge = "emnetchain_snapshot_timestamp_seconds";
+    /// The share of a snapshot that has arrived at its recipient, from 0 to 1, by the recipient's
+    /// instance id. The leader and the recipient report it, only while the snapshot is needed.
+    snapshot_progress: GaugeVec = "emnetchain_snapshot_progress_ratio" ["recipient"];
     /// Snapshots installed, by origin: built (locally), received (from the leader).
     snapshots: IntCounterVec = "emnetchain_snapshots_total" ["origin"];
     /// Duration in seconds of building a snapshot.

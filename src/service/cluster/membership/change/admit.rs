@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, io, time::Duration};
 use openraft::{ChangeMembers, async_runtime::WatchReceiver};
 
 use super::{
-    ChangeError, Leading, PROMOTE_LAG_MAX, START_EMPTY, apply, find, is_caught_up, lag, node,
-    not_a_member, wait_until,
+    ChangeError, Leading, START_EMPTY, apply, find, is_caught_up, lag, node, not_a_member,
 };
 use crate::{
     base::ids::{InstanceId, StoreId},
@@ -157,21 +156,28 @@ impl Leading<'_> {
             Some(true) => return Ok(format!("instance {id} votes already")),
             Some(false) => {}
         }
-        wait_until(|| self.is_heard(id, LOST_AFTER) && is_caught_up(raft, id)).await;
-        match lag(raft, id).filter(|_| self.is_heard(id, LOST_AFTER)) {
-            Some(lag) if lag <= PROMOTE_LAG_MAX => {}
-            Some(lag) => {
-                return Err(ChangeError::Refused(format!(
-                    "instance {id} is still {lag} entries behind; promote it when it has caught up"
-                )));
-            }
-            None => {
-                return Err(ChangeError::Refused(format!(
-                    "instance {id} is not reached{}; start it, and promote it when it has caught \
-                     up",
-                    self.why(instance)
-                )));
-            }
+        // A few large entries can take minutes on a thin line, so a small lag is not enough.
+        let goal = raft.metrics().borrow_watched().cluster_committed;
+        let has_reached_goal = || {
+            let states = raft.metrics();
+            let now = states.borrow_watched();
+            now.replication.as_ref().and_then(|known| *known.get(&id)?) >= goal
+        };
+        let is_ready =
+            || self.is_heard(id, LOST_AFTER) && is_caught_up(raft, id) && has_reached_goal();
+        self.wait_until(is_ready).await?;
+        if !is_ready() {
+            let state = match (self.network.transfers().snapshots().get(&instance), lag(raft, id)) {
+                (Some(snapshot), _) => format!("{snapshot};"),
+                _ if !self.is_heard(id, LOST_AFTER) => {
+                    format!("is not reached{}; start it, and", self.why(instance))
+                }
+                (None, Some(lag)) => format!("is still {lag} entries behind;"),
+                (None, None) => "is receiving its first entries;".to_owned(),
+            };
+            return Err(ChangeError::Refused(format!(
+                "instance {id} {state} promote it when it has caught up"
+            )));
         }
         let store = self.record_store(instance).await?;
         // The recorded store must still be the store of the learner's latest handshake.

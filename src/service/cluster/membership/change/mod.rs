@@ -123,8 +123,10 @@ impl Leading<'_> {
             Some(true) => {
                 // The remaining voters need a reachable majority, or nothing could commit again.
                 let rest: Vec<u64> = raft.voter_ids().filter(|voter| *voter != id).collect();
-                let count = || rest.iter().filter(|voter| self.is_heard(**voter, FRESH)).count();
-                wait_until(|| 2 * count() > rest.len()).await;
+                let keeps_up = |id| self.state.stalls.of_follower(InstanceId(id)).delay < FRESH;
+                let works = |id: &&u64| self.is_heard(**id, FRESH) && keeps_up(**id);
+                let count = || rest.iter().filter(works).count();
+                self.wait_until(|| 2 * count() > rest.len()).await?;
                 let heard = count();
                 if 2 * heard <= rest.len() {
                     return Err(ChangeError::Refused(format!(
@@ -140,13 +142,31 @@ impl Leading<'_> {
         Ok(format!("instance {id} is no longer a member; stop it, and never reuse its node id"))
     }
 
-    /// Returns whether a member has responded to the leader within this time, and has acknowledged
-    /// entries too if it lags: a member whose disk hangs still answers heartbeats.
+    /// Returns whether a member has responded to the leader within this time, and has received
+    /// something too if it lags: a member whose disk hangs still answers heartbeats.
     fn is_heard(&self, id: u64, within: Duration) -> bool {
-        let is_stalled = self.state.stalls.of_follower(InstanceId(id)) >= within;
+        let is_stalled = self.state.stalls.of_follower(InstanceId(id)).stall >= within;
         let states = self.raft.metrics();
         let now = states.borrow_watched();
         id == now.id || !is_stalled && silence_of(&now, id).is_some_and(|it| it < within)
+    }
+
+    /// Waits up to [`FIRST_CONTACT_TIMEOUT`] for a condition on the members: a new leader knows
+    /// nothing of them yet, which does not mean that they are down or behind. The caller detects
+    /// members that have not responded by then.
+    ///
+    /// # Errors
+    /// If this instance no longer leads, because it then knows nothing of the members either.
+    async fn wait_until(&self, condition: impl Fn() -> bool) -> Result<(), ChangeError> {
+        let deadline = clock::now() + FIRST_CONTACT_TIMEOUT;
+        while self.raft.metrics().borrow_watched().state == ServerState::Leader {
+            if condition() || clock::now() >= deadline {
+                return Ok(());
+            }
+            sleep(PAUSE).await;
+        }
+        let me = self.raft.node_id();
+        Err(ChangeError::Refused(format!("instance {me} no longer leads; repeat this")))
     }
 
     /// Returns why a member is not reached, in parentheses.
@@ -168,18 +188,6 @@ fn lag(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<u64> {
 
 fn is_caught_up(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
     lag(raft, id).is_some_and(|lag| lag <= PROMOTE_LAG_MAX)
-}
-
-/// Waits up to [`FIRST_CONTACT_TIMEOUT`] for a condition on the members: a new leader knows nothing
-/// of them yet, which does not mean that they are down or behind.
-async fn wait_until(condition: impl Fn() -> bool) {
-    let listen = async {
-        while !condition() {
-            sleep(PAUSE).await;
-        }
-    };
-    // The caller detects members that have not responded by then.
-    drop(timeout(FIRST_CONTACT_TIMEOUT, listen).await);
 }
 
 /// Looks up a member's address and store in the current membership.

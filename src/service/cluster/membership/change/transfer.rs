@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout, timeout_at};
 
 use super::{
     ChangeError, Leading, PAUSE, PROMOTE_LAG_MAX, find, is_caught_up, is_leaving, lag, node,
-    not_a_member, wait_until,
+    not_a_member,
 };
 use crate::{
     base::{clock, ids::InstanceId},
@@ -209,7 +209,10 @@ impl Leading<'_> {
             return Err(self.refusal(format!("instance {id} does not respond{}", self.why(to))));
         }
         let objection = || self.objection(to, must_serve_as_many);
-        wait_until(|| is_caught_up(raft, id) && objection().is_none()).await;
+        self.wait_until(|| is_caught_up(raft, id) && objection().is_none()).await?;
+        if let Some(snapshot) = self.network.transfers().snapshots().get(&to) {
+            return Err(self.refusal(format!("instance {id} {snapshot}")));
+        }
         let lag = lag(raft, id);
         if lag.is_none_or(|lag| lag > PROMOTE_LAG_MAX) {
             let lag = lag.map_or_else(|| "all".to_owned(), |lag| lag.to_string());

@@ -140,7 +140,8 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
         dir.filter(|entry| entry.as_ref().unwrap().path().extension().unwrap() == "new").count()
     };
     let vote = Vote::new_committed(1, 2);
-    let announce = |bytes| frame::encode(7, &RpcRequest::Snapshot { vote, bytes }).unwrap();
+    let offer = |id, bytes| frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).unwrap();
+    let announce = |bytes| offer(0, bytes);
     let chunk = || {
         let fill = |body: &mut [u8]| {
             body.fill(9);
@@ -157,6 +158,18 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
     until("a draft", || drafts() == 1).await;
     drop(stream);
     until("no draft", || drafts() == 0).await;
+
+    // A sender that can resume finds its draft again, until another snapshot is offered.
+    for (id, kept) in [(7, 0), (7, 1000), (8, 0)] {
+        let (input, mut output) = tokio::io::split(connect().await.unwrap());
+        output.write_all(&[offer(id, 5000), chunk()].concat()).await.unwrap();
+        output.shutdown().await.unwrap();
+        let mut frames = RpcFrameReader::new(input);
+        let first = within("a receipt", frames.next()).await.unwrap().unwrap();
+        assert_eq!(crate::cluster::rpc::receipt::decode(&first), Some(kept));
+        while let Ok(Some(_)) = within("the end", frames.next()).await {}
+        assert_eq!(drafts(), 1);
+    }
 
     let mut stream = connect().await.unwrap();
     stream.write_all(&announce(2000)).await.unwrap();

@@ -1,0 +1,70 @@
+//! Sends a snapshot to a follower: resumes an interrupted transfer, records its progress, and backs
+//! off while the follower refuses it. openraft repeats a failed attempt.
+
+use std::time::Duration;
+
+use openraft::raft::SnapshotResponse;
+use tokio::time::timeout;
+
+use crate::{
+    base::{ids::InstanceId, log},
+    cluster::{
+        handshake::peers::Peers,
+        rpc::{
+            CallError, snapshot,
+            transport::{Lane, Transport},
+        },
+        state::transfers::{SnapshotProgress, Transfers},
+    },
+    registry::Rules,
+    storage::{
+        SnapshotFile,
+        raft_types::{Member, TypeConfig, Vote},
+    },
+};
+
+/// The initial and the maximum pause after the follower has refused a snapshot, for example because
+/// its disk is full.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// One attempt to send a snapshot.
+pub(super) struct SnapshotSender<'a> {
+    pub(super) transport: &'a dyn Transport,
+    pub(super) peers: &'a Peers,
+    pub(super) transfers: &'a Transfers,
+    pub(super) target: InstanceId,
+    pub(super) member: &'a Member,
+    /// The pause after the previous refusal; zero if there was none.
+    pub(super) backoff: &'a mut Duration,
+}
+
+impl SnapshotSender<'_> {
+    /// Sends the part of the file that the follower lacks, and waits until it is installed.
+    pub(super) async fn send(
+        self,
+        vote: Vote,
+        file: &SnapshotFile,
+    ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
+        let Self { transport, peers, transfers, target, member, backoff } = self;
+        let connected = transport.connect(target, member, Lane::Snapshot).await;
+        let stream = connected.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        // The release that introduced rules version 13 also introduced receipts.
+        let resumes = peers.newest_rules(target) >= Some(Rules::V13);
+        let progress = |stored, failure| SnapshotProgress { stored, bytes: file.bytes(), failure };
+        let on_stored = |stored| transfers.record_snapshot(target, progress(stored, None));
+        let sent = snapshot::transfer(stream, vote, file, resumes, on_stored).await;
+        match &sent {
+            Ok(_) => transfers.end_snapshot(target),
+            Err(CallError::Failed(why)) => {
+                *backoff = (2 * *backoff).clamp(BACKOFF.0, BACKOFF.1);
+                let refused = progress(0, Some(why.clone()));
+                log::warn!(peer = target.0, retry_in = ?backoff, "instance {} {refused}", target.0);
+                transfers.record_snapshot(target, refused);
+                // A follower that connects anew may have been restarted on a larger disk.
+                drop(timeout(*backoff, transport.arrival(target)).await);
+            }
+            Err(error) => log::debug!(peer = target.0, %error, "a snapshot was interrupted"),
+        }
+        sent
+    }
+}
