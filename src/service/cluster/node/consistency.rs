@@ -63,7 +63,9 @@ impl<'a> ConsistencyChecker<'a> {
     /// Runs until it is dropped. A diverged leader steps down.
     pub(super) async fn run(self) -> Result<(), WriteError> {
         loop {
-            self.compare().await;
+            if !self.group.state.stalls.is_catching_up() {
+                self.compare().await;
+            }
             let state = *self.divergence.borrow();
             match state {
                 Divergence::Fits | Divergence::Contested { .. } => sleep(COMPARE_INTERVAL).await,

@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{
     base::{
+        clock,
         ids::{InstanceId, StoreId},
         mutex,
     },
@@ -42,6 +43,7 @@ use crate::{
         rpc::{
             CallError, Link, Question, Response, RpcRequest,
             link::rpc_error,
+            receipt::RECEIPT_INTERVAL,
             transport::{Lane, Stream as RpcStream, Transport},
         },
         state::{
@@ -402,19 +404,29 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         let (link, within) = (self.append_link(), option.soft_ttl());
         let mine = self.network.acknowledged.clone();
         let input = input.inspect(move |rpc| mine.note(Progress::of_vote(rpc.vote)));
+        let (transfers, target) = (Arc::clone(&self.network.transfers), self.target);
         if let AppendLink::Heartbeats(heartbeats) = &mut self.appends {
             let results = stream::unfold((input, heartbeats), move |(mut input, heartbeats)| {
-                let link = Arc::clone(&link);
+                let (link, transfers) = (Arc::clone(&link), Arc::clone(&transfers));
                 async move {
-                    let result = heartbeats.send(link, input.next().await?, within).await;
+                    let rpc = input.next().await?;
+                    let previous = rpc.prev_log_id;
+                    let result = heartbeats.send(link, rpc, within).await;
+                    // A busy line drops heartbeats. Its receipts show just as well that the member
+                    // hears this leader.
+                    let has_receipt = || {
+                        let at = transfers.last_arrival(target);
+                        at.is_some_and(|at| clock::now() - at <= RECEIPT_INTERVAL)
+                    };
+                    let result =
+                        result.or_else(|error| has_receipt().then_some(Ok(previous)).ok_or(error));
                     Some((result.map_err(rpc_error), (input, heartbeats)))
                 }
             });
             return Box::pin(std::future::ready(Ok(results.boxed())));
         }
-        let (peers, target) = (self.network.peers.clone(), self.target);
+        let peers = self.network.peers.clone();
         let note = move |progress| peers.acknowledged(target, progress);
-        let transfers = Arc::clone(&self.network.transfers);
         let results = Pipeline::new(link, transfers, input.boxed(), note).into_results();
         Box::pin(std::future::ready(Ok(results)))
     }

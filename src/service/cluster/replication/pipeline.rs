@@ -15,9 +15,10 @@ use openraft::{
     errors::RPCError,
     raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult},
 };
+use tokio::task::yield_now;
 
 use crate::{
-    base::limits::TRANSFER_STEP_BYTES,
+    base::limits::{PROPOSALS_IN_FLIGHT_MAX, TRANSFER_STEP_BYTES},
     cluster::{
         rpc::{CallError, Link, Response, RpcRequest, frame, link::rpc_error},
         state::{progress::Progress, transfers::Transfers},
@@ -143,6 +144,10 @@ impl Pipeline {
         }
         let waiting = self.link.start(&RpcRequest::AppendEntries(rpc)).await?;
         self.in_flight.push_back(Box::pin(async move { (sent, waiting.answer().await) }));
+        if self.in_flight.len() > PROPOSALS_IN_FLIGHT_MAX {
+            // The follower is catching up. Encoding megabytes in one go would hold up heartbeats.
+            yield_now().await;
+        }
         Ok(())
     }
 }

@@ -16,7 +16,10 @@ use super::{
 };
 use crate::{
     base::{clock, ids::InstanceId},
-    cluster::state::connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
+    cluster::state::{
+        connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
+        stalls::ReplicationStalls,
+    },
 };
 
 /// The listener closes a connection on which no probe has arrived for this long.
@@ -27,8 +30,9 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(5);
 enum ProbeMessage {
     /// A small probe, or its response: the sender's report.
     Report(PeerReport),
-    /// A large probe, or its empty response. The response is small, so that a loss is attributed to
-    /// the right direction. It is a string, because serde handles a `Vec<u8>` byte by byte.
+    /// A large probe, or its response. The response is small, so that a loss is attributed to the
+    /// right direction. It is empty, or has one byte if the listener is catching up and asks for the
+    /// next probe to be empty. It is a string, because serde handles a `Vec<u8>` byte by byte.
     Padding(String),
 }
 
@@ -38,6 +42,8 @@ pub(in crate::cluster) struct ProbeConnection<'a> {
     connectivity: &'a Connectivity,
     input: RpcFrameReader<ReadHalf<Box<dyn Stream>>>,
     output: WriteHalf<Box<dyn Stream>>,
+    /// The size of the next large probe.
+    padding: usize,
 }
 
 impl<'a> ProbeConnection<'a> {
@@ -47,7 +53,13 @@ impl<'a> ProbeConnection<'a> {
         connectivity: &'a Connectivity,
     ) -> Self {
         let (input, output) = tokio::io::split(stream);
-        Self { peer, connectivity, input: RpcFrameReader::new(input), output }
+        Self {
+            peer,
+            connectivity,
+            input: RpcFrameReader::new(input),
+            output,
+            padding: LARGE_PROBE_BYTES,
+        }
     }
 
     /// Sends a probe, and records its response.
@@ -57,19 +69,22 @@ impl<'a> ProbeConnection<'a> {
     pub(in crate::cluster) async fn probe(&mut self, size: ProbeSize) -> Result<(), RpcFrameError> {
         let probe = match size {
             ProbeSize::Small => ProbeMessage::Report(self.connectivity.own_report()),
-            ProbeSize::Large => ProbeMessage::Padding("\0".repeat(LARGE_PROBE_BYTES)),
+            ProbeSize::Large => ProbeMessage::Padding("\0".repeat(self.padding)),
         };
         let sent_at = clock::now();
         self.send(&probe).await?;
         let response = self.receive(IDLE_TIMEOUT).await?;
         let closed = || io::Error::from(io::ErrorKind::UnexpectedEof);
-        if let ProbeMessage::Report(report) = response.ok_or_else(closed)? {
-            self.connectivity.record_report(self.peer, report);
+        match response.ok_or_else(closed)? {
+            ProbeMessage::Report(report) => self.connectivity.record_report(self.peer, report),
+            ProbeMessage::Padding(request) => {
+                if self.padding > 0 {
+                    self.connectivity.record_probe_time(self.peer, clock::now() - sent_at);
+                }
+                self.padding = if request.is_empty() { LARGE_PROBE_BYTES } else { 0 };
+            }
         }
         self.connectivity.record_answer(self.peer, size);
-        if size == ProbeSize::Large {
-            self.connectivity.record_probe_time(self.peer, clock::now() - sent_at);
-        }
         Ok(())
     }
 
@@ -77,14 +92,19 @@ impl<'a> ProbeConnection<'a> {
     ///
     /// # Errors
     /// If the connection fails, falls silent, or carries an invalid message.
-    pub(in crate::cluster) async fn serve(mut self) -> Result<(), RpcFrameError> {
+    pub(in crate::cluster) async fn serve(
+        mut self,
+        stalls: &ReplicationStalls,
+    ) -> Result<(), RpcFrameError> {
         while let Some(probe) = self.receive(UNUSED_TIMEOUT).await? {
             let response = match probe {
                 ProbeMessage::Report(report) => {
                     self.connectivity.record_report(self.peer, report);
                     ProbeMessage::Report(self.connectivity.own_report())
                 }
-                ProbeMessage::Padding(_) => ProbeMessage::Padding(String::new()),
+                ProbeMessage::Padding(_) => {
+                    ProbeMessage::Padding("\0".repeat(usize::from(stalls.is_catching_up())))
+                }
             };
             self.send(&response).await?;
         }

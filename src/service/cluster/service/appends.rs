@@ -7,17 +7,19 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use openraft::{
+    async_runtime::WatchReceiver as _,
     errors::Fatal,
     raft::{AppendEntriesRequest, StreamAppendResult},
 };
 use tokio::sync::mpsc;
 
 use super::{
-    ServeError, Service, failed,
+    ServeError, Service, ServiceOptions, failed,
     request_loop::{IN_FLIGHT_MAX, RequestHandler},
     without_later_commit,
 };
 use crate::{
+    base::ids::InstanceId,
     cluster::{
         rpc::{Response, RpcRequest},
         state::progress::Progress,
@@ -28,6 +30,7 @@ use crate::{
 /// The AppendEntries requests in flight on one connection.
 pub(super) struct Appends<'a> {
     service: &'a Service,
+    peer: InstanceId,
     session: AppendStream,
     /// The requests passed to openraft, oldest first: id, vote, and whether there are entries.
     taken: VecDeque<(u64, Vote, bool)>,
@@ -52,9 +55,10 @@ impl AppendStream {
 }
 
 impl<'a> Appends<'a> {
-    pub(super) fn new(service: &'a Service) -> Self {
+    pub(super) fn new(service: &'a Service, peer: InstanceId) -> Self {
         Self {
             service,
+            peer,
             session: AppendStream::new(service),
             taken: VecDeque::new(),
             contradicted: None,
@@ -84,9 +88,18 @@ impl RequestHandler for Appends<'_> {
         self.taken.len() + usize::from(self.contradicted.is_some())
     }
 
-    fn record_receipt(&self, bytes_per_second: u64) {
-        let options = &self.service.0;
-        options.network.transfers().record_receipt(options.greeter.me(), bytes_per_second);
+    /// A busy line drops heartbeats, and a request may take longer than the lease. So every part of
+    /// a request renews the lease, as long as the leader still reports a quorum: the socket buffer of
+    /// a frozen leader keeps draining.
+    fn record_backlog(&self, receipt: Option<u64>) {
+        let ServiceOptions { raft, greeter, contact, network, .. } = &self.service.0;
+        if let Some(rate) = receipt {
+            network.transfers().record_receipt(greeter.me(), rate);
+        }
+        let is_leader = raft.server_metrics().borrow_watched().current_leader == Some(self.peer.0);
+        if is_leader && greeter.peers().connectivity().reports_quorum(self.peer) == Some(true) {
+            contact.record_leader();
+        }
     }
 
     async fn next(&mut self) -> Result<Vec<(u64, Response)>, ServeError> {

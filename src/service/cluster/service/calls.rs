@@ -135,10 +135,8 @@ impl Service {
         let leader = InstanceId(vote.leader_id.node_id);
         let is_following = vote.committed && leader != greeter.me();
         let has_lease = is_following && contact.silence().is_some_and(|silence| silence <= LEASE);
-        let is_protected = match greeter.peers().connectivity().reports().get(&leader) {
-            Some(report) => report.serves > 0,
-            None => contact.has_recent_heartbeat(),
-        };
+        let is_protected = greeter.peers().connectivity().reports_quorum(leader);
+        let is_protected = is_protected.unwrap_or_else(|| contact.has_recent_heartbeat());
         if has_lease
             && !is_protected
             && let Err(fatal) = end_lease(raft, vote).await

@@ -209,11 +209,13 @@ impl Service {
         let served = match lane {
             // A store that may have lost data must not acknowledge entries or a snapshot.
             Lane::Append | Lane::Snapshot if !self.0.greeter.gate().is_open() => Ok(()),
-            Lane::Append => serve_requests(stream, peer, Appends::new(self)).await,
+            Lane::Append => serve_requests(stream, peer, Appends::new(self, peer)).await,
             Lane::Calls => return serve_requests(stream, peer, Calls::new(self, peer)).await,
             Lane::Probe => {
                 let connectivity = self.0.greeter.peers().connectivity();
-                return Ok(ProbeConnection::new(stream, peer, connectivity).serve().await?);
+                return Ok(ProbeConnection::new(stream, peer, connectivity)
+                    .serve(&self.3.stalls)
+                    .await?);
             }
             Lane::Snapshot => self.4.receive(stream, peer).await,
         };

@@ -27,8 +27,9 @@ pub(super) trait RequestHandler: Send {
     /// Returns the number of requests in flight.
     fn len(&self) -> usize;
 
-    /// Is called with the rate in each receipt that is sent.
-    fn record_receipt(&self, _bytes_per_second: u64) {}
+    /// Is called after each read that ends inside a request, with the rate in the receipt if one is
+    /// due.
+    fn record_backlog(&self, _receipt: Option<u64>) {}
 
     /// Waits for the next responses. Cancel-safe.
     fn next(&mut self) -> impl Future<Output = Result<Vec<(u64, Response)>, ServeError>> + Send;
@@ -67,9 +68,10 @@ pub(super) async fn serve_requests(
                 let bytes = frames.take_arrived_bytes();
                 if frames.is_between_frames() {
                     backlog.end();
-                } else if let Some(rate) = backlog.record(bytes, clock::now()) {
-                    work.record_receipt(rate);
-                    out.extend(receipt::encode(rate));
+                } else {
+                    let rate = backlog.record(bytes, clock::now());
+                    work.record_backlog(rate);
+                    out.extend(rate.into_iter().flat_map(receipt::encode));
                 }
             }
             () = std::future::ready(()), if !out.is_empty() => {

@@ -276,6 +276,12 @@ impl Connectivity {
         self.with_path(id, |path| path.connected_since.is_some() && !path.has_failed_call)
     }
 
+    /// Returns whether a peer reports that it is connected to a quorum; `None` without a recent
+    /// report.
+    pub(in crate::cluster) fn reports_quorum(&self, id: InstanceId) -> Option<bool> {
+        Some(self.lock().paths.get(&id)?.report(clock::now())?.serves > 0)
+    }
+
     /// Returns the latest report of every peer that has lately reported.
     pub(in crate::cluster) fn reports(&self) -> BTreeMap<InstanceId, PeerReport> {
         let (results, now) = (self.lock(), clock::now());

@@ -15,6 +15,7 @@ use openraft::{RaftMetrics, ServerState};
 
 use super::{
     connectivity::{LARGE_PROBE_BYTES, time_of_fastest_quorum},
+    lease::LOST_AFTER,
     transfers::Transfers,
 };
 use crate::{
@@ -42,6 +43,7 @@ struct Samples {
     /// `None` unless this instance leads.
     quorum: Option<QuorumProgress>,
     receiving: LaggingIndex,
+    is_catching_up: bool,
     followers: BTreeMap<InstanceId, Follower>,
 }
 
@@ -122,7 +124,11 @@ impl ReplicationStalls {
         if raft.state != ServerState::Leader {
             samples.quorum = None;
             samples.receiving.sample(raft.last_log_index, committed, elapsed, now);
-            samples.receiving.record_progress(transfers.last_arrival(InstanceId(raft.id)), now);
+            let me = InstanceId(raft.id);
+            samples.receiving.record_progress(transfers.last_arrival(me), now);
+            let is_behind = samples.receiving.lag.delay > LOST_AFTER;
+            samples.is_catching_up = is_behind && transfers.line_rate(me).is_some()
+                || transfers.snapshots().contains_key(&me);
             return;
         }
         samples.commit.sample(committed, raft.last_log_index, elapsed, now);
@@ -174,6 +180,12 @@ impl ReplicationStalls {
     /// committed.
     pub(in crate::cluster) fn of_receiving(&self) -> Lag {
         mutex::lock(&self.0).receiving.lag
+    }
+
+    /// Returns whether this follower is too far behind to serve, and waits for its line. Its other
+    /// traffic then gives way: digests and large probes would take a quarter of 256 kbit/s.
+    pub(in crate::cluster) fn is_catching_up(&self) -> bool {
+        mutex::lock(&self.0).is_catching_up
     }
 }
 

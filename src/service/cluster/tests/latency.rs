@@ -14,6 +14,8 @@ use super::*;
 pub(super) struct ThinLine {
     bytes_per_second: u32,
     carried: Arc<AtomicUsize>,
+    /// The network, if this is a connection for calls from instance 1.
+    held_by: Option<Wires>,
 }
 
 impl Wires {
@@ -27,7 +29,7 @@ impl Wires {
     /// the count of the bytes that they carry for entries, snapshots and calls.
     pub(super) fn set_rate(&self, ids: &[u64], bytes_per_second: u32) -> Arc<AtomicUsize> {
         self.set_round_trip(ids, 20);
-        let line = ThinLine { bytes_per_second, carried: Arc::default() };
+        let line = ThinLine { bytes_per_second, carried: Arc::default(), held_by: None };
         let mut wired = self.0.lock().unwrap();
         wired.lines.extend(ids.iter().map(|id| (InstanceId(*id), line.clone())));
         let is_thin = |id| ids.contains(&id);
@@ -38,7 +40,9 @@ impl Wires {
     pub(super) fn line(&self, (from, to): Way, lane: Lane) -> Option<ThinLine> {
         let wired = self.0.lock().unwrap();
         let line = wired.lines.get(&from).or(wired.lines.get(&to))?.clone();
-        Some(if lane == Lane::Probe { ThinLine { carried: Arc::default(), ..line } } else { line })
+        let carried = if lane == Lane::Probe { Arc::default() } else { line.carried };
+        let held_by = (lane == Lane::Calls && from.0 == 1).then(|| self.clone());
+        Some(ThinLine { carried, held_by, ..line })
     }
 
     pub(super) fn round_trip(&self, (from, to): Way) -> Option<Duration> {
@@ -82,6 +86,10 @@ async fn forward(
                 output.write_all(&bytes).await?;
                 continue;
             };
+            let held = line.held_by.as_ref().and_then(|it| it.0.lock().unwrap().calls_held_until);
+            if let Some(until) = held {
+                sleep_until(until.into()).await;
+            }
             for packet in bytes.chunks(1400) {
                 sleep(Duration::from_secs(packet.len() as u64) / line.bytes_per_second).await;
                 output.write_all(packet).await?;

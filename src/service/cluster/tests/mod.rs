@@ -148,6 +148,8 @@ struct Wired {
     lines: BTreeMap<InstanceId, latency::ThinLine>,
     /// The directions in which a firewall rejects attempts to connect.
     rejected: BTreeSet<Way>,
+    /// Until when thin lines hold back the leader's heartbeats, as TCP does after a loss.
+    calls_held_until: Option<clock::Instant>,
 }
 
 impl Wires {

@@ -212,3 +212,24 @@ async fn a_leader_that_is_deposed_during_a_promotion_does_not_blame_the_learner(
     let (promoted, _) = tokio::join!(promote(&three[0], 4), deposing);
     assert_says(&promoted.unwrap_err().to_string(), &["instance 1 no longer leads; repeat this"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn arriving_entries_stand_in_for_the_heartbeats_that_their_line_drops() {
+    runtime::follow_seed(97);
+    let wires = Wires::default();
+    let three = found(&wires, &[1, 2, 3]).await;
+    wires.set_rate(&[1, 2, 3], 2 * VERY_THIN);
+    seconds(10.0).await;
+    lead(&three, 1).await;
+    seconds(10.0).await;
+    let term = three[0].status().term;
+    let dropping = async {
+        seconds(1.0).await;
+        wires.0.lock().unwrap().calls_held_until = Some(clock::now() + Duration::from_millis(1200));
+        seconds(1.0).await;
+        three[0].router.write(None, vec![Command::Tick]).await
+    };
+    let (large, small) = tokio::join!(three[0].router.write(None, large_entry(0)), dropping);
+    assert!(large.is_ok() && small.is_ok(), "the leader has lost its lease: {small:?}");
+    assert!(three.iter().all(|it| it.status().term == term));
+}
