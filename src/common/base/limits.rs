@@ -210,10 +210,11 @@ pub const ALTERNATIVES_MAX: usize = 2;
 pub const PEER_TEXT_BYTES_MAX: usize = 256;
 
 /// The most commands in a Raft entry: enough to amortise the fsync, and few enough for sled's
-/// batches. A command above about 1700 bytes counts as several, so an entry stays below 256 KiB.
+/// batches. An entry of rooms' states ends sooner, at about 32 KiB.
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 
-/// The most Raft entries that a proposer has in flight.
+/// The most Raft entries that a proposer has in flight, or four times as many if they are full of
+/// rooms' states.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 
 /// The capacity of the proposer's command queue. While it is full, connections wait.

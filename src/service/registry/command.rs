@@ -330,11 +330,10 @@ impl Command {
         if is_v3 { Rules::V3 } else { Rules::FIRST }
     }
 
-    /// Returns how many commands this counts as towards
-    /// [`crate::base::limits::ENTRY_COMMANDS_MAX`]. A write of a room's state counts once more for
-    /// every 1,536 bytes, which keeps a log entry below 256 KiB.
-    pub(crate) fn weight(&self) -> usize {
-        let state_bytes = if let Self::Room(command) = self
+    /// Returns the size of the room's state that this writes; 0 if it writes none. All other
+    /// contents of a command are small.
+    pub(crate) fn state_bytes(&self) -> usize {
+        if let Self::Room(command) = self
             && let RoomAction::SetState { data, .. } = &command.action
         {
             data.0.len()
@@ -344,8 +343,7 @@ impl Command {
             data.0.len()
         } else {
             0
-        };
-        1 + state_bytes / 1536
+        }
     }
 
     /// Returns the session that the command comes from, if any.

@@ -26,7 +26,7 @@ use crate::{
     base::{
         clock,
         ids::{Incarnation, InstanceId},
-        limits::{ENTRY_COMMANDS_MAX, PROPOSALS_IN_FLIGHT_MAX},
+        limits::{ENTRY_COMMANDS_MAX, PROPOSALS_IN_FLIGHT_MAX, TRANSFER_STEP_BYTES},
         log,
     },
     registry::{BatchId, Command, Verdict, queue::Queued},
@@ -43,6 +43,22 @@ pub use self::{EntryWriter as Writer, WrittenEntry as Written};
 /// trip to a distant leader. Under CPU load it halves the number of entries, each of which costs
 /// every instance a sync and several wake-ups.
 const PACE: Duration = Duration::from_millis(5);
+
+/// The most batches in flight if the next batch is large. Such batches are limited to one step of a
+/// transfer, so more of them must be in flight to fill a fast line to a distant leader.
+const LARGE_BATCHES_MAX: usize = 4 * PROPOSALS_IN_FLIGHT_MAX;
+
+/// Returns how many of these commands go into the next entry, and whether their rooms' states make
+/// that entry large. An entry travels and commits only as a whole, so it ends with the state that
+/// reaches [`TRANSFER_STEP_BYTES`].
+fn fitting(batch: &[Queued]) -> (usize, bool) {
+    let mut bytes = 0;
+    let last = batch.iter().position(|queued| {
+        bytes += queued.command.state_bytes();
+        bytes >= TRANSFER_STEP_BYTES
+    });
+    last.map_or((batch.len(), false), |last| (last + 1, true))
+}
 
 /// Returns how long a command may wait for another to share its entry, even on an idle instance.
 fn batching_delay(command: &Command) -> Duration {
@@ -161,15 +177,11 @@ impl<W: EntryWriter> Proposer<W> {
         let mut batch = Vec::with_capacity(ENTRY_COMMANDS_MAX);
         let mut begun = clock::now();
         while open || !batch.is_empty() || !self.in_flight.is_empty() {
-            let room = self.unacknowledged.len() < PROPOSALS_IN_FLIGHT_MAX;
-            let pause = self.pause_before(&batch, begun);
+            let (count, is_large) = fitting(&batch);
+            let window = if is_large { LARGE_BATCHES_MAX } else { PROPOSALS_IN_FLIGHT_MAX };
+            let room = self.unacknowledged.len() < window;
+            let pause = if is_large { Duration::ZERO } else { self.pause_before(&batch, begun) };
             if room && pause.is_zero() && !batch.is_empty() {
-                let mut weight = 0;
-                let fitting = batch.iter().take_while(|queued: &&Queued| {
-                    weight += queued.command.weight();
-                    weight <= ENTRY_COMMANDS_MAX
-                });
-                let count = fitting.count().max(1);
                 self.propose(batch.drain(..count).collect());
             }
             let left = ENTRY_COMMANDS_MAX - batch.len();
@@ -424,6 +436,27 @@ mod tests {
             sender.send(Command::Tick.into()).await.unwrap();
             sleep(Duration::from_millis(1)).await;
             assert_eq!(*log.writes.lock().unwrap(), entries);
+        }
+    }
+
+    #[test]
+    fn an_entry_ends_with_the_state_that_fills_a_step() {
+        use crate::{
+            base::room::StateBytes,
+            registry::{OrderAction, RoomAction, RoomCommand, RoomOrder},
+        };
+        let (instance, incarnation) = (InstanceId(1), Incarnation(1));
+        let session = SessionId { instance, incarnation, connection: 1 };
+        for (size, expected) in [(0, (128, false)), (1024, (32, true)), (16 * 1024, (2, true))] {
+            let data = StateBytes(vec![0; size].into());
+            let order = OrderAction::SetState { version: 1, data: data.clone() };
+            let order = RoomOrder::new(ChainName::default(), 1, order);
+            let action = RoomAction::SetState { epoch: 1, version: 1, data };
+            let request = RoomCommand::new(session, 1, action);
+            for command in [Command::Room(Box::new(request)), Command::Order(Box::new(order))] {
+                let batch = Vec::from_iter((0..128).map(|_| command.clone().into()));
+                assert_eq!(fitting(&batch), expected, "{size}");
+            }
         }
     }
 

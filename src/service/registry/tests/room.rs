@@ -162,22 +162,6 @@ fn a_room_remembers_its_longest_bans() {
 }
 
 #[test]
-fn an_entry_of_states_stays_below_256_kib() {
-    for size in [0, 1535, 1536, 3071, ROOM_STATE_BYTES_MAX] {
-        let data = StateBytes(vec![0; size].into());
-        let order = OrderAction::SetState { version: u64::MAX, data: data.clone() };
-        let order = RoomOrder::new(ChainName("x".repeat(64).into()), u64::MAX, order);
-        let action = RoomAction::SetState { epoch: u64::MAX, version: u64::MAX, data };
-        let session = numbered_sign_in(1).session().unwrap();
-        let request = RoomCommand::new(session, u64::MAX, action);
-        for command in [Command::Room(Box::new(request)), Command::Order(Box::new(order))] {
-            let entry = vec![command.clone(); ENTRY_COMMANDS_MAX / command.weight()];
-            assert!(crate::base::codec::encode(&entry).len() < 256 * 1024, "{size}");
-        }
-    }
-}
-
-#[test]
 fn a_back_ends_ban_is_refused_if_it_does_not_fit_and_is_never_pushed_out() {
     let mut script = Script::new(Rules::V8);
     let ban = |target| OrderAction::Ban { target, reason: String::new(), ban_ms: 1000 };
