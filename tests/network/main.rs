@@ -39,6 +39,7 @@ mod released;
 mod sealed;
 mod soak;
 mod terminal;
+mod thin;
 mod timeline;
 mod uses;
 mod web;

@@ -32,7 +32,7 @@ LONG_STAGES=(
 )
 # These compute so much that optimising our own code saves more time than it takes, or have more
 # nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
-OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,frontend,partial-long,uses})
+OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,frontend,partial-long,thin-long,uses})
 
 # The first random case of the ignored tests, unless EMNETCHAIN_TEST_SEED names one.
 default_seed=$((RANDOM << 15 | RANDOM))

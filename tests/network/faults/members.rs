@@ -1,22 +1,46 @@
 //! What operators do to a cluster under load: they take a new instance in, and an old one out.
 
-use super::fleet::{Fleet, RAFT_PORT};
-use crate::support::eventually;
+use std::{path::Path, process::Command};
+
+use super::{
+    fleet::{Fleet, RAFT_PORT},
+    replicas::tls_flags,
+};
+use crate::{
+    program,
+    support::{Finish as _, eventually, operator::read_status},
+};
 
 impl Fleet {
     /// Takes a new instance in, which votes in the end. Returns its number.
     pub(crate) fn grow(&mut self) -> u8 {
+        let id = self.add_learner();
+        self.start_one(id);
+        self.insist(&["promote", &id.to_string()], "");
+        self.wait_ready();
+        self.name_all();
+        id
+    }
+
+    /// Adds a learner on a new machine, and returns its number. It is not started.
+    pub(crate) fn add_learner(&mut self) -> u8 {
         let id = self.new_id();
         let address = format!("{id}={}:{RAFT_PORT}", self.net.ip(id));
         let said = self.insist(&["add", &address], "");
         let flags = said.lines().last().expect("it says how to start it").split_whitespace();
         let mut arguments: Vec<String> = flags.map(str::to_owned).collect();
-        arguments.push("--insecure-cluster".to_owned());
+        let certs = Path::new(&self.token()).with_file_name("certs");
+        if certs.exists() {
+            let status = read_status(self.any(), "/status");
+            let mut command = Command::new(program());
+            command.args(["cluster", "certs", "--initial-cluster", &address, "--cluster-id"]);
+            let made = command.arg(status["cluster"].as_str().unwrap()).arg(&certs).finish();
+            assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+            arguments.extend(tls_flags(&certs, id.into()));
+        } else {
+            arguments.push("--insecure-cluster".to_owned());
+        }
         self.put(id, arguments);
-        self.start_one(id);
-        self.insist(&["promote", &id.to_string()], "");
-        self.wait_ready();
-        self.name_all();
         id
     }
 

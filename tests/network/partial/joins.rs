@@ -25,14 +25,14 @@ const INTERVAL: Duration = Duration::from_millis(400);
 const DENSE_CLIENTS: u32 = 150;
 
 /// The clients of one instance. They stop when this is dropped.
-pub(super) struct Joins {
+pub(crate) struct Joins {
     welcomes: Arc<Mutex<Vec<Instant>>>,
     _stop: mpsc::Sender<()>,
 }
 
 impl Joins {
     /// Starts clients at a fixed rate. They overlap, so a stuck client does not delay the next.
-    pub(super) fn start(server: SocketAddr) -> Self {
+    pub(crate) fn start(server: SocketAddr) -> Self {
         let welcomes = Arc::<Mutex<Vec<Instant>>>::default();
         let (_stop, stopped) = mpsc::channel();
         let shared = Arc::clone(&welcomes);
@@ -49,12 +49,12 @@ impl Joins {
         Self { welcomes, _stop }
     }
 
-    pub(super) fn has_served_since(&self, since: Instant) -> bool {
+    pub(crate) fn has_served_since(&self, since: Instant) -> bool {
         self.welcomes.lock().unwrap().iter().any(|at| *at > since)
     }
 
     /// Returns the longest time without a WELCOME between `since` and now.
-    pub(super) fn gap(&self, since: Instant) -> Duration {
+    pub(crate) fn gap(&self, since: Instant) -> Duration {
         quorum_gap(&[self.welcomes()], since, clock::now())
     }
 

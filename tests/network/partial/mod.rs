@@ -22,7 +22,7 @@ macro_rules! row_tests {
     };
 }
 
-mod joins;
+pub(crate) mod joins;
 mod long;
 mod monitored;
 mod names;
