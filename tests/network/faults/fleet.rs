@@ -140,6 +140,13 @@ impl Fleet {
         self.newest = self.newest.max(id);
     }
 
+    /// A further machine with the settings of an instance, and an empty disk. It is not started.
+    pub(crate) fn put_twin(&mut self, of: u8) -> u8 {
+        let twin = self.new_id();
+        self.put(twin, self.instances[&of].arguments.clone());
+        twin
+    }
+
     /// Gives the machine of a stopped instance a new address. The DNS keeps the old address.
     pub(crate) fn renumber(&mut self, id: u8) {
         self.instances.get_mut(&id).expect("it is one of them").ip = self.net.renumber(id, 9);

@@ -22,6 +22,7 @@ macro_rules! row_tests {
     };
 }
 
+mod impostors;
 pub(crate) mod joins;
 mod long;
 mod monitored;

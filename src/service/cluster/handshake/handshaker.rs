@@ -10,7 +10,11 @@
 //! - presents a store that differs from the store recorded for its raft id: its disk was lost or
 //!   replaced, and its votes with it;
 //! - reports less progress than it is known to have acknowledged: its data directory is an older
-//!   copy (see [`progress`](crate::cluster::state::progress)).
+//!   copy (see [`progress`](crate::cluster::state::progress));
+//! - claims the raft id of a process that is still running: it is a copy of that instance (see
+//!   `process`).
+//!
+//! A rejected peer changes nothing that this instance knows about the member whose id it claims.
 //!
 //! Each side also learns what its peer knows about it, because an instance cannot detect its own
 //! data loss. An instance that learns that its votes are lost locks its [`RaftGate`] at once and
@@ -178,9 +182,15 @@ impl Handshaker {
         self.0.peer_addrs.subscribe()
     }
 
-    /// Records a peer whose handshake succeeded.
-    fn accept(&self, peer: InstanceId, facts: &PeerFacts, addrs: ClientAddrs) {
-        self.0.peers.met(peer, facts);
+    /// Records a peer whose handshake succeeded, and ties the connection to the peer's process.
+    fn accept(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        VerifiedPeer { peer, lane }: VerifiedPeer,
+        facts: &PeerFacts,
+        addrs: ClientAddrs,
+    ) {
+        self.0.peers.accept(peer, facts).attach(stream, lane);
         self.0.peer_addrs.send_if_modified(|all| all.insert(peer, addrs.clone()) != Some(addrs));
     }
 
@@ -351,6 +361,50 @@ impl Handshaker {
         Ok(())
     }
 
+    /// Decides whether the process at the other end of a new connection is the member that it
+    /// claims to be, and logs a refusal. Changes no state of that member.
+    async fn identify(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
+        let peers = &self.0.peers;
+        let log = |why| peers.log_refusal(peer, facts.run, why);
+        let mut gone = None;
+        loop {
+            // The earlier process may acknowledge more during the wait, so evaluate after it too.
+            self.evaluate(peer, facts).inspect_err(|refusal| log(refusal.words()))?;
+            let earlier = peers.process(peer);
+            let earlier = earlier.filter(|it| it.run != facts.run && Some(it.run) != gone);
+            let Some(earlier) = earlier else { return Ok(()) };
+            if earlier.is_running().await {
+                log("it is a second process under that node id, and the first is still running");
+                // Earlier releases know no closer code. `learn_refusal` recognises this case.
+                let is_copy = peers.store(peer) == Some(facts.store);
+                return Err(if is_copy { PeerRefusal::RolledBack } else { PeerRefusal::Store });
+            }
+            gone = Some(earlier.run);
+        }
+    }
+
+    /// Fences this instance if a peer has refused it as a copy of a running instance: the peer says
+    /// "rolled back", although the progress that it was `sent` is not behind.
+    ///
+    /// An instance that has joined its cluster keeps running. It is the original, and the peer has
+    /// met the copy first.
+    fn learn_refusal(
+        &self,
+        by: InstanceId,
+        refusal: Option<PeerRefusal>,
+        facts: &PeerFacts,
+        sent: Progress,
+    ) {
+        let remembered = facts.remembered.unwrap_or_default();
+        if refusal == Some(PeerRefusal::RolledBack)
+            && !sent.is_behind(&remembered)
+            && !self.is_settled()
+        {
+            let (me, store) = (self.me(), self.0.store);
+            self.fence(FenceReason::RolledBack { me, by, store, held: sent, remembered });
+        }
+    }
+
     /// Acts on a peer's facts about this instance. They may let an empty instance receive Raft's
     /// messages, or show that this instance has lost data, has another history id, or was removed.
     fn learn(&self, by: InstanceId, facts: &PeerFacts) {
@@ -361,7 +415,7 @@ impl Handshaker {
         {
             // An instance that has already joined its cluster keeps running, and only refuses the
             // peer.
-            if !self.0.settled.load(Ordering::Acquire) {
+            if !self.is_settled() {
                 self.fence(FenceReason::History { by, mine, theirs });
             }
             return;
@@ -425,7 +479,7 @@ impl Handshaker {
         let judged = self.evaluate(peer, facts);
         match judged {
             Ok(()) => self.0.peers.met(peer, facts),
-            Err(refusal) => self.0.peers.refuses(peer, refusal),
+            Err(refusal) => self.0.peers.log_refusal(peer, facts.run, refusal.words()),
         }
         judged
     }
@@ -434,6 +488,10 @@ impl Handshaker {
     /// history id is only refused, and no longer makes this instance exit.
     pub fn settled(&self) {
         self.0.settled.store(true, Ordering::Release);
+    }
+
+    fn is_settled(&self) -> bool {
+        self.0.settled.load(Ordering::Acquire)
     }
 
     /// Performs the dialler's side of the handshake, on a connection to `to`.
@@ -446,42 +504,54 @@ impl Handshaker {
         to: InstanceId,
         lane: Lane,
     ) -> io::Result<()> {
+        // A probe may dial an address that is not the peer's.
+        self.initiate_at(stream, to, lane, lane != Lane::Probe).await
+    }
+
+    /// Performs the dialler's side of the handshake. Unless `is_members_address`, a refusal says
+    /// nothing about the member `to`.
+    pub(super) async fn initiate_at(
+        &self,
+        stream: &mut Box<dyn Stream>,
+        to: InstanceId,
+        lane: Lane,
+        is_members_address: bool,
+    ) -> io::Result<()> {
         let refused = |why: String| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         let hello = Hello { lane, from: self.0.me, to, facts: self.facts(to, None) };
         stream.write_all(&hello.encode_with(self.own_addrs())).await?;
         stream.flush().await?;
         let (refusal, facts, addrs) = hello::receive_with_addrs(stream).await?;
+        let mut judged = Ok(());
         if let Some(facts) = &facts {
-            self.learn(to, facts);
+            judged = self.identify(to, facts).await;
+            // If a starting instance disagrees with the process at a member's address, its own data
+            // directory is the likelier stranger.
+            if judged.is_ok() || (is_members_address && !self.is_settled()) {
+                self.learn(to, facts);
+                self.learn_refusal(to, refusal, facts, hello.facts.progress);
+            }
         }
-        // A probe may dial an address that is not the peer's, so a refused probe must not change
-        // the peer's recorded reachability.
-        let is_probe = lane == Lane::Probe;
         if let Some(refusal) = refusal {
-            if !is_probe {
+            if is_members_address {
                 self.0.peers.refused_by(to, refusal);
             }
             return Err(refused(format!("it refuses this instance: {}", refusal.words())));
         }
         let facts = facts.ok_or(io::ErrorKind::InvalidData)?;
-        let judged = self.evaluate(to, &facts);
         let own_facts = self.facts(to, Some(facts.store));
         hello::send(stream, hello::VERSION, judged.err(), Some(&own_facts)).await?;
-        match judged {
-            Ok(()) => {
-                self.accept(to, &facts, addrs);
-                if lane == Lane::Calls {
-                    self.0.peers.reached(to);
-                }
-                Ok(())
+        if let Err(refusal) = judged {
+            if is_members_address {
+                self.0.peers.refuses(to, refusal);
             }
-            Err(refusal) => {
-                if !is_probe {
-                    self.0.peers.refuses(to, refusal);
-                }
-                Err(refused(refusal.words().to_owned()))
-            }
+            return Err(refused(refusal.words().to_owned()));
         }
+        self.accept(stream, VerifiedPeer { peer: to, lane }, &facts, addrs);
+        if lane == Lane::Calls {
+            self.0.peers.reached(to);
+        }
+        Ok(())
     }
 
     /// Performs the listener's side of the handshake. `proven` returns whether the transport has
@@ -522,27 +592,28 @@ impl Handshaker {
             hello::send(stream, version, Some(refusal), None).await.map_err(broken)?;
             return Err(refuse(refusal));
         }
-        let judged = self.evaluate(peer, &hello.facts);
+        let judged = self.identify(peer, &hello.facts).await;
         let own_facts = self.facts(peer, Some(hello.facts.store));
-        self.learn(peer, &hello.facts);
+        if judged.is_ok() {
+            self.learn(peer, &hello.facts);
+        }
         let answer = hello::encode_answer(version, judged.err(), &own_facts, self.own_addrs());
         stream.write_all(&answer).await.map_err(broken)?;
         stream.flush().await.map_err(broken)?;
-        if let Err(refusal) = judged {
-            self.0.peers.refuses(peer, refusal);
-            return Err(refuse(refusal));
-        }
+        judged.map_err(refuse)?;
         let (verdict, facts) = hello::receive(stream).await.map_err(broken)?;
         if let Some(facts) = facts {
             self.learn(peer, &facts);
+            self.learn_refusal(peer, verdict, &facts, own_facts.progress);
         }
         if let Some(refusal) = verdict {
             self.0.peers.refused_by(peer, refusal);
             return Err(HandshakeError::Declined(refusal));
         }
-        self.accept(peer, &hello.facts, addrs);
+        let verified = VerifiedPeer { peer, lane: hello.lane };
+        self.accept(stream, verified, &hello.facts, addrs);
         self.0.peers.arrived(peer);
         self.confirm_own_address(Some(peer));
-        Ok(VerifiedPeer { peer, lane: hello.lane })
+        Ok(verified)
     }
 }

@@ -3,4 +3,5 @@
 
 pub(crate) mod handshaker;
 pub(crate) mod peers;
+mod process;
 pub(crate) mod verified;

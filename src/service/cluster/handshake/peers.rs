@@ -12,6 +12,7 @@ use std::{
 
 use tokio::sync::Notify;
 
+use super::process::PeerProcess;
 use crate::{
     base::{
         clock,
@@ -45,8 +46,8 @@ struct PeerTable {
 struct PeerEntry {
     /// The store of the latest handshake.
     store: Option<StoreId>,
-    /// The random id of the peer's process, from its last accepted handshake.
-    run: Option<u64>,
+    /// The process of the last accepted handshake.
+    process: Option<Arc<PeerProcess>>,
     rules: Option<Rules>,
     /// The highest vote and log id that each store under this raft id has acknowledged.
     acknowledged: BTreeMap<StoreId, Progress>,
@@ -56,8 +57,8 @@ struct PeerEntry {
     reach: Reachability,
     /// The causes of failure that have been logged since the peer was last reachable.
     reasons: BTreeSet<String>,
-    /// The refusal that was logged last.
-    logged: Option<PeerRefusal>,
+    /// The refusals that have been logged, each with the run of the refused process.
+    logged: BTreeSet<(u64, &'static str)>,
     /// Notified when the peer connects to this instance.
     inbound: Arc<Notify>,
     /// The time of the peer's last accepted handshake or announcement.
@@ -92,15 +93,22 @@ impl Peers {
 
     /// Records the facts of a peer whose handshake or announcement was accepted.
     pub fn met(&self, id: InstanceId, facts: &PeerFacts) {
+        self.accept(id, facts);
+    }
+
+    /// Records the facts of an accepted peer, and returns its process. That process replaces any
+    /// earlier process under this id.
+    pub(super) fn accept(&self, id: InstanceId, facts: &PeerFacts) -> Arc<PeerProcess> {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         if peer.store.replace(facts.store).is_none() {
             let (peer, store) = (id.0, facts.store);
             log::info!(peer, %store, "instance {peer} has introduced itself");
         }
-        peer.run = Some(facts.run);
+        if let Some(earlier) = peer.process.take_if(|process| process.run != facts.run) {
+            earlier.replace();
+        }
         peer.rules = Some(facts.rules);
-        peer.logged = None;
         peer.last_seen = Some(clock::now());
         // The tail of the peer's log may still be truncated, so remember only the vote from
         // `facts.progress`.
@@ -108,6 +116,12 @@ impl Peers {
         if let Some(acknowledged) = facts.acknowledged {
             peer.remember(facts.store, acknowledged);
         }
+        Arc::clone(peer.process.get_or_insert_with(|| PeerProcess::new(facts.run)))
+    }
+
+    /// Returns the process of a peer's last accepted handshake.
+    pub(super) fn process(&self, id: InstanceId) -> Option<Arc<PeerProcess>> {
+        self.guard().get(&id)?.process.clone()
     }
 
     /// Records that a peer has connected to this instance.
@@ -175,26 +189,34 @@ impl Peers {
         }
     }
 
-    /// Records that this instance refuses a peer.
+    /// Records that this instance refuses the process at a peer's address. That says nothing about
+    /// open connections, which may lead to another process.
     pub fn refuses(&self, id: InstanceId, refusal: PeerRefusal) {
-        let mut peers = self.guard();
-        let peer = peers.entry(id).or_default();
-        peer.reach = Reachability::Refused(refusal.words().to_owned());
-        if peer.logged != Some(refusal) {
-            log::warn!(peer = id.0, "refusing instance {}: {}", id.0, refusal.words());
-        }
-        peer.logged = Some(refusal);
+        self.guard().entry(id).or_default().record_refusal(refusal.words().to_owned());
     }
 
-    /// Records that a peer refuses this instance.
+    /// Logs why a process that claims this id is refused, once for each process and reason.
+    pub(super) fn log_refusal(&self, id: InstanceId, run: u64, why: &'static str) {
+        let mut peers = self.guard();
+        let logged = &mut peers.entry(id).or_default().logged;
+        if logged.len() > REASONS_MAX {
+            logged.clear();
+        }
+        if logged.insert((run, why)) {
+            log::warn!(peer = id.0, "refusing instance {}: {why}", id.0);
+        }
+    }
+
+    /// Records that the process at a peer's address refuses this instance. That says nothing about
+    /// open connections.
     pub fn refused_by(&self, id: InstanceId, refusal: PeerRefusal) {
         let mut peers = self.guard();
         let peer = peers.entry(id).or_default();
         let why = format!("it refuses this instance: {}", refusal.words());
-        if peer.reach != Reachability::Refused(why.clone()) {
+        if peer.reasons.insert(why.clone()) {
             log::warn!(peer = id.0, "instance {} refuses this instance: {}", id.0, refusal.words());
         }
-        peer.reach = Reachability::Refused(why);
+        peer.record_refusal(why);
     }
 
     /// Starts counting the silence of a peer, in case it never responds.
@@ -228,7 +250,7 @@ impl Peers {
 
     /// Returns the random id of a peer's process, from its last accepted handshake.
     pub fn run(&self, id: InstanceId) -> Option<u64> {
-        self.guard().get(&id)?.run
+        self.process(id).map(|process| process.run)
     }
 
     /// Returns the progress that a store has acknowledged, as far as this instance knows.
@@ -255,6 +277,12 @@ impl Peers {
 }
 
 impl PeerEntry {
+    fn record_refusal(&mut self, why: String) {
+        if self.open == 0 {
+            self.reach = Reachability::Refused(why);
+        }
+    }
+
     fn remember(&mut self, store: StoreId, progress: Progress) {
         let known = self.acknowledged.entry(store).or_default();
         *known = known.further(progress);
@@ -307,12 +335,14 @@ mod tests {
         peers.reached(ID);
         assert_eq!(peers.reach(ID), Reachability::Reached);
         peers.refuses(ID, PeerRefusal::Store);
+        peers.refused_by(ID, PeerRefusal::Removed);
+        assert_eq!(peers.reach(ID), Reachability::Reached, "the open connection still works");
+        peers.ended(ID, true);
+        peers.refuses(ID, PeerRefusal::Store);
         assert_eq!(peers.reach(ID), Reachability::Refused(PeerRefusal::Store.words().to_owned()));
         peers.refused_by(ID, PeerRefusal::Removed);
         let why = format!("it refuses this instance: {}", PeerRefusal::Removed.words());
         assert_eq!(peers.reach(ID), Reachability::Refused(why));
-        peers.ended(ID, true);
-        assert!(matches!(peers.reach(ID), Reachability::Refused(_)), "that is why it has ended");
         peers.not_reached(ID, "nothing listens");
         assert_eq!(peers.reach(ID), Reachability::Lost("nothing listens".to_owned()));
         assert_eq!(peers.reach(InstanceId(3)), Reachability::Untried);

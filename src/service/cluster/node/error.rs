@@ -56,7 +56,10 @@ impl ClusterError {
     /// Returns whether the data directory must never be used again. That has to be recorded: at the
     /// next start, the member that knows why may be down or have forgotten.
     pub fn condemns_data(&self) -> bool {
-        matches!(self, Self::Turned(reason) if matches!(**reason, FenceReason::RolledBack { .. }))
+        let Self::Turned(reason) = self else { return false };
+        // A copy that has lost nothing may be the one to keep, if both were started together.
+        matches!(&**reason, FenceReason::RolledBack { held, remembered, .. }
+            if held.is_behind(remembered))
     }
 }
 

@@ -12,7 +12,8 @@ pub enum FenceReason {
     #[error(
         "the data directory is empty or new, but instance {by} has a different store recorded \
          for node id {me}{}: the disk was lost or replaced, and its votes with it, so node id \
-         {me} cannot be reused; give this instance an empty data directory and an unused node \
+         {me} cannot be reused. If instance {me} is running elsewhere, only this process is at \
+         fault: leave it stopped. Otherwise give it an empty data directory and an unused node \
          id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` it when it \
          has caught up, and `EMNetChain cluster remove {me}`; or keep its configuration, empty \
          its data directory, and run `EMNetChain cluster replace {me}` on a member",
@@ -27,17 +28,9 @@ pub enum FenceReason {
         /// The store that is recorded for the raft id.
         recorded: Option<StoreId>,
     },
-    /// The store holds less than it has acknowledged, so it is an older copy.
-    #[error(
-        "the data directory is an older copy: it holds {held}, but instance {by} remembers that \
-         this store ({store}) acknowledged {remembered}; it has lost acknowledged votes or \
-         entries, so it cannot safely rejoin; give this instance an empty data directory and an \
-         unused node id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` \
-         it when it has caught up, and `EMNetChain cluster remove {me}`; or keep its \
-         configuration, empty its data directory, and run `EMNetChain cluster replace {me}` on a \
-         member",
-        by = by.0, me = me.0
-    )]
+    /// The data directory is a copy. If `held` is behind `remembered`, the store holds less than it
+    /// has acknowledged. Otherwise the copy is up to date, but its original is still running.
+    #[error("{}", copy_text(*me, *by, *store, held, remembered))]
     RolledBack {
         /// This instance.
         me: InstanceId,
@@ -64,6 +57,32 @@ pub enum FenceReason {
         /// The peer's history id.
         theirs: HistoryId,
     },
+}
+
+fn copy_text(
+    InstanceId(me): InstanceId,
+    InstanceId(by): InstanceId,
+    store: StoreId,
+    held: &Progress,
+    remembered: &Progress,
+) -> String {
+    if !held.is_behind(remembered) {
+        return format!(
+            "the data directory is a copy of a running instance: instance {me} is running \
+             elsewhere with the same store ({store}), and answers instance {by}; leave this \
+             process stopped, or give it an empty data directory and an unused node id"
+        );
+    }
+    format!(
+        "the data directory is an older copy: it holds {held}, but instance {by} remembers that \
+         this store ({store}) acknowledged {remembered}; it has lost acknowledged votes or \
+         entries, so it cannot safely rejoin. If instance {me} is running elsewhere, only this \
+         process is at fault: leave it stopped. Otherwise give it an empty data directory and an \
+         unused node id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` \
+         it when it has caught up, and `EMNetChain cluster remove {me}`; or keep its \
+         configuration, empty its data directory, and run `EMNetChain cluster replace {me}` on a \
+         member"
+    )
 }
 
 /// The facts that this instance has learnt about itself from its peers.

@@ -60,11 +60,8 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
         (PeerFacts { run: said.run + 1, ..said }, Ok(())),
     ] {
         assert_eq!(judged(second, facts), expected, "{facts:?}");
-        let reach = me.peers().reach(second);
-        match expected {
-            Ok(()) => assert_eq!(me.peers().run(second), Some(facts.run)),
-            Err(refusal) => assert_eq!(reach, Reachability::Refused(refusal.words().to_owned())),
-        }
+        let run = if expected.is_ok() { facts.run } else { said.run };
+        assert_eq!(me.peers().run(second), Some(run));
     }
     assert_eq!(me.learnt().borrow().turned, None, "one that serves ignores what is said");
     assert!(me.gate().is_open());
@@ -180,18 +177,13 @@ async fn both_sides_learn_the_outcome_of_a_handshake() {
         &["it refuses this instance", PeerRefusal::Identity.words()],
     );
     assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Identity)));
-    assert_says(
-        &format!("{:?}", mine.peers().reach(second)),
-        &["Refused", "it refuses this instance"],
-    );
+    assert_eq!(mine.peers().reach(second), Reachability::Reached, "a connection is still open");
+    let reach = yours.peers().reach(first);
     let other = handshaker_with(&two[0], StoreId(9), Progress::default());
     let (greeted, heard) = shake(other, yours.clone(), true).await;
     assert_says(&greeted.unwrap_err(), &["it refuses this instance", PeerRefusal::Store.words()]);
     assert_eq!(heard, Err(HandshakeError::Refused(PeerRefusal::Store)));
-    assert_eq!(
-        yours.peers().reach(first),
-        Reachability::Refused(PeerRefusal::Store.words().to_owned())
-    );
+    assert_eq!(yours.peers().reach(first), reach, "a refused caller changes nothing");
     // The dialler refuses a listener with the wrong store.
     let me = name(2);
     let replaced =
@@ -199,8 +191,13 @@ async fn both_sides_learn_the_outcome_of_a_handshake() {
     let (greeted, heard) = shake(mine.clone(), replaced.clone(), true).await;
     assert_says(&greeted.unwrap_err(), &[PeerRefusal::Store.words()]);
     assert_eq!(heard, Err(HandshakeError::Declined(PeerRefusal::Store)));
+    assert_eq!(mine.peers().reach(second), Reachability::Reached, "a connection is still open");
+    // Without an open connection, the refusal explains why the member is not reached.
+    let restarted = handshaker_with(&two[0], mine.store(), mine.acknowledged().now());
+    restarted.set_roster(&two[0].raft.metrics().borrow_watched().membership_config);
+    assert!(shake(restarted.clone(), replaced, true).await.0.is_err());
     assert_eq!(
-        mine.peers().reach(second),
+        restarted.peers().reach(second),
         Reachability::Refused(PeerRefusal::Store.words().to_owned())
     );
 

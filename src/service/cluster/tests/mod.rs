@@ -10,6 +10,7 @@ mod elections;
 mod follower_guards;
 mod handshake;
 mod hangups;
+mod impostors;
 mod incarnations;
 mod latency;
 mod leadership;
