@@ -13,7 +13,7 @@ use crate::{
     },
     net::certificates::CertificateFileError,
     storage::{
-        ClusterId,
+        ClusterId, DataDir,
         raft_types::{Member, MemberError},
     },
 };
@@ -128,15 +128,23 @@ impl Config {
         let files = self.tls_files().filter(|TlsFiles { ca, certificate, key }| {
             [ca, certificate, key].iter().all(|path| path.exists())
         });
-        let me = self.founded_cluster().map(|cluster| NodeName { cluster, node: self.node_id });
-        let me = me.filter(|_| raw.are_valid(&IDENTITY_KEYS));
+        let name = |cluster| NodeName { cluster, node: self.node_id };
+        let me = self.founded_cluster().map(name).filter(|_| raw.are_valid(&IDENTITY_KEYS));
+        // A list with new addresses derives another id, but a used directory keeps its cluster.
+        let fits_data = |files: &TlsFiles| {
+            let recorded = DataDir::recorded_cluster(&self.data_dir);
+            let recorded = recorded.filter(|_| self.cluster_id.is_none());
+            recorded.is_some_and(|cluster| check_files(files, Some(name(cluster))).is_ok())
+        };
+        let files = files.filter(|files| !fits_data(files));
         if let Some(Err(why)) = files.map(|files| check_files(&files, me)) {
             let place = self.origin_of(&why, "raft_tls_cert", raw);
             let why = match why {
                 CertificateFileError::Foreign { .. } => {
                     format!(
                         "{why}; node_id and initial_cluster must be as for `cluster certs`, and a \
-                         restored cluster needs cluster_id"
+                         cluster that was restored, has moved or has grown from one server needs \
+                         cluster_id"
                     )
                 }
                 CertificateFileError::Exposed(_) | CertificateFileError::Unusable { .. } => {

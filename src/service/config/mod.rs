@@ -243,9 +243,9 @@ settings! {
         /// non-loopback address requires the three raft_tls keys, or insecure_cluster.
         raft_addr: Option<SocketAddr> = Default("off");
         /// Ids and Raft addresses of the cluster's first instances: `1=HOST:PORT,2=HOST:PORT`. Give
-        /// all instances the same list. It is used only while the data directory is empty. The
-        /// listed instances then bootstrap the cluster; an instance that is not listed contacts
-        /// them and waits for `cluster add`.
+        /// all instances the same list. While their data directories are empty, the listed
+        /// instances bootstrap the cluster; an instance that is not listed contacts them and waits
+        /// for `cluster add`. Later the list only helps to find members that have moved.
         initial_cluster: InitialCluster = Default("none");
         /// Id of the cluster to join, as `EMNetChain cluster status` shows it. `auto` derives it
         /// from initial_cluster. It is recorded in the data directory.

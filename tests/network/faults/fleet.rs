@@ -152,6 +152,34 @@ impl Fleet {
         self.instances.get_mut(&id).expect("it is one of them").ip = self.net.renumber(id, 9);
     }
 
+    /// Exchanges the settings and data of two stopped machines. Each instance then has the other's
+    /// address, and goes by the other's number here.
+    pub(crate) fn exchange(&mut self, one: u8, other: u8) {
+        self.disk(one).exchange(self.disk(other));
+        let [first, second] = [one, other].map(|id| self.instances[&id].arguments.clone());
+        for (id, arguments) in [(one, second), (other, first)] {
+            self.instances.get_mut(&id).expect("it is one of them").arguments = arguments;
+        }
+    }
+
+    /// Gives every instance a member list with the present IP addresses, and returns those
+    /// addresses by node id.
+    pub(crate) fn list_addresses(&mut self) -> BTreeMap<String, String> {
+        let value = |it: &Instance, flag: &str| {
+            it.arguments.iter().position(|word| word == flag).expect("it has the flag") + 1
+        };
+        let entry = |it: &Instance| {
+            (it.arguments[value(it, "--node-id")].clone(), format!("{}:{RAFT_PORT}", it.ip))
+        };
+        let addresses: BTreeMap<_, _> = self.instances.values().map(entry).collect();
+        let list = Vec::from_iter(addresses.iter().map(|(id, address)| format!("{id}={address}")));
+        for instance in self.instances.values_mut() {
+            let place = value(instance, "--initial-cluster");
+            instance.arguments[place] = list.join(",");
+        }
+        addresses
+    }
+
     /// Forgets an instance for good; its process ends with what is returned.
     pub(crate) fn drop_one(&mut self, id: u8) -> Option<Service> {
         let gone = self.instances.remove(&id).expect("it is one of them");

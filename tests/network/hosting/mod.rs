@@ -2,6 +2,7 @@
 
 mod backend;
 mod clouds;
+mod moves;
 mod runbook;
 
 use crate::{program, support::net::Host, terminal::Terminal};

@@ -282,6 +282,11 @@ impl Handshaker {
 
     /// Records the member list that this instance was started with.
     pub fn set_list(&self, list: BTreeMap<InstanceId, String>) {
+        let listed = self.0.peers.listed();
+        listed.set(list.clone());
+        for (id, member) in self.0.roster.borrow().iter() {
+            listed.forget_if_recorded(*id, &member.raft_addr);
+        }
         *mutex::lock(&self.0.list) = Some(list);
     }
 

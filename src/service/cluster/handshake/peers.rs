@@ -21,7 +21,10 @@ use crate::{
     },
     cluster::{
         rpc::hello::{PeerFacts, PeerRefusal},
-        state::{connectivity::Connectivity, lease::LOST_AFTER, progress::Progress},
+        state::{
+            connectivity::Connectivity, lease::LOST_AFTER, listed::ListedAddresses,
+            progress::Progress,
+        },
     },
     registry::Rules,
 };
@@ -39,6 +42,7 @@ struct PeerTable {
     /// Notified when the last connection for calls to a peer has ended while it was still needed.
     lost: Notify,
     connectivity: Connectivity,
+    listed: ListedAddresses,
 }
 
 /// The state of a single peer.
@@ -89,6 +93,11 @@ impl Peers {
     /// Returns the results of the probes, and the peers' reports.
     pub(in crate::cluster) fn connectivity(&self) -> &Connectivity {
         &self.0.connectivity
+    }
+
+    /// Returns the configured addresses to which peers may have moved.
+    pub(in crate::cluster) fn listed(&self) -> &ListedAddresses {
+        &self.0.listed
     }
 
     /// Records the facts of a peer whose handshake or announcement was accepted.

@@ -1,5 +1,6 @@
 //! A transport wrapper that performs the handshake on every new connection, and dials each member
-//! at the address in the current membership.
+//! at the address in the current membership. If that fails, it tries the address in the configured
+//! member list ([`listed`](crate::cluster::state::listed)).
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -43,6 +44,21 @@ impl VerifiedTransport {
     }
 }
 
+/// Waits for a connection, and performs the dialler's side of the handshake on it.
+async fn verify(
+    connecting: BoxFuture<'static, io::Result<Box<dyn Stream>>>,
+    handshaker: &Handshaker,
+    target: InstanceId,
+    lane: Lane,
+    is_members_address: bool,
+) -> io::Result<Box<dyn Stream>> {
+    let late = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake"));
+    let mut stream = connecting.await?;
+    let handshake = handshaker.initiate_at(&mut stream, target, lane, is_members_address);
+    timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(late)?;
+    Ok(stream)
+}
+
 impl Transport for VerifiedTransport {
     fn connect(
         &self,
@@ -53,23 +69,29 @@ impl Transport for VerifiedTransport {
         let member = self.current(target, member);
         let connecting = self.transport.connect(target, &member, lane);
         let (handshaker, follows_membership) = (self.handshaker.clone(), self.follows_membership);
+        let transport = Arc::clone(&self.transport);
         Box::pin(async move {
-            let late = || io::Error::new(io::ErrorKind::TimedOut, "no response to the handshake");
-            let opening = async {
-                let mut stream = connecting.await?;
-                let initiated =
-                    timeout(HANDSHAKE_TIMEOUT, handshaker.initiate(&mut stream, target, lane));
-                initiated.await.unwrap_or_else(|_| Err(late()))?;
-                Ok(stream)
+            let opened = verify(connecting, &handshaker, target, lane, lane != Lane::Probe).await;
+            if !follows_membership {
+                return opened;
+            }
+            let listed = handshaker.peers().listed();
+            let Err(error) = opened else {
+                listed.record_use(target, false);
+                return opened;
             };
-            let opened: io::Result<Box<dyn Stream>> = opening.await;
-            if let Err(error) = &opened
-                && follows_membership
-                && error.kind() != io::ErrorKind::ConnectionAborted
-            {
+            if let Some(address) = listed.other_than(target, &member.raft_addr) {
+                let connecting = transport.connect(target, &Member::at(address), lane);
+                if let Ok(stream) = verify(connecting, &handshaker, target, lane, false).await {
+                    listed.record_use(target, true);
+                    return Ok(stream);
+                }
+            }
+            // Report the failure at the recorded address, which is the address that operators see.
+            if error.kind() != io::ErrorKind::ConnectionAborted {
                 handshaker.peers().not_reached(target, &error.to_string());
             }
-            opened
+            Err(error)
         })
     }
 
@@ -87,7 +109,7 @@ impl Transport for VerifiedTransport {
     }
 
     fn uses_fallback(&self, target: InstanceId) -> bool {
-        self.transport.uses_fallback(target)
+        self.transport.uses_fallback(target) || self.handshaker.peers().listed().is_in_use(target)
     }
 
     fn ended(&self, target: InstanceId, is_missed: bool) {

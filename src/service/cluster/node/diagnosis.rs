@@ -11,6 +11,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{
         handshake::{handshaker::Roster, peers::Reachability},
+        rpc::PeerRefusal,
         state::lease::CUT_OFF_AFTER,
     },
 };
@@ -20,6 +21,9 @@ const SLOW_WRITE: Duration = Duration::from_secs(3);
 
 /// The start of the transport's error when a member's name does not resolve.
 const UNRESOLVED: &str = "its name cannot be resolved";
+
+/// The procedure for members whose addresses have changed without a quorum.
+const MOVE_PAGE: &str = "see deploy/addresses.md";
 
 impl Cluster {
     /// Returns why the cluster cannot serve clients through this instance; `None` if it can.
@@ -43,10 +47,17 @@ impl Cluster {
         };
         let me = self.instance.0;
         let text = if self.handshaker.place().is_old() {
+            // `cluster add` needs a leader.
+            let remedy = match self.leader_of_others() {
+                Some(_) => format!("run `EMNetChain cluster add {me}={started}` at another member"),
+                None => format!(
+                    "write {me}={started} in the initial_cluster of every instance and restart \
+                     them ({MOVE_PAGE})"
+                ),
+            };
             format!(
                 "the members look for this instance at {known}, but it is started for {started}: \
-                 run `EMNetChain cluster add {me}={started}` at another member, or start it at \
-                 {known} again"
+                 {remedy}, or start it at {known} again"
             )
         } else {
             format!(
@@ -250,6 +261,10 @@ impl Cluster {
                 "; start what is missing, or replace one whose disk is lost (runbook: Replace a \
                  lost instance; When a majority is lost)",
             );
+        }
+        // Another instance may have taken over a member's address, and refuses the connection.
+        if is_lost || text.contains(PeerRefusal::Target.words()) {
+            let _ = write!(text, "; if addresses have changed, {MOVE_PAGE}");
         }
         text
     }

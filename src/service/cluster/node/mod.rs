@@ -26,6 +26,7 @@ mod leader_probe;
 mod leadership;
 mod local_member;
 pub(super) mod main_loop;
+mod moves;
 mod peer_faults;
 mod prober;
 mod raft_config;

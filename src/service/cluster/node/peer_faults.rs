@@ -99,7 +99,8 @@ impl Cluster {
             ),
             PeerFault::Dns => format!(
                 "{from} reaches {to} only at a fallback address, and not at {address}: check the \
-                 DNS server and that name's record"
+                 DNS server and that name's record, or record a new address with `EMNetChain \
+                 cluster add`"
             ),
         }
     }

@@ -3,7 +3,8 @@
 use super::{
     Cluster, announcer::Announcer, consistency::ConsistencyChecker, election::Election,
     failure_detector::FailureDetector, heartbeats::HeartbeatSender, leader_probe::LeaderProbe,
-    leadership::Leadership, prober::PathProber, raft_observer::RaftObserver, watchdog::Watchdog,
+    leadership::Leadership, moves::MoveRecorder, prober::PathProber, raft_observer::RaftObserver,
+    watchdog::Watchdog,
 };
 use crate::cluster::replication::{housekeeping, proposer::WriteError};
 
@@ -41,6 +42,7 @@ impl Cluster {
             Leadership::new(&self).run(),
             self.upgrades.keep(),
             RaftObserver::new(&self).run(),
+            MoveRecorder::new(&self).run(),
             marking,
         )?;
         Ok(())

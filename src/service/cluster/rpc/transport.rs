@@ -87,7 +87,7 @@ pub trait Transport: Send + Sync + 'static {
     }
 
     /// Returns whether the latest connection to `target` went to a fallback address, because its
-    /// DNS name has failed.
+    /// recorded address has failed.
     fn uses_fallback(&self, _target: InstanceId) -> bool {
         false
     }

@@ -6,6 +6,7 @@ pub(crate) mod fenced;
 pub mod gate;
 pub(super) mod leader_state;
 pub mod lease;
+pub(in crate::cluster) mod listed;
 pub mod log_clock;
 pub(super) mod own_address;
 pub mod progress;

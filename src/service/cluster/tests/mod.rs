@@ -14,6 +14,7 @@ mod impostors;
 mod incarnations;
 mod latency;
 mod leadership;
+mod moves;
 mod outcomes;
 mod regions;
 mod snapshots;

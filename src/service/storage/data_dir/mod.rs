@@ -129,6 +129,11 @@ impl DataDir {
         recorded.filter(|recorded| recorded.replaces(node)).unwrap_or(node)
     }
 
+    /// Returns the cluster that a directory belongs to; `None` if it has no readable identity.
+    pub(crate) fn recorded_cluster(path: &Path) -> Option<ClusterId> {
+        read_identity(&RealDisk, path).ok().flatten().map(|identity| identity.cluster)
+    }
+
     /// Returns whether the directory is in use, by this process or another.
     pub(crate) fn is_locked(path: &Path) -> bool {
         matches!(lock(&RealDisk, path), Err(StorageError::Locked { .. }))

@@ -1,6 +1,7 @@
 //! The operators' procedures, executed: every block as it stands on its page, on the cluster of
 //! `deploy/HOSTING.md`. Several procedures share a cluster, as they do in an operator's hands.
 
+mod addresses;
 mod migration;
 mod recovery;
 mod routine;
@@ -16,12 +17,21 @@ use crate::{
 };
 
 /// The pages under `deploy/` that have procedures.
-const PAGES: [&str; 8] =
-    ["links", "backup", "restart", "upgrade", "instances", "certificates", "failures", "RUNBOOK"];
+const PAGES: [&str; 9] = [
+    "links",
+    "backup",
+    "restart",
+    "upgrade",
+    "instances",
+    "addresses",
+    "certificates",
+    "failures",
+    "RUNBOOK",
+];
 
 /// The sections that have commands. Each is followed by a function in this module's children,
 /// except "Replace a lost instance", which `recipes::systemd` follows.
-const SECTIONS: [&str; 16] = [
+const SECTIONS: [&str; 18] = [
     "What a socket is linked to",
     "Back up",
     "Restore",
@@ -32,6 +42,8 @@ const SECTIONS: [&str; 16] = [
     "Replace a lost instance",
     "Move a lost instance to another machine",
     "Remove an instance",
+    "Move one instance",
+    "Change several addresses at once",
     "Rotate a certificate",
     "First look",
     "When a majority is lost",

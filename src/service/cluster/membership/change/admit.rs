@@ -36,7 +36,10 @@ impl Leading<'_> {
                  with one, and repeat this"
             )));
         }
-        if let Some((other, spelled)) = self.other_member_at(instance, &address).await {
+        if let Some((other, spelled)) = self.other_member_at(instance, &address).await
+            // Members may exchange their addresses.
+            && !self.is_found_at(instance, &member).await
+        {
             let alias = if spelled == address { String::new() } else { format!(" (as {spelled})") };
             return Err(ChangeError::Refused(format!(
                 "{address} is the address of instance {other}{alias}: give the address that \
@@ -74,6 +77,17 @@ impl Leading<'_> {
         members.remove_entry(&other).map(|(address, id)| (id, address))
     }
 
+    /// Returns whether a member already responds at the address in `new`. The leader cannot dial
+    /// itself. It relies on a follower that has found it there, and that says so by naming its
+    /// store, which an operator's request never does.
+    async fn is_found_at(&self, instance: InstanceId, new: &Member) -> bool {
+        let Some(known) = node(self.raft, instance.0) else { return false };
+        if instance.0 == *self.raft.node_id() {
+            return new.store.is_some() && new.store == known.store;
+        }
+        self.network.probe_store(instance, new, PROBE_TIMEOUT).await.is_ok()
+    }
+
     /// Changes a member's address.
     async fn move_to(
         &self,
@@ -90,6 +104,7 @@ impl Leading<'_> {
         if is_me
             && is_another
             && !self.raft.voter_ids().eq([id])
+            && !self.is_found_at(instance, &new).await
             && self.network.same_as(&address, vec![known.raft_addr.clone()]).await.is_empty()
         {
             return Err(ChangeError::Refused(format!(
