@@ -98,26 +98,56 @@ impl Hosted {
         built: &Path,
         round_trip_ms: u64,
         flags: &'static [&'static str],
-        _exclusive: Option<MutexGuard<'static, ()>>,
+        exclusive: Option<MutexGuard<'static, ()>>,
     ) -> Self {
-        require(&["curl", "systemd-sysusers"]);
-        let page = page("deploy/HOSTING.md");
-        // The last block needs systemd itself, and is run by `recipes::systemd`.
-        let [build, install, check, chat, tls, _] = blocks(&page, "shell");
-        let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
-        let (built, disks) = (built.to_owned(), BTreeMap::new());
-        let mut hosted =
-            Self { instances, net, chat, install, tls, dir, built, flags, disks, _exclusive };
+        let [build, _, check, _, _, _] = blocks(&page("deploy/HOSTING.md"), "shell");
+        let mut hosted = Self::without_hosts(built, flags, exclusive);
         for id in INSTANCES {
             hosted.add_host(id);
             hosted.net.delay(id, Duration::from_millis(round_trip_ms) / 4);
         }
         hosted.net.name(&INSTANCES);
-        let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
-        hosted.run(1, &format!("{checkout}; built='{}'\n{build}", hosted.built.display()));
+        hosted.check_out(&build);
         INSTANCES.into_iter().for_each(|id| hosted.install(id, ""));
         INSTANCES.into_iter().for_each(|id| _ = hosted.run(id, &check).expect("leader"));
         hosted
+    }
+
+    /// Sets up only host 1, as a single server: the page's instance without its Raft settings.
+    pub(crate) fn single_server(flags: &'static [&'static str]) -> Self {
+        let mut hosted = Self::without_hosts(Path::new(program()), flags, None);
+        hosted.add_host(1);
+        hosted.net.name(&[1]);
+        hosted.check_out(
+            "cargo build --release
+             scp target/release/EMNetChain deploy/systemd/emnetchain.* root@host1.test:",
+        );
+        let install = hosted.install.clone();
+        let is_for_raft =
+            |line: &str| ["raft_", "initial_cluster", "ca.pem"].iter().any(|it| line.contains(it));
+        let lines = Vec::from_iter(install.lines().filter(|line| !is_for_raft(line)));
+        hosted.follow(1, &format!("mkdir /etc/emnetchain\n{}", lines.join("\n")));
+        hosted.wait_ready();
+        hosted
+    }
+
+    fn without_hosts(
+        built: &Path,
+        flags: &'static [&'static str],
+        _exclusive: Option<MutexGuard<'static, ()>>,
+    ) -> Self {
+        require(&["curl", "systemd-sysusers"]);
+        // The last block needs systemd itself, and is run by `recipes::systemd`.
+        let [_, install, _, chat, tls, _] = blocks(&page("deploy/HOSTING.md"), "shell");
+        let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
+        let (built, disks) = (built.to_owned(), BTreeMap::new());
+        Self { instances, net, chat, install, tls, dir, built, flags, disks, _exclusive }
+    }
+
+    /// Creates the checkout on the operator's own machine, and runs these commands in it.
+    fn check_out(&self, commands: &str) {
+        let checkout = format!("mkdir ../../src; cd ../../src; ln -s '{ROOT}/deploy'");
+        self.run(1, &format!("{checkout}; built='{}'\n{commands}", self.built.display()));
     }
 
     /// Adds a host with the page's firewall, and nothing installed.

@@ -41,7 +41,9 @@ pub(super) fn load(
         }
         log::error!(
             "{error}; if the cluster is new, as after a restore, create its certificates with \
-             `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`",
+             `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`. To keep the \
+             data of a single server, follow 'From one server to a cluster' \
+             (deploy/one-to-cluster.md)",
             me.cluster
         );
         Exit::Usage

@@ -17,7 +17,8 @@ pub enum ClusterError {
         "--initial-cluster names instance {id} ({address}), which was never a member of this \
          cluster: the list and the data directory belong to different clusters; use this \
          cluster's list (`EMNetChain cluster members`), or start that instance with an empty data \
-         directory and add it (`EMNetChain cluster add`)",
+         directory and add it (`EMNetChain cluster add`). To keep the data of a single server, \
+         follow 'From one server to a cluster' (deploy/one-to-cluster.md)",
         id = id.0
     )]
     Stranger {

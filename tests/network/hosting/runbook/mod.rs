@@ -2,6 +2,7 @@
 //! `deploy/HOSTING.md`. Several procedures share a cluster, as they do in an operator's hands.
 
 mod addresses;
+mod growth;
 mod migration;
 mod recovery;
 mod routine;
