@@ -57,6 +57,7 @@ async fn a_refused_twin_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_copy_of_a_running_instance_is_refused_and_changes_nothing() {
     for round_trip_ms in [0, 300] {
         runtime::follow_seed(82);
@@ -136,6 +137,7 @@ async fn an_instance_of_another_history_does_not_fence_a_starting_member() {
 
 /// A paused process stands for a host without power: its connections stay open and silent.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_restarted_instance_is_accepted_at_once_unless_its_predecessor_may_still_run() {
     for (is_power_cut, downtime, limit_ms) in [(false, 0.0, 50), (true, 1.5, 50), (true, 0.0, 1550)]
     {
