@@ -24,7 +24,7 @@ use crate::{
 const PAGE: &str = "deploy/one-to-cluster.md";
 
 /// The rooms that have a state, and the size of each state.
-const ROOMS: usize = 5;
+const ROOMS: usize = 150;
 const STATE_BYTES: usize = 16_000;
 
 /// The instance behind the thin line, and the rate of that line.
