@@ -140,6 +140,8 @@ struct Wired {
     cut: BTreeSet<Way>,
     /// The directions in which the listener fails to authenticate the dialler.
     distrusted: BTreeSet<Way>,
+    /// The addresses whose names do not resolve.
+    unresolved: BTreeSet<String>,
     /// Whether new connections for entries fail, while votes and heartbeats get through.
     blocks_entries: bool,
     /// A connection breaks when its sender is dropped.
@@ -218,6 +220,9 @@ impl Transport for Wire {
             let round_trip = wires.round_trip((from, target));
             if let Some(round_trip) = round_trip {
                 sleep(round_trip).await; // TCP
+            }
+            if wires.0.lock().unwrap().unresolved.contains(&address) {
+                return Err(io::Error::new(io::ErrorKind::NotFound, "its name cannot be resolved"));
             }
             let (listening, is_cut) = wires.find(from, &address);
             if is_cut || (lane == Lane::Append && wires.0.lock().unwrap().blocks_entries) {

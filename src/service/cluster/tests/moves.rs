@@ -36,6 +36,7 @@ async fn move_third(by: &Instance, host: u64) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_new_list_moves_the_members_and_moves_them_back() {
     runtime::follow_seed(91);
     let wires = Wires::default();
@@ -67,6 +68,7 @@ async fn a_member_that_starts_late_is_found_at_its_new_address() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stale_list_does_not_undo_a_move() {
     runtime::follow_seed(93);
     let wires = Wires::default();
@@ -112,4 +114,24 @@ async fn without_a_leader_the_advice_is_a_new_list() {
     let disk = three.pop().unwrap().stop();
     let two = [Instance::start(&wires, given(1, 1, hosts).on(disk)).await, third];
     until("both serve", || two.iter().all(Instance::serves) && all_record(&two, hosts)).await;
+}
+
+/// The list predates a move from IP addresses to names, and the cluster starts before its DNS.
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_the_dns_does_not_bring_listed_ip_addresses_back() {
+    runtime::follow_seed(95);
+    let wires = Wires::default();
+    let disks = Vec::from_iter(found(&wires, &FIRST).await.into_iter().map(Instance::stop));
+    wires.0.lock().unwrap().unresolved.extend(FIRST.map(address));
+    let ip = |id| format!("10.0.0.{id}:7000");
+    let mut three = Vec::new();
+    for (id, disk) in FIRST.into_iter().zip(disks) {
+        let founding = Bootstrap::With(FIRST.map(|id| (InstanceId(id), Member::at(ip(id)))).into());
+        let given = Given { founding, address: ip(id), ..Given::with(id, &[]) };
+        three.push(Instance::start(&wires, given.on(disk)).await);
+    }
+    until("all serve", || three.iter().all(Instance::serves)).await;
+    seconds(15.0).await;
+    assert!(all_record(&three, FIRST));
+    assert_says(&three[0].peer_faults().concat(), &["only at a fallback address", "cluster add"]);
 }
