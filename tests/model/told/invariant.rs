@@ -38,7 +38,8 @@ impl Told {
         Ok(())
     }
 
-    /// An unknown socket that repeats a RECONNECT within the retention gets the same partner again.
+    /// An unknown socket that repeats a RECONNECT within the retention gets the same partner again,
+    /// unless the client of either socket was removed.
     pub(super) fn invariant_i4_retry(
         &self,
         seen: Seen<'_>,
@@ -49,6 +50,7 @@ impl Told {
         if let Some((partner, at)) = self.answers.get(key)
             && stranger
             && !self.new_policy
+            && !self.deleted.contains(key)
             && seen.now < at.plus_ms(seen.policy.retention_ms)
             && self.superseded.get(key).is_none_or(|at| seen.now < at.plus_ms(SUPERSEDED_MS))
         {
@@ -178,7 +180,7 @@ mod tests {
 
     use emnetchain::{
         ids::{Incarnation, InstanceId, Socket, Timestamp},
-        registry::{Applied, Command, Effect, Ended, Note, Policy, Then, What, Why},
+        registry::{Applied, Command, Effect, Ended, Note, Policy, Rules, Then, What, Why},
     };
 
     use super::*;
@@ -213,6 +215,31 @@ mod tests {
             let mut told = Told::default();
             answer(&mut told, "a", 2, Then::Confirm).unwrap();
             assert_eq!(answer(&mut told, id, port, Then::Close).err().as_deref(), expected);
+        }
+    }
+
+    #[test]
+    fn only_the_removal_of_either_client_under_rules_13_excuses_an_unanswered_retry() {
+        let [socket, partner, other] =
+            [1, 2, 3].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
+        let [source, alien] = [1, 2].map(|it| Source::from(IpAddr::from([10, 0, 0, it])));
+        for (rules, removed, is_excused) in [
+            (13, (socket, source), true),
+            (13, (partner, alien), true),
+            (13, (socket, alien), false),
+            (13, (other, source), false),
+            (12, (socket, source), false),
+        ] {
+            let (applied, policy) = (Applied::default(), Policy::default());
+            let (mut told, seen) = (Told::default(), tick(&applied, &policy));
+            let key = (RepairId("a".into()), socket, source);
+            told.answers.insert(key.clone(), (partner, Timestamp(0)));
+            let raise = Command::Raise { rules: Rules(rules) };
+            told.see(Seen { command: &raise, known: &[removed], ..seen }).unwrap();
+            assert!(told.invariant_i4_retry(seen, SESSION, &key).is_err());
+            told.see(seen).unwrap();
+            let verdict = told.invariant_i4_retry(seen, SESSION, &key);
+            assert_eq!(verdict.is_ok(), is_excused, "{rules} {removed:?}");
         }
     }
 

@@ -16,7 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain::{
     ids::{ChainName, Endpoint, Part, RepairId, SessionId, Socket, Source, Timestamp},
-    registry::{Applied, Command, Effect, Ended, Message, Note, Policy, SignIn, Then, What, Why},
+    registry::{
+        Applied, Command, Effect, Ended, Message, Note, Policy, Rules, SignIn, Then, What, Why,
+    },
 };
 
 /// A socket and the source that sent its request. An unknown socket also has its repair id.
@@ -110,6 +112,12 @@ pub(crate) struct Told {
     answers: BTreeMap<(RepairId, Endpoint, Source), (Endpoint, Timestamp)>,
     /// When the first superseded retry of such a RECONNECT came.
     superseded: BTreeMap<(RepairId, Endpoint, Source), Timestamp>,
+    /// Whether the rules in force delete the answers of a removed client (rule 14).
+    deletes_answers: bool,
+    /// The answers that the removal of a client may have deleted.
+    deleted: BTreeSet<(RepairId, Endpoint, Source)>,
+    /// [`Seen::known`] of the previous step.
+    known: Vec<(Endpoint, Source)>,
     new_policy: bool,
     /// The clients that this step may remove. Answers about them in this step are not in force.
     gone: Vec<KnownClient>,
@@ -134,6 +142,10 @@ impl Told {
             return self.see_superseded(seen, session);
         }
         self.new_policy |= matches!(seen.command, Command::SetPolicy(_));
+        self.deletes_answers |=
+            matches!(seen.command, Command::Raise { rules } if *rules >= Rules(13));
+        // Both before and after the step's answers, because a removal may precede or follow them.
+        self.delete_answers(seen);
         let refused = seen.applied.effects.iter().any(|e| matches!(e, Effect::Refuse { .. }));
         (self.gone, self.said) = (Vec::new(), Vec::new());
         if !refused {
@@ -177,8 +189,29 @@ impl Told {
         closed.extend(self.hung_up(seen.command));
         self.offers.retain(|_, (_, session)| !closed.contains(session));
         closed.into_iter().for_each(|session| self.close(session));
+        self.delete_answers(seen);
+        seen.known.clone_into(&mut self.known);
         self.forget(seen);
         if news { self.invariant_s4_i3_paths() } else { Ok(()) }
+    }
+
+    /// Marks the answers for the sockets of the clients that this step has removed, and the answers
+    /// that name those sockets (rule 14).
+    fn delete_answers(&mut self, seen: Seen<'_>) {
+        let removals = seen.applied.notes.iter().filter(|it| matches!(it.what, What::TakenOut(_)));
+        let taken_out = Vec::from_iter(removals.flat_map(|note| note.about).flatten());
+        if !self.deletes_answers || taken_out.is_empty() && seen.known.starts_with(&self.known) {
+            return;
+        }
+        let known = BTreeSet::from_iter(seen.known);
+        let removed =
+            self.known.iter().filter(|it| taken_out.contains(&it.0) || !known.contains(it));
+        for &(socket, source) in removed {
+            let answers = self.answers.iter();
+            let its =
+                answers.filter(|(key, it)| (key.1, key.2) == (socket, source) || it.0 == socket);
+            self.deleted.extend(its.map(|(key, _)| key.clone()));
+        }
     }
 
     /// A superseded request changes nothing, and may only be answered with the socket's current
@@ -357,6 +390,7 @@ impl Told {
             return Vec::new(); // a retry
         }
         self.superseded.remove(&key);
+        self.deleted.remove(&key);
         let partners: Vec<Key> =
             self.facts.keys().filter(|key| Some(key.0) == lost).cloned().collect();
         self.invalidated_at.extend(partners.into_iter().chain([me]).map(|key| (key, self.clock)));
