@@ -70,6 +70,7 @@ properties! {
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     rooms_with_an_operator: 1_000, |seed| rooms::assert_agrees(seed, Rules::V12);
+    rooms_under_the_newest_rules: 1_000, |seed| rooms::assert_agrees(seed, Rules::NEWEST);
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_hold_each_other_down: 1_500, |seed| assert_agrees(seed, HOLD_DOWNS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
@@ -158,6 +159,12 @@ fn planted_outage_bugs_are_detected() {
 #[ignore = "long"]
 fn planted_key_bugs_are_detected() {
     assert_detected(KEYS, &Planted::KEY_BUGS);
+}
+
+#[test]
+#[ignore = "long"]
+fn planted_answers_that_outlive_their_clients_are_detected() {
+    assert_detected(under_newest_rules(0, &[ANYTHING]), &[Planted::AnswersOutliveClients]);
 }
 
 /// Removes, one at a time, the rules that protect honest clients from hostile or unlucky clients.

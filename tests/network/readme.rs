@@ -59,6 +59,25 @@ fn the_readme_works_from_top_to_bottom() {
     follow_reconnects(host, open, &readme, &reconnects);
 }
 
+/// The steps end by dropping the room, so that a reader can repeat them.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, nc"]
+fn the_netcat_steps_of_the_readme_work_a_second_time() {
+    require(&["nc", "curl"]);
+    let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+    let host = net.add(1, Access::Server);
+    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let [_, _, dev, _, connects, reconnects] = quick_start();
+    let cluster = open(&format!("exec {dev}"));
+    cluster.expect("The cluster is ready");
+    for _ in 0..2 {
+        follow_connects(host, open, &connects);
+        open("EMNetChain explain 127.0.0.1:1222").succeed().expect("linked with 127.0.0.1:1225");
+        follow_reconnects(host, open, &page("README.md"), &reconnects);
+    }
+    interrupt(cluster);
+}
+
 #[test]
 #[ignore = "needs root, nft, dnsmasq, nc"]
 fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {

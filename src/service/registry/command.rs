@@ -212,9 +212,9 @@ pub enum Command {
     /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
     Operate(Box<ChainOperation>),
-    /// Increments a counter of the test-only rules version 13.
+    /// Increments a counter of the test-only rules version 14.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "crate::base::codec::Only::<13>")]
+    #[serde(with = "crate::base::codec::Only::<14>")]
     Mark(super::Mark),
 }
 
@@ -280,7 +280,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "rules-3")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(13);
+            return Rules(14);
         }
         if matches!(self, Self::Operate(_))
             || matches!(self, Self::SignInChecked(it) if it.relies_on_shared_token)

@@ -215,9 +215,9 @@ pub struct Peer {
     pub address: String,
     /// When the entry expires.
     pub until: Timestamp,
-    /// The rules version that created the entry. Only the test-only version 13 sets it.
+    /// The rules version that created the entry. Only the test-only version 14 sets it.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<13>")]
+    #[serde(with = "codec::Since::<14>")]
     pub made_by: Option<Rules>,
 }
 
@@ -276,9 +276,9 @@ pub struct Meta {
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the test-only rules version 13.
+    /// Counters of the test-only rules version 14.
     #[cfg(feature = "rules-3")]
-    #[serde(with = "codec::Since::<13>")]
+    #[serde(with = "codec::Since::<14>")]
     pub marks: super::Marks,
 }
 

@@ -11,6 +11,7 @@ mod protocol_2;
 mod rules;
 mod version11;
 mod version12;
+mod version13;
 mod version3;
 mod version4;
 mod version5;
@@ -887,6 +888,7 @@ impl Model {
 
     fn leave(&mut self, name: Name) {
         self.end_member(name, DepartureReason::Silent); // 28, unless it had another reason
+        self.delete_answers_of(name); // 14
         self.clients.retain(|client| client.name != name);
         for run in &mut self.runs {
             run.clients.retain(|client| *client != name);

@@ -33,6 +33,8 @@ pub(crate) enum Planted {
     StrictAdmitsAll,
     /// The oldest cached answer is evicted, regardless of which source has the most answers.
     AnswersByAge,
+    /// The answers for a removed client's sockets stay cached.
+    AnswersOutliveClients,
     /// Waiting clients are evicted as readily as silent clients.
     WaitingEvictedEarly,
     /// Waiting clients are never evicted for a newcomer from another source.

@@ -65,6 +65,8 @@ pub(super) struct Index {
     pub(super) callers: SortedSet<(Endpoint, Serial)>,
     /// The records of cached responses, by the socket, source and repair id of their request.
     pub(super) answers: BTreeMap<(Endpoint, Source, RepairId), Serial>,
+    /// The same records, by the partner that they name.
+    pub(super) answers_by_partner: SortedSet<(Endpoint, Serial)>,
     /// Maps each request whose address is on offer to the half-closed request that got the offer.
     pub(super) offers: BTreeMap<PendingRef, PendingRef>,
     /// The windows that `rules::settle` has opened, and when each ends.

@@ -84,6 +84,12 @@ impl Index {
                     Some(_) => self.answers.insert(key, serial),
                     None => self.answers.remove(&key),
                 };
+                let named = (answer.partner.endpoint(), serial);
+                match (old, new) {
+                    (None, Some(_)) => self.answers_by_partner.insert(named),
+                    (Some(_), None) => self.answers_by_partner.remove(named),
+                    (Some(_), Some(_)) | (None, None) => {}
+                }
             }
             Some(Record::Peer(peer)) => {
                 match new {

@@ -147,6 +147,7 @@ impl Registry {
         let change = self.account_of(client).and_then(|it| it.departure(why));
         self.member_changes.extend(change);
         if let Some(Record::Client(client)) = self.remove(client) {
+            self.forget_answers_of(&client);
             self.update_room_retention(&client.chain);
         }
     }

@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use crate::{
-    base::ids::{Part, RepairId, SessionId, Socket, Source},
+    base::ids::{Endpoint, Part, RepairId, SessionId, Socket, Source},
     registry::{
-        AfterSend, Caller, Ended, EventKind, Message, Past, PendingRef, Record, Refusal, Registry,
-        RegistryEvent, Request, Serial, Side,
+        AfterSend, Caller, Client, Ended, EventKind, Message, Past, PendingRef, Record, Refusal,
+        Registry, RegistryEvent, Request, Rules, Serial, Side,
     },
 };
 
@@ -178,10 +178,8 @@ impl Registry {
         socket: &Socket,
         source: Source,
     ) -> Option<Socket> {
-        let (socket, first) = (socket.endpoint(), RepairId(Arc::from("")));
-        let answers = self.index.answers.range((socket, source, first)..);
-        let answers = answers.take_while(|((of, by, _), _)| (*of, *by) == (socket, source));
-        let newest = answers.map(|(_, serial)| *serial).max()?;
+        let socket = socket.endpoint();
+        let newest = self.answers_for(socket, source).max()?;
         let Record::Answer(answer) = self.image.records.get(newest)? else { return None };
         let has_it = |(serial, part)| match self.client(serial).map(|client| client.side(part)) {
             Some(Side::Paired { partner, .. }) => partner.endpoint() == socket,
@@ -189,6 +187,37 @@ impl Registry {
         };
         let holds = self.find(answer.partner.endpoint()).is_none_or(has_it);
         holds.then(|| answer.partner.clone())
+    }
+
+    /// Returns the records of the responses that are cached for a socket and a source.
+    fn answers_for(&self, socket: Endpoint, source: Source) -> impl Iterator<Item = Serial> + '_ {
+        let answers = self.index.answers.range((socket, source, RepairId(Arc::from("")))..);
+        let answers = answers.take_while(move |((of, by, _), _)| (*of, *by) == (socket, source));
+        answers.map(|(_, serial)| *serial)
+    }
+
+    /// Rule 14: deletes the cached responses for a removed client's sockets, and the responses that
+    /// name these sockets. Otherwise a client that joins later with the same socket would inherit a
+    /// partner that is gone.
+    pub(in crate::registry) fn forget_answers_of(&mut self, removed: &Client) {
+        if self.rules() < Rules::V13 {
+            return;
+        }
+        for socket in removed.sockets().into_iter().flatten() {
+            let naming = self.index.answers_by_partner.from((socket, Serial(0)));
+            let naming = naming.take_while(|(named, _)| *named == socket).map(|(_, serial)| serial);
+            // A remaining client keeps its responses, by which rule 25 recognises a delayed copy of
+            // its request.
+            let naming = naming.filter(|answer| !self.is_answer_for_client(*answer));
+            for answer in Vec::from_iter(self.answers_for(socket, removed.source).chain(naming)) {
+                self.remove(answer);
+            }
+        }
+    }
+
+    fn is_answer_for_client(&self, answer: Serial) -> bool {
+        let Some(Record::Answer(answer)) = self.image.records.get(answer) else { return false };
+        self.find(answer.socket).is_some_and(|(client, _)| self.owns(answer.source, client))
     }
 
     /// Ends a pending request like [`Self::end_request`], and closes its session if that has no

@@ -365,6 +365,16 @@ impl Script {
         format!("{clients} clients, {abandoned} abandoned, {broken_links} broken links\n")
     }
 
+    /// Returns the kind of each record, the oldest first.
+    fn records(&self) -> String {
+        let mut text = "records:".to_owned();
+        for (_, record) in self.registry.image().records.iter() {
+            let debug = format!("{record:?}");
+            let _ = write!(text, " {}", debug.split('(').next().unwrap_or_default());
+        }
+        text + "\n"
+    }
+
     /// Returns a line for each socket that has a partner.
     fn transports(&self) -> String {
         let mut text = String::new();
@@ -504,6 +514,7 @@ impl goldenscript::Runner for Script {
             "members" => return Ok(self.members(args.next_pos().unwrap_or_default())),
             "presence" => return self.presence(&mut args),
             "totals" => return Ok(self.totals()),
+            "records" => return Ok(self.records()),
             "policy" => self.apply(Command::SetPolicy(settings(policy, &mut args)?)),
             name => return Err(format!("unknown command {name}").into()),
         };
@@ -580,6 +591,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 fn scripts() {
     // The versions run one after another in a single test, because `UPDATE_GOLDENFILES` rewrites
     // the same files for each.
+    assert!(run_scripts(".", Rules::V13) > 80);
     assert!(run_scripts(".", Rules::V12) > 80);
     assert!(run_scripts(".", Rules::V11) > 80);
     assert!(run_scripts(".", Rules::V10) > 80);
@@ -601,6 +613,7 @@ fn scripts() {
     assert!(run_scripts("rules-10", Rules::V10) > 1);
     assert!(run_scripts("rules-11", Rules::V10) > 4);
     assert!(run_scripts("rules-12", Rules::V11) > 3);
+    assert!(run_scripts("rules-13", Rules::V12) > 3);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

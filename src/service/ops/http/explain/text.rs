@@ -132,6 +132,13 @@ fn of_side(
             let how = look.registry.link_transport(serial, part).map_or("", of_transport);
             format!("{whose} has been linked with {partner} for {}: {by}.{how}", for_ms(*since))
         }
+        // The answer may come from a repair id, or, before rules version 13, from a link of an
+        // earlier client with this socket. The record does not say which.
+        Side::Paired { partner, since } if *since == client.joined => format!(
+            "{whose} has been paired with {partner} for {}: a RECONNECT for this socket got that \
+             answer before this client joined, and the socket has kept it.",
+            for_ms(*since)
+        ),
         Side::Paired { partner, since } => format!(
             "{whose} has been paired with {partner} for {}: both sent the same repair id, and they \
              are not neighbours in a chain.",

@@ -1,0 +1,25 @@
+//! What rules version 13 adds: a removed client's cached answers are deleted (14).
+
+use emnetchain::registry::Rules;
+
+use super::{Answer, Model, Name, Planted, same};
+
+const V13: Rules = Rules(13);
+
+impl Model {
+    /// Deletes the answers of a client that is about to be removed.
+    pub(super) fn delete_answers_of(&mut self, name: Name) {
+        if self.rules < V13 {
+            return;
+        }
+        let client = self.client(name).clone();
+        let is_deleted = |answer: &Answer| {
+            let is_its = |socket| client.sockets.iter().any(|own| same(own, socket));
+            let is_own = is_its(&answer.socket) && answer.source == client.source;
+            let is_needed = self.legacy_owner(answer.source, &answer.socket).is_some();
+            (is_own && self.planted != Planted::AnswersOutliveClients)
+                || (is_its(&answer.partner) && !is_needed)
+        };
+        self.answers = self.answers.iter().filter(|it| !is_deleted(it)).cloned().collect();
+    }
+}
