@@ -68,8 +68,8 @@ impl std::fmt::Debug for BackupFile {
 pub enum NoBackup {
     /// The snapshot might fill the disk, which would stop the instance.
     #[error(
-        "only {free} bytes of disk space are free, too few for another snapshot; free some space, \
-         or back up another instance"
+        "only {free} bytes of disk space are free beside this instance's data, and a backup needs \
+         twice its own size plus 64 MiB; free some space, or back up another instance"
     )]
     NoRoom {
         /// Free disk space in bytes.

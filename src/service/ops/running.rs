@@ -17,18 +17,16 @@ use crate::{
     cluster::{
         Cluster,
         membership::change::{Change, ChangeError},
+        node::backup::BackupError,
     },
     registry::{Command, Registry, RegistryAndLog, queue::Queued},
     server::Phase,
-    storage::{DigestPoint, ImageProgress},
+    storage::{BackupFault, DigestPoint, ImageProgress},
     telemetry::metrics::Metrics,
 };
 
 /// The listeners whose connection counts `/status` reports.
 const LISTENERS: [&str; 4] = ["chain", "repair", "emnet", "http"];
-
-/// Disk space that a backup's snapshot must leave free for the raft log.
-const DISK_RESERVE_BYTES: i64 = 64 * 1024 * 1024;
 
 /// The running instance, as a [`Backend`].
 #[derive(Clone, Debug)]
@@ -137,10 +135,10 @@ impl Running {
     }
 
     async fn make_backup(&self) -> Result<BackupFile, NoBackup> {
-        if let Some(free) = low_disk_space(&self.metrics) {
-            return Err(NoBackup::NoRoom { free });
-        }
-        let file = self.cluster.backup().await?;
+        let file = self.cluster.try_backup().await?.map_err(|fault| match fault {
+            BackupFault::NoSpace { free } => NoBackup::NoRoom { free: gauges::signed(free) },
+            fault @ BackupFault::Disk(_) => BackupError::of_disk(fault).into(),
+        })?;
         Ok(BackupFile {
             bytes: file.bytes(),
             entry: file.meta().last_log_id.map_or(0, |last| last.index),
@@ -148,15 +146,6 @@ impl Running {
             read_at: Arc::new(move |buffer, at| file.read_at(buffer, at)),
         })
     }
-}
-
-/// Returns the free disk space if a backup's snapshot might exhaust it: a full disk stops the
-/// instance.
-fn low_disk_space(metrics: &Metrics) -> Option<i64> {
-    // Zero means that it has not been measured yet.
-    let free = Some(metrics.disk_free.get()).filter(|free| *free > 0)?;
-    let snapshot = metrics.snapshot_bytes.get().saturating_mul(2);
-    (free < snapshot.saturating_add(DISK_RESERVE_BYTES)).then_some(free)
 }
 
 fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
@@ -198,22 +187,5 @@ fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
         },
         connections: connections.into(),
         registry: None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_leaves_room_for_the_log() {
-        let metrics = Metrics::new();
-        let mebibyte = 1024 * 1024;
-        metrics.snapshot_bytes.set(100 * mebibyte);
-        assert_eq!(low_disk_space(&metrics), None, "no figures yet");
-        metrics.disk_free.set(265 * mebibyte);
-        assert_eq!(low_disk_space(&metrics), None);
-        metrics.disk_free.set(263 * mebibyte);
-        assert_eq!(low_disk_space(&metrics), Some(263 * mebibyte));
     }
 }

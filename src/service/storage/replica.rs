@@ -15,6 +15,7 @@ use super::{
     feed::{Feed, FeedId, FeedReader, PendingList},
     image::{DirtyPages, ImageChanges},
     image_store::RunningDigest,
+    snapshot::{BackupFault, SnapshotDir, SnapshotFile},
 };
 #[cfg(test)]
 use crate::registry::Command;
@@ -64,6 +65,7 @@ pub struct RegistryView {
     pub(super) feed: Feed,
     pub(super) deadline: watch::Receiver<Option<Timestamp>>,
     pub(super) installed: Arc<AtomicU64>,
+    pub(super) snapshots: SnapshotDir,
 }
 
 impl RegistryView {
@@ -91,6 +93,15 @@ impl RegistryView {
     pub fn image(&self) -> (u64, Image) {
         let replica = mutex::lock(&self.replica);
         (index_of(&replica.at), replica.registry.image().clone())
+    }
+
+    /// Writes the registry into a temporary snapshot file. A failure does not stop the instance.
+    pub(crate) async fn write_backup(&self) -> Result<SnapshotFile, BackupFault> {
+        let (at, image) = {
+            let replica = mutex::lock(&self.replica);
+            (replica.at.clone(), replica.registry.image().clone())
+        };
+        self.snapshots.write_backup(at, image).await
     }
 
     /// Returns a reader of the events in `scope` after the event `last`. If the reader cannot

@@ -144,6 +144,7 @@ impl StateMachine {
             feed: feed.clone(),
             deadline: watch,
             installed: Arc::clone(&installed),
+            snapshots: snapshots.clone(),
         };
         let counted_through = log.last.map(|last| last.index);
         let machine = Self {

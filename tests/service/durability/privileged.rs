@@ -3,6 +3,8 @@
 
 use std::{fs, path::Path, thread, time::Duration};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{
@@ -12,7 +14,13 @@ use super::{
     mount::{Mount, path, run},
     site::Site,
 };
-use crate::support::{Client, Member, Service, TestRng, eventually, privileged::require, told};
+use crate::support::{
+    Client, Member, Service, TestRng,
+    backend::{call, keys_file},
+    eventually, operator,
+    privileged::require,
+    told,
+};
 
 /// Power cuts that lose nothing.
 const POWER_CUTS: usize = 10;
@@ -41,6 +49,43 @@ fn a_full_file_system_stops_the_service_and_loses_no_acknowledged_data() {
             start_through(&wrapper, &mount.data()).expect("there is room again")
         });
     }
+}
+
+/// Each backup follows the change of the disk at once, before the metric of free space shows it.
+#[test]
+#[ignore = "needs root"]
+fn a_backup_without_enough_free_space_is_refused_and_the_service_serves_on() {
+    require(&["unshare", "nsenter", "mount"]);
+    let (mount, dir) =
+        (Mount::new("mount -t tmpfs -o size=256m none \"$0\""), TempDir::new().unwrap());
+    let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
+    let service = Service::try_start_through(&mount.wrapper(&[]), &mount.data(), flags).unwrap();
+    service.wait_ready();
+    let write_state = |room: u32, bytes: usize| {
+        let data = BASE64_STANDARD.encode(vec![0; bytes]);
+        let state = json!({"chain": format!("room{room}"), "version": 0, "data": data});
+        assert_eq!(call(&service, "/state", &state).0, 200);
+    };
+    // 4 MiB in all. No snapshot exists yet, from which the backup's size could be guessed.
+    (0..256).for_each(|room| write_state(room, 16 * 1024));
+    let size = 4096;
+    for (room, free_kib, is_enough) in
+        [(300, 3 * 1024, false), (301, 65_536 + size, false), (302, 65_536 + 4 * size, true)]
+    {
+        mount.run(&format!(
+            "used=$(df -k --output=used \"$0\" | tail -n 1)
+            mount -o remount,size=$((used + {free_kib}))k \"$0\""
+        ));
+        let file = dir.path().join(format!("{room}.backup"));
+        let (code, said) = operator::run(&service, &["backup", path(&file)]);
+        assert_eq!((code == 0, file.exists()), (is_enough, is_enough), "{said}");
+        assert!(is_enough || said.contains("free some space"), "{said}");
+        write_state(room, 1);
+    }
+    let snapshots = format!("/proc/{}/root{}/snapshot", service.pid(), path(&mount.data()));
+    eventually("no file remains", || {
+        (fs::read_dir(&snapshots).unwrap().count() == 0).then_some(())
+    });
 }
 
 #[test]

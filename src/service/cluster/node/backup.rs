@@ -7,16 +7,13 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{Cluster, error::ClusterError};
-use crate::storage::{SnapshotFile, raft_types::TypeConfig};
+use crate::storage::{BackupFault, SnapshotFile};
 
 /// How long to wait for a leader, and for its committed entries to be applied here.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long writing the file may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// When to trigger a snapshot again; Raft ignores a trigger while it is building a snapshot.
-const TRIGGER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +25,7 @@ pub enum BackupError {
          and back up its data directory with --data-dir"
     )]
     Behind,
-    /// This replica has diverged, or may have.
+    /// This replica has diverged, or may have, or its disk cannot take the file.
     #[error("{0}; until then ask another instance for a backup")]
     Unfit(String),
     /// The file was not written in time.
@@ -40,40 +37,33 @@ pub enum BackupError {
 }
 
 impl Cluster {
-    /// Returns a snapshot that reflects every response sent to a client before this call.
+    /// Returns a snapshot that reflects every response sent to a client before this call. Its file
+    /// is removed when the snapshot is dropped.
     ///
     /// # Errors
-    /// If this replica has or may have diverged, it cannot catch up with a leader in time, writing
-    /// the snapshot times out, or Raft has stopped.
+    /// If this replica has or may have diverged, it cannot catch up with a leader in time, its disk
+    /// cannot take the snapshot in time or at all, or Raft has stopped.
     pub async fn backup(&self) -> Result<SnapshotFile, BackupError> {
+        self.try_backup().await?.map_err(BackupError::of_disk)
+    }
+
+    /// Like [`Self::backup`], but returns the disk's refusal separately. [`BackupError`] is
+    /// released without a variant for it.
+    pub(crate) async fn try_backup(
+        &self,
+    ) -> Result<Result<SnapshotFile, BackupFault>, BackupError> {
         // A backup of a diverged replica would preserve the damage.
         if let Some(why) = self.divergence().borrow().trouble() {
             return Err(BackupError::Unfit(why));
         }
         let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
-        let entry = caught_up.map_err(|_| BackupError::Behind)??;
-        let written = timeout(WRITE_TIMEOUT, self.snapshot_of(entry)).await;
-        Ok(written.map_err(|_| BackupError::Late)??)
+        caught_up.map_err(|_| BackupError::Behind)??;
+        timeout(WRITE_TIMEOUT, self.view().write_backup()).await.map_err(|_| BackupError::Late)
     }
+}
 
-    /// Returns a snapshot that covers `entry`, which must be applied here.
-    async fn snapshot_of(&self, entry: u64) -> Result<SnapshotFile, ClusterError> {
-        loop {
-            let newest = self.raft.get_snapshot().await.map_err(ClusterError::raft)?;
-            let covers = |at: Option<u64>| at >= Some(entry);
-            if let Some(newest) = newest
-                && covers(newest.meta.last_log_id.map(|last| last.index))
-            {
-                return Ok(newest.snapshot);
-            }
-            let asked = self.raft.trigger().snapshot().await;
-            asked.map_err(ClusterError::raft)?;
-            let raft = self.raft.wait(Some(TRIGGER_RETRY_DELAY));
-            let is_written = |now: &openraft::RaftMetrics<TypeConfig>| {
-                covers(now.snapshot.as_ref().map(|last| last.index))
-            };
-            // If Raft has stopped, the next call reports it.
-            drop(raft.metrics(is_written, "a backup's snapshot").await);
-        }
+impl BackupError {
+    pub(crate) fn of_disk(fault: BackupFault) -> Self {
+        Self::Unfit(format!("{fault}; free some space on this instance's disk, or repair it"))
     }
 }

@@ -6,12 +6,14 @@
 //! `snapshot/<index of its last entry>.snap`; only then are older snapshots removed. A corrupt
 //! snapshot is renamed to `.bad` (at most one is kept), and a replacement is written.
 
+mod backup;
 mod format;
 #[cfg(test)]
 mod fuzz;
 mod header;
 mod inbox;
 
+pub(crate) use backup::BackupFault;
 pub(super) use format::{Contents, SnapshotFrames, has_format};
 pub(super) use header::Header;
 pub(super) use inbox::{SENT_AGAIN, wait_for};
@@ -51,6 +53,8 @@ pub struct SnapshotFile {
     meta: SnapshotMeta,
     records: u64,
     bytes: u64,
+    /// Only a backup has this: its file goes with the last clone of the handle.
+    _removal: Option<Arc<backup::RemovedOnDrop>>,
 }
 
 impl SnapshotFile {
@@ -60,7 +64,8 @@ impl SnapshotFile {
         let bytes = file.size()?;
         let found = format::read(&mut in_sequence(&*file)?, Some(cluster), drop)?;
         let path = path.to_path_buf();
-        Ok(Self { path, file, cluster, meta: found.header.at, records: found.records, bytes })
+        let (meta, records) = (found.header.at, found.records);
+        Ok(Self { path, file, cluster, meta, records, bytes, _removal: None })
     }
 
     /// Loads the registry. This is separate from `open`, so that verifying a snapshot does not need
@@ -252,7 +257,15 @@ impl SnapshotDir {
         let records = u64::try_from(image.records.len()).expect("a table's length fits 64 bits");
         let bytes = file.size()?;
         let (cluster, meta) = (self.cluster, at.clone());
-        self.publish(SnapshotFile { path: draft, file, cluster, meta, records, bytes })
+        self.publish(SnapshotFile {
+            path: draft,
+            file,
+            cluster,
+            meta,
+            records,
+            bytes,
+            _removal: None,
+        })
     }
 
     /// Loads the registry from a received or local snapshot, and makes that snapshot current.

@@ -5,7 +5,7 @@ use std::io;
 
 use super::*;
 use crate::storage::{
-    ClusterId,
+    BackupFault, ClusterId,
     error::Unusable,
     sim_disk::{Faults, SimDisk, Survives, TestRng},
     snapshot::{self, SnapshotFile},
@@ -157,4 +157,66 @@ fn bytes_of(file: &SnapshotFile) -> Vec<u8> {
     let read: io::Result<()> = file.read_at(&mut bytes, 0);
     read.unwrap();
     bytes
+}
+
+/// Returns a registry whose snapshot takes several writes.
+fn large_model() -> Model {
+    let mut model = model_after(4, 10);
+    for number in 1000..3000 {
+        let peer = Peer { id: PeerId(number), address: "a".repeat(200), ..peer(1, Timestamp(1)) };
+        drop(model.image.records.insert(Serial(number.into()), Record::Peer(peer)));
+    }
+    model
+}
+
+#[test]
+fn a_backup_leaves_its_own_size_and_64_mib_free_and_no_file_behind() {
+    const RESERVE: u64 = 64 << 20;
+    let disk = SimDisk::new(4);
+    let snapshots = SnapshotDir::open(&open_dir(&disk), None).unwrap();
+    let (model, wanted) = (large_model(), Arc::new(()));
+    let stored = || {
+        let files = disk.bytes().into_iter().filter(|(path, _)| path.starts_with("/data/snapshot"));
+        Vec::from_iter(files.map(|(_, bytes)| bytes.len() as u64))
+    };
+    // `space` gives the bytes that are free without the file, from the file's size so far.
+    let back_up = |space: &dyn Fn(u64) -> u64| {
+        let free = |_: &Path| Some(space(stored()[0]).saturating_sub(stored()[0]));
+        snapshots.write_within(model.at.clone(), &model.image, &free, Arc::downgrade(&wanted))
+    };
+    let file = back_up(&|_| u64::MAX).unwrap();
+    let size = file.bytes();
+    assert_eq!(stored(), [size]);
+    assert!(snapshots.current().is_none(), "Raft does not see it");
+    drop(file);
+    assert!(back_up(&|_| 2 * size + RESERVE).is_ok());
+    for space in [0, RESERVE, 2 * size + RESERVE - 1] {
+        let refusal = back_up(&|_| space).unwrap_err();
+        assert!(matches!(refusal, BackupFault::NoSpace { free } if free == space), "{refusal}");
+    }
+    let taken_meanwhile = back_up(&|written| if written < size / 2 { u64::MAX } else { RESERVE });
+    assert!(matches!(taken_meanwhile, Err(BackupFault::NoSpace { .. })));
+    assert_eq!(stored(), [0; 0]);
+}
+
+#[test]
+fn a_backup_that_fails_at_any_operation_or_is_abandoned_leaves_no_file_behind() {
+    let disk = SimDisk::new(5);
+    let snapshots = SnapshotDir::open(&open_dir(&disk), None).unwrap();
+    let (model, wanted) = (large_model(), Arc::new(()));
+    let is_written = |is_wanted| {
+        let file = snapshots.write_within(model.at.clone(), &model.image, &|_| None, is_wanted);
+        disk.set_faults(Faults::default());
+        let is_written = file.map(drop).is_ok();
+        assert_eq!(disk.share().names(Path::new("/data/snapshot")).unwrap(), [""; 0]);
+        is_written
+    };
+    assert!(!is_written(std::sync::Weak::new()));
+    let before = disk.operations();
+    assert!(is_written(Arc::downgrade(&wanted)));
+    // The last operation is the removal. If that fails, the file stays until the next start.
+    for operation in 1..disk.operations() - before {
+        disk.set_faults(Faults { fail_at: Some(disk.operations() + operation), ..<_>::default() });
+        assert!(!is_written(Arc::downgrade(&wanted)), "{operation}");
+    }
 }
