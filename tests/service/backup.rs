@@ -112,6 +112,7 @@ fn invalid_backup_and_restore_commands_are_refused() {
     refused(&run("backup", &file, &old, &[]), 78, &["old", "stop that one", "leave out --data"]);
     service.kill();
     refused(&run("backup", &file, &room.path().join("no"), &[]), 78, &["identity.json"]);
+    refused(&run("backup", &room.path().join("no/it"), &old, &[]), 74, &["no/it: "]);
     done(&run("backup", &file, &old, &[]));
     refused(&run("backup", &file, &old, &[]), 2, &["it.backup", "nothing is overwritten"]);
     refused(&run("restore", &file, &old, &[]), 2, &["old", "nothing is overwritten"]);

@@ -26,6 +26,7 @@ use crate::{
         data_dir::{self, Identity},
         disk::{Access, Disk as _, DiskFile, files},
         error::Unusable,
+        fault::DiskFault,
         image_store::{FoundImage, Intact},
         legacy,
         log_store::LogStore,
@@ -104,7 +105,9 @@ impl BackupDraft {
         let mut name = to.as_os_str().to_owned();
         name.push(format!(".{}.new", std::process::id()));
         let create = |path: &Path| files::create_new(&RealDisk, path);
-        let (draft, file) = Scratch::make(PathBuf::from(name), create)?;
+        let (draft, file) = Scratch::make(PathBuf::from(name), create).map_err(|error| {
+            if let StorageError::Io(fault) = error { naming(to)(fault) } else { error }
+        })?;
         Ok(Self { to: to.to_path_buf(), draft, file, bytes: 0 })
     }
 
@@ -113,7 +116,7 @@ impl BackupDraft {
     /// # Errors
     /// If the disk fails or is full.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.file.write_at(bytes, self.bytes)?;
+        self.file.write_at(bytes, self.bytes).map_err(naming(&self.to))?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
@@ -123,13 +126,19 @@ impl BackupDraft {
     /// # Errors
     /// If the backup is damaged, the target was created meanwhile, or the disk fails.
     pub fn finish(self) -> Result<Backup, StorageError> {
-        self.file.sync()?;
+        self.file.sync().map_err(naming(&self.to))?;
         let file = RealDisk.open(self.draft.path(), Access::Read)?;
         let way_out = "it was corrupted in transit and was discarded; repeat the command";
         let found = Backup::survey(&*file).map_err(|bad| bad.refusal(&self.to, way_out))?;
         rename_new(self.draft.path(), &self.to)?;
         Ok(found)
     }
+}
+
+/// Returns a function that makes a fault of the temporary file name the file that the user asked
+/// for.
+fn naming(to: &Path) -> impl FnOnce(DiskFault) -> StorageError {
+    move |fault| DiskFault { path: to.to_path_buf(), ..fault }.into()
 }
 
 /// Fails if `path` exists.
@@ -175,7 +184,8 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
     };
     let image = registry.image();
     let header = snapshot::Header { cluster, at, meta: image.meta.clone() };
-    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)?;
+    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)
+        .map_err(naming(to))?;
     draft.finish()
 }
 
@@ -184,7 +194,8 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
 pub fn export_legacy(data_dirs: &[PathBuf], to: &Path) -> Result<(Backup, PathBuf), StorageError> {
     let draft = BackupDraft::create(to)?;
     let (header, image, from) = legacy::export(&RealDisk, data_dirs)?;
-    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)?;
+    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)
+        .map_err(naming(to))?;
     Ok((draft.finish()?, from))
 }
 

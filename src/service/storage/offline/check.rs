@@ -13,6 +13,7 @@ use crate::{
         contradictions::{contradiction, older_vote, other_store},
         data_dir::{self, Identity},
         disk::{Disk as _, DiskLock},
+        fault::DiskFault,
         image::dirs,
         image_store::FoundImage,
         legacy::{self, OldDirectory},
@@ -319,29 +320,40 @@ impl ImageCopy {
         let scratch = ScratchDir::new()?;
         let copy = scratch.path().join("registry");
         if path.exists() {
-            dirs::copy(&path, &copy)?;
+            let operation = "make a temporary copy (in TMPDIR) of";
+            dirs::copy(&path, &copy).map_err(|fault| {
+                let file = if fault.path.starts_with(&path) { fault.path } else { path.clone() };
+                DiskFault { operation, path: file, source: fault.source }
+            })?;
         }
-        let found = RealDisk.image_store(&copy, cluster).open();
-        Ok(Self {
-            found: found.map_err(|error| with_original_path(error, &path))?,
-            _scratch: scratch,
-        })
+        let found = match RealDisk.image_store(&copy, cluster).open() {
+            Ok(FoundImage::Damaged(what)) => FoundImage::Damaged(
+                what.replace(&copy.display().to_string(), &path.display().to_string()),
+            ),
+            Ok(found @ (FoundImage::Absent | FoundImage::Intact(_) | FoundImage::Hung)) => found,
+            Err(error) => return Err(with_original_path(error, path)),
+        };
+        Ok(Self { found, _scratch: scratch })
     }
 }
 
-/// Replaces the temporary copy's path with `original` in an error about another cluster's image.
-fn with_original_path(error: StorageError, original: &Path) -> StorageError {
+/// Makes an error about the temporary copy name the image at `path`. The user has never heard of
+/// the copy, and it is gone by the time that they read the message.
+fn with_original_path(error: StorageError, path: PathBuf) -> StorageError {
     match error {
         StorageError::Foreign { found, expected, .. } => {
-            StorageError::Foreign { path: original.to_path_buf(), found, expected }
+            StorageError::Foreign { path, found, expected }
         }
+        StorageError::Newer { newer, .. } => StorageError::Newer { path, newer },
+        StorageError::Io(DiskFault { source, .. }) => {
+            DiskFault { operation: "open a temporary copy (in TMPDIR) of", path, source }.into()
+        }
+        // Opening an image returns none of these.
         error @ (StorageError::Locked { .. }
         | StorageError::Damaged { .. }
         | StorageError::Refused { .. }
-        | StorageError::Newer { .. }
         | StorageError::Unfit { .. }
-        | StorageError::Log(_)
-        | StorageError::Io(_)) => error,
+        | StorageError::Log(_)) => error,
     }
 }
 

@@ -268,6 +268,10 @@ async fn an_image_a_snapshot_and_a_backup_of_newer_rules_are_refused_and_not_reb
     assert_eq!(error.exit_code(), 78);
     assert_names_both_versions(&error.to_string());
     assert!(dir.registry_dir().exists(), "nothing is put aside");
+    // `check` and an offline backup open a temporary copy of the image.
+    let error = crate::storage::offline::check::ImageCopy::open(dir.path(), dir.seal()).err();
+    let said = error.unwrap().to_string();
+    assert!(said.starts_with(&format!("{}: ", dir.registry_dir().display())), "{said}");
     fs::remove_dir_all(dir.registry_dir()).unwrap();
     let error = restore(&dir, ends(None, 0)).unwrap_err();
     assert_eq!(error.exit_code(), 78);
