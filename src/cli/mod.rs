@@ -41,7 +41,7 @@ use emnetchain_common::{
     base::ids::InstanceId,
     platform::console::{say, try_say},
 };
-use emnetchain_service::config::{Config, Sources, key};
+use emnetchain_service::config::{Config, Sources, key, warning_about};
 
 pub use self::compat::{Exit, announce, complain};
 use self::{
@@ -205,6 +205,9 @@ fn sources(command: &CliCommand, matches: &ArgMatches) -> Result<Sources, Failur
 fn check_config(sources: &Sources) -> Result<(), Failure> {
     let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
     sources.check(names.iter().filter_map(|name| name.to_str()))?;
+    if let Some(warning) = warning_about(&sources.read()?) {
+        complain(&format!("warning: {warning}"));
+    }
     Ok(try_say("the configuration is good\n")?)
 }
 

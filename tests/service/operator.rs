@@ -114,6 +114,29 @@ fn a_client_certificate_that_is_out_of_date_stops_neither_a_start_nor_other_chan
 }
 
 #[test]
+fn a_client_retention_below_its_minimum_gets_a_warning_and_is_accepted() {
+    const WARNING: &str = "longer than a fifth of --gather";
+    for (retention, gather, is_short) in
+        [("1s", "5s", true), ("1001ms", "5s", false), ("0", "5s", false), ("2s", "10s", true)]
+    {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+        command.args("config check --chain-addr 127.0.0.1:0 --dis-addr 127.0.0.1:0".split(' '));
+        command.args(["--client-retention", retention, "--gather", gather]).env_clear();
+        let output = command.finish();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(String::from_utf8(output.stderr).unwrap().contains(WARNING), is_short);
+    }
+    let dir = TempDir::new().unwrap();
+    let config = dir.path().join("config.toml");
+    fs::write(&config, "client_retention = '1s'").unwrap();
+    let service = Service::start(&dir.path().join("data"), &["--config", config.to_str().unwrap()]);
+    expect_log(&service, &["WARN", "is 1000 ms", WARNING]);
+    fs::write(&config, "client_retention = '2s'\ngather = '10s'").unwrap();
+    service.signal("HUP");
+    expect_log(&service, &["WARN", "is 2000 ms", WARNING]);
+}
+
+#[test]
 fn a_policy_that_would_refuse_present_clients_comes_with_a_warning() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);

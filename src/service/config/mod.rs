@@ -433,6 +433,19 @@ impl Config {
     }
 }
 
+/// Returns a warning if the settings are unwise together. They are not an error, because a
+/// configuration that has started once must start after an upgrade too.
+pub fn warning_about(config: &Config) -> Option<String> {
+    let Policy { client_retention_ms, gather_ms, .. } = config.policy();
+    (1..=gather_ms / 5).contains(&client_retention_ms).then(|| {
+        format!(
+            "--client-retention is {client_retention_ms} ms, so a gap of several crashed nodes may \
+             stay open; make it longer than a fifth of --gather ({} ms), or 0 for forever",
+            gather_ms / 5
+        )
+    })
+}
+
 fn missing_counterpart(path: &Path, missing: &str) -> CertificateFileError {
     let why = format!("{missing} is missing; TLS needs a certificate and its key");
     CertificateFileError::unusable(path, why)
