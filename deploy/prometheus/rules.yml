@@ -248,9 +248,14 @@ groups:
           runbook: deploy/RUNBOOK.md#no-backup
 
       - alert: EMNetChainCertificateEnds
-        # The metric is 0 if there is no TLS between instances.
+        # The instance says when to warn, because that depends on the certificate's lifetime. Releases
+        # before 0.7.0 do not, and get 21 days. The expiry is 0 if there is no TLS between instances.
         expr: |
-          floor((emnetchain_raft_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400) < 21
+          floor((emnetchain_raft_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400)
+            and (
+              emnetchain_raft_certificate_warning_timestamp_seconds
+              or emnetchain_raft_certificate_expiry_timestamp_seconds - 21 * 86400
+            ) < time()
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -258,9 +263,13 @@ groups:
           runbook: deploy/RUNBOOK.md#a-certificate-ends
 
       - alert: EMNetChainClientCertificateEnds
-        # The metric is 0 if the instance has no TLS for clients.
+        # As above. The expiry is 0 if the instance has no TLS for clients.
         expr: |
-          floor((emnetchain_client_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400) < 21
+          floor((emnetchain_client_certificate_expiry_timestamp_seconds > 0) / 86400 - time() / 86400)
+            and (
+              emnetchain_client_certificate_warning_timestamp_seconds
+              or emnetchain_client_certificate_expiry_timestamp_seconds - 21 * 86400
+            ) < time()
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -343,7 +343,7 @@ tests:
               summary: "emnetchain: the registry has not been backed up for two days"
               runbook: deploy/RUNBOOK.md#no-backup
 
-  - name: a certificate ends, and one without TLS
+  - name: a certificate ends at a release without the time of the warning, and one without TLS
     interval: 1m
     input_series:
       - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '1818000x120'}
@@ -360,7 +360,7 @@ tests:
               summary: "a: its Raft certificate or the cluster's CA expires in 20 days"
               runbook: deploy/RUNBOOK.md#a-certificate-ends
 
-  - name: a certificate for clients ends
+  - name: a certificate for clients ends at a release without the time of the warning
     interval: 1m
     input_series:
       - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="a"}', values: '1818000x120'}
@@ -374,6 +374,70 @@ tests:
           - exp_labels: {job: emnetchain, instance: a, severity: warning}
             exp_annotations:
               summary: "a: its TLS certificate for clients expires in 20 days"
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
+
+  - name: raft certificates with a third of their lifetime left, and two with a sixth after an hour
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-90"}', values: '2592000x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-90"}', values: '1296000x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-64"}', values: '1843200x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-64"}', values: '921600x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-45"}', values: '1296000x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-45"}', values: '648000x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-6"}', values: '172800x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-6"}', values: '86400x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="late-90"}', values: '1299600x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="late-90"}', values: '3600x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="late-6"}', values: '90000x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="late-6"}', values: '3600x120'}
+      - {series: 'emnetchain_raft_certificate_expiry_timestamp_seconds{job="emnetchain",instance="none"}', values: '0x120'}
+      - {series: 'emnetchain_raft_certificate_warning_timestamp_seconds{job="emnetchain",instance="none"}', values: '0x120'}
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: EMNetChainCertificateEnds
+      - eval_time: 2h
+        alertname: EMNetChainCertificateEnds
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: late-90, severity: warning}
+            exp_annotations:
+              summary: "late-90: its Raft certificate or the cluster's CA expires in 14 days"
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
+          - exp_labels: {job: emnetchain, instance: late-6, severity: warning}
+            exp_annotations:
+              summary: "late-6: its Raft certificate or the cluster's CA expires in 0 days"
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
+
+  - name: client certificates with a third of their lifetime left, and two with a sixth after an hour
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-90"}', values: '2592000x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-90"}', values: '1296000x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-64"}', values: '1843200x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-64"}', values: '921600x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-45"}', values: '1296000x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-45"}', values: '648000x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="healthy-6"}', values: '172800x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="healthy-6"}', values: '86400x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="late-90"}', values: '1299600x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="late-90"}', values: '3600x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="late-6"}', values: '90000x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="late-6"}', values: '3600x120'}
+      - {series: 'emnetchain_client_certificate_expiry_timestamp_seconds{job="emnetchain",instance="none"}', values: '0x120'}
+      - {series: 'emnetchain_client_certificate_warning_timestamp_seconds{job="emnetchain",instance="none"}', values: '0x120'}
+    alert_rule_test:
+      - eval_time: 70m
+        alertname: EMNetChainClientCertificateEnds
+      - eval_time: 2h
+        alertname: EMNetChainClientCertificateEnds
+        exp_alerts:
+          - exp_labels: {job: emnetchain, instance: late-90, severity: warning}
+            exp_annotations:
+              summary: "late-90: its TLS certificate for clients expires in 14 days"
+              runbook: deploy/RUNBOOK.md#a-certificate-ends
+          - exp_labels: {job: emnetchain, instance: late-6, severity: warning}
+            exp_annotations:
+              summary: "late-6: its TLS certificate for clients expires in 0 days"
               runbook: deploy/RUNBOOK.md#a-certificate-ends
 
   - name: a repair waits and a chain stays broken, as every instance sees it

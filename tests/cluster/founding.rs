@@ -81,6 +81,10 @@ fn with_certificates_only_those_that_have_one_are_members() {
     cluster.make_certificates();
     cluster.start_these(&[1, 2, 3]);
     cluster.wait_ready();
+    let [expiry, warning] = ["expiry", "warning"].map(|it| {
+        cluster.at(1).metric(&format!("emnetchain_raft_certificate_{it}_timestamp_seconds"))
+    });
+    assert_eq!(expiry - warning, 30.0 * 86_400.0);
     cluster.kill(3);
     let service = Service::try_start(&cluster.data_dir(3), plain).expect("it may listen");
     cluster.wait_ready();

@@ -167,17 +167,37 @@ fn a_certificate_must_be_trusted_and_have_the_name() {
 }
 
 #[test]
-fn a_certificate_that_expires_soon_gets_a_warning() {
-    let dir = TempDir::new().unwrap();
-    let [cert, key] = make_certificate(dir.path()).map(|path| path.display().to_string());
-    let pair = rcgen::KeyPair::from_pem(&fs::read_to_string(&key).unwrap()).unwrap();
-    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
-    let until = emnetchain::clock::unix_seconds() + 3 * 86_400 + 3600;
-    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(until);
-    fs::write(&cert, params.self_signed(&pair).unwrap().pem()).unwrap();
-    let service = start(dir.path(), &["--client-tls-cert", &cert, "--client-tls-key", &key]);
-    let url = url(&service, "emnets://localhost:{}");
-    Report::of(&[&url, "--ca", &cert], 0).has("tls", "warn", "expires in 3 days");
+fn the_doctor_the_log_and_the_alerts_metric_warn_in_the_last_sixth_of_a_certificates_lifetime() {
+    const HOUR: u64 = 3600;
+    // certbot renews with a third left.
+    for (days, hours_left, is_late) in [
+        (90, 30 * 24 - 12, false),
+        (90, 15 * 24 - 1, true),
+        (45, 15 * 24 - 30, false),
+        (6, 36, false),
+        (6, 23, true),
+        (3650, 3 * 24 + 1, true),
+    ] {
+        let dir = TempDir::new().unwrap();
+        let [cert, key] = make_certificate(dir.path()).map(|path| path.display().to_string());
+        let pair = rcgen::KeyPair::from_pem(&fs::read_to_string(&key).unwrap()).unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        let now = emnetchain::clock::unix_seconds();
+        let until = now + hours_left * HOUR;
+        [params.not_before, params.not_after] = [until - days * 24 * HOUR, until]
+            .map(|time| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time));
+        fs::write(&cert, params.self_signed(&pair).unwrap().pem()).unwrap();
+        let service = start(dir.path(), &["--client-tls-cert", &cert, "--client-tls-key", &key]);
+        let url = url(&service, "emnets://localhost:{}");
+        let verdict = if is_late { "warn" } else { "ok" };
+        let detail = format!("expires in {} days", hours_left / 24);
+        Report::of(&[&url, "--ca", &cert], 0).has("tls", verdict, &detail);
+        let warning = service.metric("emnetchain_client_certificate_warning_timestamp_seconds");
+        assert_eq!(warning < now as f64, is_late, "{days} days");
+        // The instance checks its certificate before it serves.
+        service.expect_log(if is_late { "certificates for clients expire" } else { "ready" });
+        assert_eq!(service.log().contains("certificates for clients expire"), is_late);
+    }
 }
 
 #[test]

@@ -17,9 +17,6 @@ use crate::{
 /// The most entries that are taken from each list in HELLO.
 const ADVERTISED_MAX: usize = 16;
 
-/// A certificate with fewer days left gets a warning. Automatic renewal usually happens earlier.
-const EXPIRY_WARNING_DAYS: i64 = 14;
-
 const PORT_ADVICE: &str =
     "check that the URL has the port of --chain-addr, or the one mapped to it";
 
@@ -187,11 +184,12 @@ impl GreetedInstance {
     pub(super) fn check_certificate(&self) -> Option<Diagnosis> {
         let (_, host) = self.address.tls.as_ref()?;
         // Only the leaf: a chain may carry an expired cross-signature that no client needs.
-        let (_, until) = x509::validity(self.certificates.first()?)?;
-        let days = (until - clock::unix_seconds() as i64) / 86_400;
+        let (from, until) = x509::validity(self.certificates.first()?)?;
+        let now = clock::unix_seconds() as i64;
+        let days = (until - now) / 86_400;
         let topic = DoctorCheck::Tls.of(self.address.at);
         let detail = format!("trusted, valid for {host}, expires in {days} days");
-        Some(if days < EXPIRY_WARNING_DAYS {
+        Some(if now > x509::warning_time(from, until) {
             topic.warn(detail, RENEWAL_ADVICE)
         } else {
             topic.ok(detail)

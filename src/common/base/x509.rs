@@ -1,6 +1,22 @@
-//! Reads the validity period of an X.509 certificate, which rustls checks but does not report.
+//! Reads the validity period of an X.509 certificate, which rustls checks but does not report, and
+//! decides when its expiry deserves a warning.
 
 use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag, tags::TAG_UTCTIME};
+
+/// An expiry is announced for this part of a certificate's lifetime, as its reciprocal. ACME
+/// clients such as certbot renew with a third left, and may take a day to notice. A sixth leaves
+/// them that day even with a certificate for six days, and leaves the operator as long again.
+pub const WARNING_DIVISOR: i64 = 6;
+
+/// The longest time for which an expiry is announced.
+const WARNING_SECONDS_MAX: i64 = 30 * 86_400;
+
+/// Returns the time after which the log, the alerts and `doctor` warn of a certificate's expiry.
+/// For example, a certificate for 90 days gets warnings in its last 15 days.
+pub fn warning_time(not_before: i64, not_after: i64) -> i64 {
+    let lifetime = not_after.saturating_sub(not_before);
+    not_after.saturating_sub((lifetime / WARNING_DIVISOR).clamp(0, WARNING_SECONDS_MAX))
+}
 
 /// Returns `notBefore` and `notAfter` (RFC 5280, 4.1) in Unix seconds, or `None` if the
 /// certificate does not parse.

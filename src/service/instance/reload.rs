@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::{exit::with_remedy, listeners::server_options};
+use super::{exit::with_remedy, listeners::server_options, security::export_dates};
 use crate::{
     base::log,
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
     config::{
         Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys, changed_room_keys,
-        changed_web_keys,
+        changed_web_keys, warning_about,
     },
-    net::certificates::CertificateFileError,
+    net::certificates::{CertificateFileError, Dates},
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
@@ -91,6 +91,7 @@ impl Reload {
         let tls = config.client_tls()?;
         // Refusing to start would also lock out the clients without TLS, and cost a voter.
         tls.as_ref().inspect(|tls| log_if_out_of_date(tls));
+        log_if_unwise(&config);
         let (options, live_options) =
             watch::channel(server_options(&config, sources.automatic(), tls));
         let (policy, live_policy) = watch::channel(config.policy());
@@ -150,8 +151,9 @@ impl Reload {
         let options = self.options.borrow();
         metrics.connections_max.set(i64::try_from(options.connections_max).unwrap_or(i64::MAX));
         metrics.sessions_max.set(i64::try_from(options.sessions_max()).unwrap_or(i64::MAX));
-        let dates = options.tls.as_ref().and_then(|tls| tls.dates());
+        let dates = options.tls.as_ref().and_then(|tls| tls.watched_dates());
         metrics.client_certificate.set(dates.map_or(0, |dates| dates.until));
+        metrics.client_certificate_warning.set(dates.map_or(0, Dates::warning_time));
     }
 
     /// Reloads everything, and logs the outcome.
@@ -181,7 +183,7 @@ impl Reload {
                 Ok(has_changed) => {
                     let outcome =
                         if has_changed { "they have changed" } else { "they are the same" };
-                    metrics.raft_certificate.set(tls.good_until());
+                    export_dates(tls, &self.config, metrics);
                     log::info!("the certificates were reloaded; {outcome} (raft)");
                     tls.log_validity();
                 }
@@ -207,6 +209,7 @@ impl Reload {
         let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
         let rooms = load_rooms(&self.sources)?;
         let mut changes = self.config.adopt(new);
+        log_if_unwise(&self.config);
         changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
         changes.adopted.extend(changed_room_keys(&self.rooms.borrow(), &rooms));
         changes.adopted.extend(changed_web_keys(&self.web.borrow(), &self.sources.web()));
@@ -254,6 +257,12 @@ fn load_rooms(sources: &Sources) -> Result<RoomOptions, KeyFileError> {
         log::warn!("--access-keys-file, {flaw}");
     }
     Ok(rooms)
+}
+
+fn log_if_unwise(config: &Config) {
+    if let Some(warning) = warning_about(config) {
+        log::warn!("{warning}");
+    }
 }
 
 fn log_if_out_of_date(tls: &ClientTls) {

@@ -1,6 +1,6 @@
 //! Loads the TLS configuration between instances, and watches certificates for expiry.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use tokio::task::JoinSet;
 
@@ -9,7 +9,7 @@ use crate::{
     base::log,
     cluster::tcp::{NodeName, Security, Tls, check_readable},
     config::Config,
-    net::certificates::{CertificateFileError, Reminder},
+    net::certificates::{CertificateFileError, Dates, Reminder, read_certificates},
     platform::console::Exit,
     server::LiveOptions,
     telemetry::metrics::Metrics,
@@ -49,7 +49,7 @@ pub(super) fn load(
         Exit::Usage
     })?;
     if let Some(tls) = &tls {
-        metrics.raft_certificate.set(tls.good_until());
+        export_dates(tls, config, metrics);
         tls.log_validity();
     }
     let chosen = Security::choose(address, tls, config.insecure_cluster);
@@ -61,9 +61,23 @@ pub(super) fn load(
     Ok(Some(chosen))
 }
 
+/// Exports when the certificates between instances expire, and when the alert of that is due. Call
+/// it right after `tls` has read the files.
+pub(super) fn export_dates(tls: &Tls, config: &Config, metrics: &Metrics) {
+    let dates_in =
+        |path: &Path| read_certificates(path).into_iter().flatten().filter_map(|it| Dates::of(&it));
+    let watched = config.tls_files().and_then(|files| {
+        // While the CA is being replaced, its file also holds the CA that is about to expire.
+        let authority = dates_in(&files.ca).max_by_key(|dates| dates.until);
+        Dates::watched(dates_in(&files.certificate).chain(authority))
+    });
+    metrics.raft_certificate.set(tls.good_until());
+    metrics.raft_certificate_warning.set(watched.map_or(0, Dates::warning_time));
+}
+
 /// Spawns a task that warns before the client-facing certificate expires.
 pub(super) fn watch_client_certificate(background: &mut JoinSet<String>, options: LiveOptions) {
-    let dates = move || options.borrow().tls.as_ref().and_then(|tls| tls.dates());
+    let dates = move || options.borrow().tls.as_ref().and_then(|tls| tls.watched_dates());
     let reminder = Reminder::new("the certificates for clients");
     background.spawn(async move { match reminder.keep(dates).await {} });
 }

@@ -83,6 +83,11 @@ impl ClientTls {
         self.certificates.iter().filter_map(Dates::of).reduce(Dates::and)
     }
 
+    /// Returns the period from which the warnings of the chain's expiry follow.
+    pub(crate) fn watched_dates(&self) -> Option<Dates> {
+        Dates::watched(self.certificates.iter().filter_map(Dates::of))
+    }
+
     /// Checks that the whole chain is valid now.
     pub(crate) fn check_dates(&self) -> Result<(), CertificateFileError> {
         check_chain_dates(&self.path, &self.certificates)

@@ -26,6 +26,22 @@ impl Dates {
         Self { from: self.from.max(other.from), until: self.until.min(other.until) }
     }
 
+    /// Returns the period by which several certificates are watched together. It ends with the
+    /// earliest expiry, and its warnings begin with the earliest warning. The intersection of the
+    /// periods would not do: beside a certificate for one day, a CA would get four hours' warning.
+    pub(crate) fn watched(all: impl IntoIterator<Item = Self>) -> Option<Self> {
+        all.into_iter().reduce(|one, other| {
+            let until = one.until.min(other.until);
+            let warning = until - one.warning_time().min(other.warning_time());
+            Self { from: until - warning * x509::WARNING_DIVISOR, until }
+        })
+    }
+
+    /// Returns the time after which the expiry is announced.
+    pub(crate) fn warning_time(self) -> i64 {
+        x509::warning_time(self.from, self.until)
+    }
+
     /// Returns why a certificate with this period is invalid at `now`, if it is.
     pub fn fault(self, now: i64) -> Option<String> {
         let days = |seconds: i64| seconds / SECONDS_PER_DAY;
@@ -42,9 +58,9 @@ impl Dates {
     pub fn stage(self, now: i64) -> Stage {
         match self.days_left(now) {
             _ if now > self.until => Stage::Expired,
+            _ if now <= self.warning_time() => Stage::Good,
             days @ 0..7 => Stage::Days(days),
-            days if days < 30 => Stage::Month,
-            _ => Stage::Good,
+            _ => Stage::Month,
         }
     }
 
@@ -57,11 +73,11 @@ impl Dates {
 /// How close a certificate is to expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// At least 30 days are left.
+    /// At least a sixth of its lifetime is left, or at least 30 days.
     Good,
-    /// Less than a month.
+    /// Less is left, but at least a week.
     Month,
-    /// Less than a week: this number of whole days.
+    /// Less is left, and less than a week: this number of whole days.
     Days(i64),
     /// It has expired.
     Expired,
@@ -95,6 +111,7 @@ mod tests {
         assert!(dates.fault(999_999).unwrap().contains("not valid yet"));
         assert!(dates.fault(2_000_001 + 2 * SECONDS_PER_DAY).unwrap().contains("2 days ago"));
         assert_eq!(dates.days_left(1_000_000), 11);
+        let dates = Dates { from: dates.until - 365 * SECONDS_PER_DAY, ..dates };
         let stages: Vec<Stage> = [40, 30, 29, 7, 6, 1, 0]
             .map(|days| dates.stage(dates.until - days * SECONDS_PER_DAY - 1))
             .into();
@@ -110,5 +127,35 @@ mod tests {
         assert_eq!(stages, expected);
         assert_eq!(dates.stage(dates.until), Stage::Days(0));
         assert_eq!(dates.stage(dates.until + 1), Stage::Expired);
+    }
+
+    fn lasting(days: i64) -> Dates {
+        Dates { from: 0, until: days * SECONDS_PER_DAY }
+    }
+
+    #[test]
+    fn only_a_renewal_that_is_overdue_gets_a_warning() {
+        for (days, first) in
+            [(90, Stage::Month), (64, Stage::Month), (45, Stage::Month), (6, Stage::Days(0))]
+        {
+            let dates = lasting(days);
+            // certbot renews with a third left, and its timer may take a day to run.
+            assert_eq!(dates.stage(dates.until * 2 / 3 + SECONDS_PER_DAY), Stage::Good, "{days}");
+            assert_eq!(dates.stage(dates.until * 5 / 6), Stage::Good, "{days}");
+            assert_eq!(dates.stage(dates.until * 5 / 6 + 1), first, "{days}");
+        }
+    }
+
+    #[test]
+    fn each_certificate_of_a_chain_is_judged_by_its_own_lifetime() {
+        let leaf = lasting(6);
+        for (ca_days_left, warns_on_day) in [(1000, 5), (32, 2), (10, -20), (3, -27)] {
+            let ca = Dates { from: -3650 * SECONDS_PER_DAY, ..lasting(ca_days_left) };
+            for chain in [[leaf, ca], [ca, leaf]] {
+                let watched = Dates::watched(chain).unwrap();
+                assert_eq!(watched.until, leaf.until.min(ca.until));
+                assert_eq!(watched.warning_time(), warns_on_day * SECONDS_PER_DAY);
+            }
+        }
     }
 }

@@ -72,8 +72,8 @@ pub(crate) fn check_chain_dates(
     fault.map_or(Ok(()), |why| Err(CertificateFileError::unusable(path, why)))
 }
 
-/// Logs the approaching expiry of certificates: 30 days before, on each day of the last week, and
-/// once they have expired.
+/// Logs the approaching expiry of certificates: when they leave [`Stage::Good`], from then on each
+/// day of the last week, and once they have expired.
 #[derive(Debug)]
 pub struct Reminder {
     /// The certificates, as the log calls them.

@@ -485,6 +485,14 @@ metrics! {
     /// Unix time at which the TLS certificate for client connections expires; 0 if there is no such
     /// certificate.
     client_certificate: IntGauge = "emnetchain_client_certificate_expiry_timestamp_seconds";
+    /// Unix time after which the expiry of the raft certificate or its CA deserves a warning: a
+    /// sixth of its lifetime before, or 30 days if that is less; 0 if there is no TLS between
+    /// instances.
+    raft_certificate_warning: IntGauge = "emnetchain_raft_certificate_warning_timestamp_seconds";
+    /// Unix time after which the expiry of the TLS certificate for client connections deserves a
+    /// warning, by the same rule; 0 if there is no such certificate.
+    client_certificate_warning: IntGauge =
+        "emnetchain_client_certificate_warning_timestamp_seconds";
     /// Log lines dropped because standard error was not read or could not be written. The service
     /// drops lines rather than block on logging.
     log_lines_dropped: IntCounter = "emnetchain_log_lines_dropped_total";
