@@ -31,45 +31,133 @@ const FIREWALL: &str = "table inet firewall { chain in {
     tcp dport { 80, 443, 8081 } accept; udp dport 3478 accept
 }; }";
 
+/// What a server that is in use has: a start page, another site with its own certificate, and a
+/// certificate for our name with the operator's own hook.
+const OTHER_SITES: &str = r"
+echo 'the start page' > /var/www/html/index.html
+certbot certonly --webroot -w /var/www/html -d chain.test --deploy-hook 'touch /root/hook-has-run'
+rm /root/hook-has-run
+certbot certonly --webroot -w /var/www/html -d host1.test
+echo 'server {
+    listen 443 ssl;
+    server_name host1.test;
+    ssl_certificate /etc/letsencrypt/live/host1.test/fullchain.pem;
+    ssl_certificate_key /etc/letsencrypt/live/host1.test/privkey.pem;
+    root /var/www/html;
+}' > /etc/nginx/sites-enabled/other
+systemctl restart nginx";
+
+/// A server with the files of step 1 and a CA, and a visitor who trusts that CA.
+struct Scene {
+    _ca: Process,
+    server: Machine,
+    visitor: Machine,
+    net: Net,
+    /// The commands of steps 2, 3 and 4.
+    steps: [String; 3],
+    check: String,
+}
+
+impl Scene {
+    fn new() -> Self {
+        // `COPY_FILES` stands in for the first two blocks, which need release files or a web build.
+        let [_, _, certificate, service, page, check] = scripts("single-server.md");
+        let mut net = Net::new();
+        let server = Machine::boot(net.add(1, Access::Server));
+        let visitor = Machine::boot(net.add(2, Access::Home));
+        net.name(&[1]);
+        net.host(1).nft(FIREWALL);
+        let ca = Process::spawn(&mut server.command(RUN_CA));
+        ca.expect("ACME directory available");
+        let root =
+            server.run("curl -fsS --retry 5 --retry-all-errors https://127.0.0.1:15000/roots/0");
+        visitor.run(&format!("echo '{root}' >> /etc/ssl/certs/ca-certificates.crt"));
+        server.run(COPY_FILES);
+        Self { _ca: ca, server, visitor, net, steps: [certificate, service, page], check }
+    }
+
+    fn follow_steps(&self) {
+        self.server.run(&format!("cd\n{}", self.steps.concat()));
+    }
+
+    fn visit(&self) {
+        // nginx reloads in the background.
+        self.visitor.wait_for("curl -fsS https://chain.test/client/index.js");
+        let report = self.visitor.run(&self.check);
+        assert_eq!(report.matches("0 with a warning, 0 failed").count(), 2, "{report}");
+        let html = self.visitor.run("curl -fsS https://chain.test/");
+        assert!(html.contains("\"wss://chain.test/emnet/lobby\""), "{html}");
+        let redirect = "curl -sS -o /dev/null -w '%{redirect_url}' http://chain.test/";
+        let target = self.visitor.run(redirect);
+        assert_eq!(target, "https://chain.test/", "a page without TLS could not join");
+    }
+
+    /// Renews all certificates, and waits until nginx and the service have the new certificate.
+    fn renew(&self) {
+        let serial = |port: u16| {
+            let show = format!("openssl s_client chain.test:{port} | openssl x509 -noout -serial");
+            self.visitor.run(&show)
+        };
+        let old = serial(443);
+        self.server.run("systemctl is-active certbot.timer");
+        self.server.run("certbot renew --force-renewal --no-random-sleep-on-renew");
+        for port in [443, 8081] {
+            eventually("the new certificate is served", || (serial(port) != old).then_some(()));
+        }
+    }
+}
+
 #[test]
 #[ignore = "needs root, bwrap, machines"]
 fn a_server_with_tls_and_a_page_survives_a_renewal_and_a_power_cut() {
-    // `COPY_FILES` stands in for the first two blocks, which need release files or a web build.
-    let [_, _, certificate, service, page, check] = scripts("single-server.md");
-    let mut net = Net::new();
-    let mut server = Machine::boot(net.add(1, Access::Server));
-    let visitor = Machine::boot(net.add(2, Access::Home));
-    net.name(&[1]);
-    net.host(1).nft(FIREWALL);
-    let ca = Process::spawn(&mut server.command(RUN_CA));
-    ca.expect("ACME directory available");
-    let root = server.run("curl -fsS --retry 5 --retry-all-errors https://127.0.0.1:15000/roots/0");
-    visitor.run(&format!("echo '{root}' >> /etc/ssl/certs/ca-certificates.crt"));
+    let mut scene = Scene::new();
+    scene.follow_steps();
+    scene.visit();
+    let room = Room::open(&scene.server, scene.net.host(2), "emnet://chain.test");
+    scene.renew();
+    scene.server.cut_power();
+    scene.server.power_on();
+    room.expect_intact(&scene.server);
+    scene.visit();
+}
 
-    server.run(&format!("{COPY_FILES}\ncd\n{certificate}{service}{page}"));
-    let visit = || {
-        let report = visitor.run(&check);
-        assert_eq!(report.matches("0 with a warning, 0 failed").count(), 2, "{report}");
-        let html = visitor.run("curl -fsS --fail-early https://chain.test/{,client/index.js}");
-        assert!(html.contains("\"wss://chain.test/emnet/lobby\""), "{html}");
-        let target = visitor.run("curl -sS -o /dev/null -w '%{redirect_url}' http://chain.test/");
-        assert_eq!(target, "https://chain.test/", "a page without TLS could not join");
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn the_steps_harm_nothing_on_a_server_in_use_or_when_they_are_repeated() {
+    let scene = Scene::new();
+    let Scene { server, visitor, steps: [_, _, page], .. } = &scene;
+    server.run(OTHER_SITES);
+    let nginx = || server.run("systemctl is-active nginx; systemctl show -P MainPID nginx");
+    let running = nginx();
+    let assert_others_are_served = || {
+        let pages = visitor.run("curl -fsS --fail-early {http,https}://host1.test/");
+        assert_eq!(pages, "the start page\n".repeat(2));
+        assert_eq!(nginx(), running, "a restart would end the connections of other sites");
     };
-    visit();
-    let room = Room::open(&server, net.host(2), "emnet://chain.test");
 
-    let serial = |port: u16| {
-        visitor.run(&format!("openssl s_client chain.test:{port} | openssl x509 -noout -serial"))
-    };
-    let old = serial(443);
-    server.run("systemctl is-active certbot.timer");
-    server.run("certbot renew --force-renewal --no-random-sleep-on-renew");
-    for port in [443, 8081] {
-        eventually("the new certificate is served", || (serial(port) != old).then_some(()));
-    }
+    // Without step 2, nginx rejects the site of step 4.
+    server.fail(&format!("cd\n{page}"));
+    server.run("nginx -t");
+    assert_others_are_served();
 
-    server.cut_power();
-    server.power_on();
-    room.expect_intact(&server);
-    visit();
+    scene.follow_steps();
+    scene.visit();
+    server.run("echo 'log_level = \"warn\"' >> /etc/emnetchain/emnetchain.toml");
+    scene.follow_steps();
+    scene.visit();
+    server.run("grep log_level /etc/emnetchain/emnetchain.toml");
+    scene.renew();
+    server.run("test -e /root/hook-has-run");
+    scene.visit();
+    assert_others_are_served();
+
+    // The operator's own site for our name stays, and takes the snippet.
+    server.run("rm /etc/nginx/conf.d/emnetchain.conf");
+    server.run("sed -i s/host1/chain/ /etc/nginx/sites-enabled/other");
+    scene.follow_steps();
+    server.run("test ! -e /etc/nginx/conf.d/emnetchain.conf");
+    server.run("sed -i '/root/a include snippets/emnetchain.conf;' /etc/nginx/sites-enabled/other");
+    server.run(&format!("cd\n{page}"));
+    visitor.wait_for("curl -fsS https://chain.test/ | grep 'the start page'");
+    visitor.wait_for(&scene.check);
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, items},
+    files::{commands, items, scripts},
     machine::Machine,
     process::{PROGRAM, Process, shell},
     room::Room,
@@ -179,4 +179,30 @@ fn the_watchdog_restarts_a_frozen_instance_but_not_one_without_a_quorum() {
     );
     frozen.wait_for("EMNetChain health");
     assert_eq!(waiting.run("systemctl show -P NRestarts emnetchain"), "0\n");
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines"]
+fn a_second_install_keeps_the_configuration_and_each_upgrade_installs_its_unit() {
+    let mut net = Net::new();
+    let machine = Machine::boot(net.add(1, Access::Server));
+    let install = commands("systemd.md", "Install").join("\n");
+    machine.run(&install);
+    let config = machine.run("cd /etc/emnetchain; echo 'gather = \"7s\"' >> *.toml; cat *.toml");
+    assert!(config.contains("\nmetrics_chain_names = \"off\"\n"), "{config}");
+    machine.run(&install);
+    assert_eq!(machine.run("cat /etc/emnetchain/*.toml"), config);
+
+    let [upgrade, _] = scripts("upgrade.md");
+    for release in ["first", "second"] {
+        machine.run(&format!(
+            "cp target/release/EMNetChain /root
+             sed 's/^Description=.*/Description={release}/' deploy/systemd/emnetchain.service \
+                 > /root/emnetchain.service
+             sleep 1 # the backup's name counts seconds
+             cd\n{upgrade}systemctl restart emnetchain"
+        ));
+        assert_eq!(machine.run("systemctl show -P Description emnetchain").trim(), release);
+    }
+    assert_eq!(machine.run("ls /root/*.backup | wc -l"), "2\n");
 }
