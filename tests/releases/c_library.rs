@@ -50,8 +50,13 @@ fn the_released_games_play_on_the_current_library_through_either_service() {
         compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(&library);
         run_build_command(compiler.arg("-o").arg(game));
     }
-    let out = format!("-out:{}", csharp.display());
-    run_build_command(Command::new("mcs").arg(out).arg(Released.example("Game.cs")));
+    // The game must compile with today's wrapper too. The program that plays has the release's.
+    for wrapper in [Current, Released].map(|it| it.python_dir().join("c/EMNetChain.cs")) {
+        let out = format!("-out:{}", csharp.display());
+        run_build_command(
+            Command::new("mcs").arg(out).arg(Released.example("Game.cs")).arg(wrapper),
+        );
+    }
 
     for server in [Current, Released] {
         let (service, _dir) = server.serve_alone();

@@ -3,7 +3,7 @@
 
 use crate::{
     Version::{Current, Earlier},
-    chat, counter, game, rolling, transfer,
+    chat, counter, game, grace, rolling, transfer,
 };
 
 #[test]
@@ -46,4 +46,13 @@ fn since_rules_8_nodes_play_and_host_a_room() {
     game::play_in_any_position(Earlier);
     game::send_a_backlog_over_the_chain(Earlier);
     counter::count_through_kills(&Earlier.prepared("target/debug/examples/counting_host").unwrap());
+}
+
+/// `./run` leaves it out for a release before 0.5.0.
+#[test]
+#[ignore = "needs an earlier binary: tests/releases/run --earlier"]
+fn since_rules_11_nodes_keep_their_grace() {
+    for server in [Current, Earlier] {
+        grace::freeze_both_ends(server, Earlier);
+    }
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Client, Finish as _, Service, operator::read_status},
+    support::{Client, Finish as _, Service, operator::read_status, reconnect, repaired},
 };
 
 fn fixture(name: &str) -> PathBuf {
@@ -38,7 +38,7 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn the_backups_of_all_releases_are_served() {
-    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4"]
+    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"]
         .map(|it| fixture(it).join("chain.backup"))
     {
         let clients = restored_clients(Current, &backup);
@@ -56,7 +56,7 @@ fn copy_of(release: &str) -> TempDir {
 
 #[test]
 fn the_released_data_directories_open_whole() {
-    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4"] {
+    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"] {
         let dir = copy_of(release);
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
@@ -91,10 +91,31 @@ fn connect(service: &Service, secret: u8) -> Client {
 
 #[test]
 fn the_data_directory_of_7979b5a4_keeps_a_grace_a_replaced_node_and_a_receipt() {
-    let dir = copy_of("7979b5a4");
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("7979b5a4", 11);
+}
+
+#[test]
+fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() {
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("e9024417", 12);
+}
+
+/// Its log has an operation, and a repair whose answers have outlived their dropped room.
+#[test]
+fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_the_answers_of_rules_12() {
+    let dir = copy_of("e9024417");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
-    assert_eq!(read_status(&service, "/status")["rules"], 11, "an operator may still roll back");
+    let (_, room) = service.get("/api/v1/chain?name=red");
+    assert!(room.contains(r#""max":8"#), "{room}");
+    let retry = Client::say(service.repair(), reconnect("left", "127.0.0.1:1322")).rest();
+    assert_eq!(retry, repaired("127.0.0.1:1327"));
+}
+
+fn assert_keeps_a_grace_a_replaced_node_and_a_receipt(release: &str, rules: u32) {
+    let dir = copy_of(release);
+    let service = Current.serve(&dir.path().join("data"), Vec::new());
+    service.wait_ready();
+    assert_eq!(read_status(&service, "/status")["rules"], rules, "an operator may still roll back");
     service.expect_metric("emnetchain_members_away", 1.0);
     service.expect_metric("emnetchain_replaced_nodes", 1.0);
     let mut host = connect(&service, 1);

@@ -1,6 +1,6 @@
 //! Nodes of a release play in a room of today's nodes. From 0.5.0 on they take part in a small
-//! room's mesh. An earlier node does not know the mesh, and 0.5.0 does not know a large room's
-//! trees.
+//! room's mesh. An earlier node does not know the mesh, and only 0.6.0 and later know a large
+//! room's trees.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -58,7 +58,7 @@ fn play(players: &[Process], senders: &[usize]) {
     senders.iter().for_each(|sender| players[*sender].type_line("20"));
     for &sender in senders {
         players[sender].expect_times("flushed", if sender == 0 { 2 } else { 1 });
-        // Only today's nodes take a broadcast of this length ahead of the chain.
+        // Only nodes of 0.6.0 and later take a broadcast of this length ahead of the chain.
         players[sender].type_line(&format!("{:5000}", format!("long {sender}")));
     }
     for (place, player) in players.iter().enumerate() {

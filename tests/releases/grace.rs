@@ -5,12 +5,12 @@ use crate::{
     support::process::Process,
 };
 
-fn freeze_both_ends(server: Version) {
+pub(crate) fn freeze_both_ends(server: Version, old: Version) {
     let (service, _dir) = server.serve_alone();
     let url = format!("emnet://{}", service.chain());
     let mut nodes = Vec::new();
     // Each end has a neighbour of the other version.
-    for (index, version) in [Released, Current, Released, Current].into_iter().enumerate() {
+    for (index, version) in [old, Current, old, Current].into_iter().enumerate() {
         let name = format!("node{index}");
         let mut command = version.chat(&url, &name);
         let node = Process::start(&name, command.args(["--members", "--grace", "30s"]));
@@ -18,7 +18,7 @@ fn freeze_both_ends(server: Version) {
         nodes.push(node);
     }
     let (ends, watchers) = ([&nodes[0], &nodes[3]], &nodes[1..3]);
-    for (node, version) in watchers.iter().zip([Current, Released]) {
+    for (node, version) in watchers.iter().zip([Current, old]) {
         node.expect(&version.member_line(&node.name, "node3"));
     }
 
@@ -39,11 +39,11 @@ fn freeze_both_ends(server: Version) {
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_frozen_node_keeps_its_role_and_its_messages_at_the_current_service() {
-    freeze_both_ends(Current);
+    freeze_both_ends(Current, Released);
 }
 
 #[test]
 #[ignore = "needs the released binary: make compat"]
 fn a_frozen_node_keeps_its_role_and_its_messages_at_the_released_service() {
-    freeze_both_ends(Released);
+    freeze_both_ends(Released, Released);
 }

@@ -12,6 +12,7 @@ mod fixtures;
 mod game;
 mod grace;
 mod legacy;
+mod operations;
 mod paths;
 mod rolling;
 mod rooms;
@@ -50,7 +51,7 @@ impl Version {
     fn rules(self) -> u32 {
         match self {
             Self::Earlier => earlier_release().1,
-            Self::Released => 11,
+            Self::Released => 12,
             Self::Current => emnetchain::registry::Rules::NEWEST.0,
         }
     }
@@ -67,18 +68,23 @@ impl Version {
         Some(path)
     }
 
-    /// Returns the command of a chat that prints its links, as released chats always do.
+    /// Whether its chat has the lines of 0.6.0 and later, and prints its links only on request.
+    fn has_terse_chat(self) -> bool {
+        self.rules() >= 12
+    }
+
+    /// Returns the command of a chat that prints its links.
     fn chat(self, url: &str, name: &str) -> Command {
         let mut command = self.command();
         command.args(["node", url, "--stdin", "--name", name]);
-        command.args((self == Self::Current).then_some("--details"));
+        command.args(self.has_terse_chat().then_some("--details"));
         command
     }
 
     /// Returns a part of the line in which the chat `own` lists `member`. Names sort in the order
     /// of joining.
     fn member_line(self, own: &str, member: &str) -> String {
-        if self != Self::Current {
+        if !self.has_terse_chat() {
             return format!("({member}) is a member");
         }
         match member.cmp(own) {
@@ -90,7 +96,7 @@ impl Version {
 
     /// Returns a part of the line in which its chat reports that `member` has left.
     fn departure_line(self, member: &str) -> String {
-        if self == Self::Current { format!("* {member} left") } else { "has left".to_owned() }
+        if self.has_terse_chat() { format!("* {member} left") } else { "has left".to_owned() }
     }
 
     fn command(self) -> Command {

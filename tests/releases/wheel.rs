@@ -18,8 +18,7 @@ fn the_released_examples_talk_with_a_released_node() {
     let (service, _dir) = Current.serve_alone();
     for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
         let url = format!("emnet://{}/{}", service.chain(), file.trim_end_matches(".py"));
-        let arguments = ["node", &url, "--stdin", "--name", "ada"];
-        let ada = Process::start("ada", Released.command().args(arguments));
+        let ada = Process::start("ada", &mut Released.chat(&url, "ada"));
         ada.expect("knows this node");
         let program = example(file, &[&[&url[..]], more].concat());
         // The others greet by themselves, and read no input.

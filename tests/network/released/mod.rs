@@ -24,9 +24,7 @@ use crate::{
 /// Returns a site with the release's pages twice: in `old` on its package, and in `new` on today's.
 fn site(release: &Path) -> TempDir {
     let (site, old) = (TempDir::new().unwrap(), release.join("proto-docs/clients/web"));
-    // Up to release 0.5.0, the first page was in a guide.
-    let guide = fs::read_to_string(release.join("proto-docs/guide.md"));
-    let manual = guide.or_else(|_| fs::read_to_string(old.join("README.md"))).unwrap();
+    let manual = fs::read_to_string(old.join("README.md")).unwrap();
     let [example] = blocks(&manual, "html");
     for (name, package) in [("old", old.as_path()), ("new", Path::new(PACKAGE))] {
         let dir = site.path().join(name);
@@ -91,8 +89,8 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
 
         // Firefox does not use WebRTC on loopback.
         let ip = if browser.version().contains("Chrome") { "127.0.0.1" } else { &public };
-        assert_links_in_either_role(&browser, host, ip, ("old", Path::new(program())), "direct");
-        assert_links_in_either_role(&browser, host, ip, ("new", &released), "relayed");
+        assert_links_in_either_role(&browser, host, ip, ("old", Path::new(program())));
+        assert_links_in_either_role(&browser, host, ip, ("new", &released));
 
         let example = browser.open(&format!("{SITE}/new/"));
         tabs[0].hear("hello, you");
@@ -104,13 +102,12 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
     }
 }
 
-/// Puts a page on one package between two nodes of one program.
+/// Puts a page on one package between two nodes of one program. Both its links must be direct.
 fn assert_links_in_either_role(
     browser: &Browser,
     host: &Host,
     ip: &str,
     (package, program): (&str, &Path),
-    path: &str,
 ) {
     let start = || {
         let mut node = Node::start_as(|name| {
@@ -126,7 +123,7 @@ fn assert_links_in_either_role(
     let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
     tab.join(format!("ws://{ip}:8081/{package}"));
     for (node, part) in &mut [(first, "tail"), (start(), "head")] {
-        tab.expect_path(part, path);
+        tab.expect_path(part, "direct");
         tab.hear(&node.say(""));
         node.hear(&tab.say()).unwrap();
     }
