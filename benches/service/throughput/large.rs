@@ -30,7 +30,7 @@ struct Chore {
 
 const SCRAPES: Chore = Chore { path: "/metrics", pause: Duration::from_millis(100) };
 
-/// Each backup is a new snapshot, which is built, sent and removed.
+/// Each backup is a new snapshot, which is built, sent, and replaced by the next one.
 const SNAPSHOTS: Chore = Chore { path: "/api/v1/backup", pause: Duration::ZERO };
 
 /// The figures of a round. The others are compared with the first.

@@ -15,7 +15,7 @@ use super::{
     feed::{Feed, FeedId, FeedReader, PendingList},
     image::{DirtyPages, ImageChanges},
     image_store::RunningDigest,
-    snapshot::{BackupFault, SnapshotDir, SnapshotFile},
+    snapshot::{BackupFault, PreparedSnapshot, SnapshotDir},
 };
 #[cfg(test)]
 use crate::registry::Command;
@@ -95,13 +95,14 @@ impl RegistryView {
         (index_of(&replica.at), replica.registry.image().clone())
     }
 
-    /// Writes the registry into a temporary snapshot file. A failure does not stop the instance.
-    pub(crate) async fn write_backup(&self) -> Result<SnapshotFile, BackupFault> {
+    /// Writes the snapshot that Raft's next build will use, if the result is still held by then. A
+    /// failure does not stop the instance.
+    pub(crate) async fn prepare_snapshot(&self) -> Result<Arc<PreparedSnapshot>, BackupFault> {
         let (at, image) = {
             let replica = mutex::lock(&self.replica);
             (replica.at.clone(), replica.registry.image().clone())
         };
-        self.snapshots.write_backup(at, image).await
+        self.snapshots.prepare(at, image).await
     }
 
     /// Returns a reader of the events in `scope` after the event `last`. If the reader cannot

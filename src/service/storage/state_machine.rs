@@ -330,10 +330,15 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, SnapshotFile>, io::Error> {
-        let began = clock::now();
         let (snapshots, at, image) = (self.snapshots.clone(), self.at.clone(), self.image.clone());
+        let prepared = snapshots.take_prepared();
+        let began = prepared.as_ref().map_or_else(clock::now, |prepared| prepared.began);
         snapshots.wait().await;
-        let written = spawn_blocking(move || snapshots.write(&at, &image)).await?;
+        let write = move || match prepared {
+            Some(prepared) => snapshots.publish_prepared(&prepared),
+            None => snapshots.write(&at, &image),
+        };
+        let written = spawn_blocking(write).await?;
         let file = written.map_err(|fault| self.faults.report(fault))?;
         self.metrics.snapshot_seconds.observe((clock::now() - began).as_secs_f64());
         self.metrics.snapshots.with_label_values(&["built"]).inc();

@@ -83,9 +83,8 @@ fn a_backup_without_enough_free_space_is_refused_and_the_service_serves_on() {
         write_state(room, 1);
     }
     let snapshots = format!("/proc/{}/root{}/snapshot", service.pid(), path(&mount.data()));
-    eventually("no file remains", || {
-        (fs::read_dir(&snapshots).unwrap().count() == 0).then_some(())
-    });
+    assert_eq!(fs::read_dir(snapshots).unwrap().count(), 1, "the refusals have left no file");
+    service.expect_metric(r#"emnetchain_snapshots_total{origin="built"}"#, 1.0);
 }
 
 #[test]

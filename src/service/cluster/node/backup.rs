@@ -7,13 +7,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{Cluster, error::ClusterError};
-use crate::storage::{BackupFault, SnapshotFile};
+use crate::storage::{BackupFault, SnapshotFile, raft_types::TypeConfig};
 
 /// How long to wait for a leader, and for its committed entries to be applied here.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long writing the file may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// When to trigger a snapshot again; Raft ignores a trigger while it is building a snapshot.
+const TRIGGER_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Why a backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -37,8 +40,7 @@ pub enum BackupError {
 }
 
 impl Cluster {
-    /// Returns a snapshot that reflects every response sent to a client before this call. Its file
-    /// is removed when the snapshot is dropped.
+    /// Returns a snapshot that reflects every response sent to a client before this call.
     ///
     /// # Errors
     /// If this replica has or may have diverged, it cannot catch up with a leader in time, its disk
@@ -57,8 +59,36 @@ impl Cluster {
             return Err(BackupError::Unfit(why));
         }
         let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
-        caught_up.map_err(|_| BackupError::Behind)??;
-        timeout(WRITE_TIMEOUT, self.view().write_backup()).await.map_err(|_| BackupError::Late)
+        let entry = caught_up.map_err(|_| BackupError::Behind)??;
+        let write = async {
+            match self.view().prepare_snapshot().await {
+                // Raft takes the file only while it is held.
+                Ok(_held) => self.snapshot_of(entry).await.map(Ok),
+                Err(fault) => Ok(Err(fault)),
+            }
+        };
+        Ok(timeout(WRITE_TIMEOUT, write).await.map_err(|_| BackupError::Late)??)
+    }
+
+    /// Returns a snapshot that covers `entry`, which must be applied here.
+    async fn snapshot_of(&self, entry: u64) -> Result<SnapshotFile, ClusterError> {
+        loop {
+            let newest = self.raft.get_snapshot().await.map_err(ClusterError::raft)?;
+            let covers = |at: Option<u64>| at >= Some(entry);
+            if let Some(newest) = newest
+                && covers(newest.meta.last_log_id.map(|last| last.index))
+            {
+                return Ok(newest.snapshot);
+            }
+            let asked = self.raft.trigger().snapshot().await;
+            asked.map_err(ClusterError::raft)?;
+            let raft = self.raft.wait(Some(TRIGGER_RETRY_DELAY));
+            let is_written = |now: &openraft::RaftMetrics<TypeConfig>| {
+                covers(now.snapshot.as_ref().map(|last| last.index))
+            };
+            // If Raft has stopped, the next call reports it.
+            drop(raft.metrics(is_written, "a backup's snapshot").await);
+        }
     }
 }
 

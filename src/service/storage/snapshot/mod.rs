@@ -6,23 +6,23 @@
 //! `snapshot/<index of its last entry>.snap`; only then are older snapshots removed. A corrupt
 //! snapshot is renamed to `.bad` (at most one is kept), and a replacement is written.
 
-mod backup;
 mod format;
 #[cfg(test)]
 mod fuzz;
 mod header;
 mod inbox;
+mod prepared;
 
-pub(crate) use backup::BackupFault;
 pub(super) use format::{Contents, SnapshotFrames, has_format};
 pub(super) use header::Header;
 pub(super) use inbox::{SENT_AGAIN, wait_for};
 pub use inbox::{SnapshotDraft, SnapshotInbox};
+pub(crate) use prepared::{BackupFault, PreparedSnapshot};
 
 use std::{
     io::{self, BufReader, BufWriter, Write as _},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
 };
 
 use super::{
@@ -53,8 +53,6 @@ pub struct SnapshotFile {
     meta: SnapshotMeta,
     records: u64,
     bytes: u64,
-    /// Only a backup has this: its file goes with the last clone of the handle.
-    _removal: Option<Arc<backup::RemovedOnDrop>>,
 }
 
 impl SnapshotFile {
@@ -64,8 +62,7 @@ impl SnapshotFile {
         let bytes = file.size()?;
         let found = format::read(&mut in_sequence(&*file)?, Some(cluster), drop)?;
         let path = path.to_path_buf();
-        let (meta, records) = (found.header.at, found.records);
-        Ok(Self { path, file, cluster, meta, records, bytes, _removal: None })
+        Ok(Self { path, file, cluster, meta: found.header.at, records: found.records, bytes })
     }
 
     /// Loads the registry. This is separate from `open`, so that verifying a snapshot does not need
@@ -216,6 +213,8 @@ pub(super) struct SnapshotDir {
     cluster: ClusterId,
     /// The newest durable snapshot. Locked while files are renamed.
     current: Arc<Mutex<Option<SnapshotFile>>>,
+    /// The snapshot that a backup has written, while that backup waits for Raft to take it.
+    prepared: Arc<Mutex<Weak<PreparedSnapshot>>>,
 }
 
 impl SnapshotDir {
@@ -230,7 +229,8 @@ impl SnapshotDir {
                 disk.remove(&leftover)?;
             }
         }
-        Ok(Self { disk, path, cluster: dir.cluster_id(), current: Arc::new(Mutex::new(current)) })
+        let (current, prepared) = (Arc::new(Mutex::new(current)), Arc::default());
+        Ok(Self { disk, path, cluster: dir.cluster_id(), current, prepared })
     }
 
     /// Waits for a simulated disk's write latency. Returns at once on a real disk.
@@ -257,15 +257,7 @@ impl SnapshotDir {
         let records = u64::try_from(image.records.len()).expect("a table's length fits 64 bits");
         let bytes = file.size()?;
         let (cluster, meta) = (self.cluster, at.clone());
-        self.publish(SnapshotFile {
-            path: draft,
-            file,
-            cluster,
-            meta,
-            records,
-            bytes,
-            _removal: None,
-        })
+        self.publish(SnapshotFile { path: draft, file, cluster, meta, records, bytes })
     }
 
     /// Loads the registry from a received or local snapshot, and makes that snapshot current.

@@ -185,10 +185,10 @@ fn a_backup_leaves_its_own_size_and_64_mib_free_and_no_file_behind() {
         snapshots.write_within(model.at.clone(), &model.image, &free, Arc::downgrade(&wanted))
     };
     let file = back_up(&|_| u64::MAX).unwrap();
-    let size = file.bytes();
-    assert_eq!(stored(), [size]);
-    assert!(snapshots.current().is_none(), "Raft does not see it");
+    let size = stored()[0];
+    assert!(snapshots.current().is_none(), "Raft has not taken it");
     drop(file);
+    assert!(snapshots.take_prepared().is_none());
     assert!(back_up(&|_| 2 * size + RESERVE).is_ok());
     for space in [0, RESERVE, 2 * size + RESERVE - 1] {
         let refusal = back_up(&|_| space).unwrap_err();
@@ -219,4 +219,23 @@ fn a_backup_that_fails_at_any_operation_or_is_abandoned_leaves_no_file_behind() 
         disk.set_faults(Faults { fail_at: Some(disk.operations() + operation), ..<_>::default() });
         assert!(!is_written(Arc::downgrade(&wanted)), "{operation}");
     }
+}
+
+#[test]
+fn a_prepared_snapshot_is_published_durably_unless_a_newer_one_exists() {
+    let disk = SimDisk::new(6);
+    let snapshots = SnapshotDir::open(&open_dir(&disk), None).unwrap();
+    let wanted = Arc::new(());
+    let prepare = |entries| {
+        let Model { at, image, .. } = model_after(6, entries);
+        snapshots.write_within(at, &image, &|_| None, Arc::downgrade(&wanted)).unwrap()
+    };
+    let held = prepare(20);
+    let published = snapshots.publish_prepared(&snapshots.take_prepared().unwrap()).unwrap();
+    assert!(snapshots.take_prepared().is_none(), "the next build writes a new snapshot");
+    drop(held);
+    let _older = prepare(10);
+    assert!(snapshots.take_prepared().is_none());
+    let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(1));
+    assert_eq!(survey(&disk).unwrap().meta(), published.meta());
 }

@@ -1,8 +1,9 @@
-//! Writes the snapshot that a running instance sends as a backup.
+//! Writes the snapshot for a backup, before Raft is asked for it.
 //!
-//! Raft does not depend on this file, and never sees it. So unlike any other write in the data
-//! directory, a failed write does not stop the instance. The file must not fill the disk either,
-//! because the next write of the log would then fail.
+//! openraft stops for good if it fails to build a snapshot, and an operator's request must not
+//! cause that. So a backup *prepares* the file itself, where a failure costs only the backup, and
+//! Raft's next build merely publishes it. The file must not fill the disk either, because the next
+//! write of the log would then fail.
 
 use std::{
     io::{self, Write},
@@ -11,11 +12,12 @@ use std::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use super::{Header, SnapshotDir, SnapshotFile, WRITE_BYTES, format};
 use crate::{
-    base::{log, runtime::spawn_blocking},
+    base::{clock, log, mutex, runtime::spawn_blocking},
     platform,
     registry::Image,
     storage::{
@@ -49,9 +51,19 @@ pub(crate) enum BackupFault {
     Disk(#[from] DiskFault),
 }
 
-/// Removes a backup's file on drop. After a crash, [`SnapshotDir::open`] removes it.
+/// A complete and synced snapshot under a temporary name. Dropping it removes the file, unless that
+/// has been published.
 #[derive(Debug)]
-pub(super) struct RemovedOnDrop {
+pub(crate) struct PreparedSnapshot {
+    file: SnapshotFile,
+    /// When writing began.
+    pub(in crate::storage) began: Instant,
+    _removal: RemovedOnDrop,
+}
+
+/// Removes a temporary name on drop. After a crash, [`SnapshotDir::open`] removes it.
+#[derive(Debug)]
+struct RemovedOnDrop {
     disk: Arc<dyn Disk>,
     path: PathBuf,
 }
@@ -65,12 +77,13 @@ impl Drop for RemovedOnDrop {
 }
 
 impl SnapshotDir {
-    /// Writes a snapshot that lasts only as long as its handle. Dropping the future ends the write.
-    pub(in crate::storage) async fn write_backup(
+    /// Writes a snapshot, and offers it to Raft's next build for as long as the result is held.
+    /// Dropping the future ends the write.
+    pub(in crate::storage) async fn prepare(
         &self,
         at: SnapshotMeta,
         image: Image,
-    ) -> Result<SnapshotFile, BackupFault> {
+    ) -> Result<Arc<PreparedSnapshot>, BackupFault> {
         let (dir, wanted) = (self.clone(), Arc::new(()));
         let is_wanted = Arc::downgrade(&wanted);
         // If the free space is unknown, a full disk still fails the write.
@@ -87,8 +100,8 @@ impl SnapshotDir {
         image: &Image,
         free: &dyn Fn(&Path) -> Option<u64>,
         is_wanted: Weak<()>,
-    ) -> Result<SnapshotFile, BackupFault> {
-        let number = NEXT_FILE.fetch_add(1, Ordering::Relaxed);
+    ) -> Result<Arc<PreparedSnapshot>, BackupFault> {
+        let (began, number) = (clock::now(), NEXT_FILE.fetch_add(1, Ordering::Relaxed));
         let path = files::draft_of(&self.path.join(format!("backup-{number}")));
         let removal = RemovedOnDrop { disk: Arc::clone(&self.disk), path: path.clone() };
         let file = files::create_draft(&*self.disk, &path)?;
@@ -106,15 +119,29 @@ impl SnapshotDir {
                 None => files::failed("write", &path)(error).into(),
             });
         }
-        Ok(SnapshotFile {
-            bytes: out.written,
-            records: image.records.len() as u64,
-            cluster: self.cluster,
-            meta: header.at,
-            path,
-            file,
-            _removal: Some(Arc::new(removal)),
-        })
+        let (bytes, records) = (out.written, image.records.len() as u64);
+        // Some file systems report a lack of space only now.
+        file.sync()?;
+        let (cluster, meta) = (self.cluster, header.at);
+        let file = SnapshotFile { path, file, cluster, meta, records, bytes };
+        let prepared = Arc::new(PreparedSnapshot { file, began, _removal: removal });
+        *mutex::lock(&self.prepared) = Arc::downgrade(&prepared);
+        Ok(prepared)
+    }
+
+    /// Returns the prepared snapshot, if there is one and it is newer than the current snapshot.
+    pub(in crate::storage) fn take_prepared(&self) -> Option<Arc<PreparedSnapshot>> {
+        let prepared = std::mem::take(&mut *mutex::lock(&self.prepared)).upgrade()?;
+        let covered = self.current().and_then(|current| current.meta.last_log_id);
+        (prepared.file.meta.last_log_id > covered).then_some(prepared)
+    }
+
+    /// Makes a prepared snapshot current, as [`Self::write`] does with its own file.
+    pub(in crate::storage) fn publish_prepared(
+        &self,
+        prepared: &PreparedSnapshot,
+    ) -> Result<SnapshotFile, DiskFault> {
+        self.publish(prepared.file.clone())
     }
 }
 
