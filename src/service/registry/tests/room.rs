@@ -2,8 +2,7 @@
 
 use super::*;
 use crate::base::limits::{
-    BANS_MAX, ENTRY_COMMANDS_MAX, REMOVALS_MAX, REPLACED_PER_USER_MAX, ROOM_BYTES_MAX,
-    ROOM_STATE_BYTES_MAX,
+    BANS_MAX, REMOVALS_MAX, REPLACED_PER_USER_MAX, ROOM_BYTES_MAX, ROOM_STATE_BYTES_MAX,
 };
 
 /// `user=NAME [size=N]` stands for a valid access token, `access=none` for an invalid one, and
