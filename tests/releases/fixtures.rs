@@ -105,8 +105,8 @@ fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_the_answers_of_rule
     let dir = copy_of("e9024417");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
-    let (_, room) = service.get("/api/v1/chain?name=red");
-    assert!(room.contains(r#""max":8"#), "{room}");
+    let policies = read_status(&service, "/api/v1/chains")["terms"].clone();
+    assert_eq!(policies[0]["max"], 8, "{policies}");
     let retry = Client::say(service.repair(), reconnect("left", "127.0.0.1:1322")).rest();
     assert_eq!(retry, repaired("127.0.0.1:1327"));
 }
