@@ -4,7 +4,9 @@
 use std::{fs, path::Path};
 
 /// The files that make such sentences.
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 14] = [
+    "src/service/cluster/state/transfers.rs",
+    "src/service/cluster/node/catch_up.rs",
     "src/service/cluster/state/divergence.rs",
     "src/service/cluster/node/consistency.rs",
     "src/service/cluster/node/bootstrap.rs",

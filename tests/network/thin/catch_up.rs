@@ -86,8 +86,8 @@ impl Compacted {
         server.metric("emnetchain_snapshot_bytes") as usize
     }
 
-    /// Lets a new learner receive a snapshot. `meanwhile` is called with the learner's id, once that
-    /// learner has started.
+    /// Lets a new learner receive a snapshot. `meanwhile` is called with the learner's id, once
+    /// that learner has started.
     pub(super) fn transfer(&mut self, line: Line, name: &str, meanwhile: fn(&Fleet, u8)) {
         let bytes = self.snapshot_of(line.states);
         let fleet = &mut self.fleet;

@@ -22,7 +22,7 @@ use crate::{
     cluster::{
         rpc::hello::{PeerFacts, PeerRefusal},
         state::{
-            connectivity::Connectivity, lease::LOST_AFTER, listed::ListedAddresses,
+            connectivity::Connectivity, lease::LOST_AFTER, listed::ListedMembers,
             progress::Progress,
         },
     },
@@ -42,7 +42,7 @@ struct PeerTable {
     /// Notified when the last connection for calls to a peer has ended while it was still needed.
     lost: Notify,
     connectivity: Connectivity,
-    listed: ListedAddresses,
+    listed: ListedMembers,
 }
 
 /// The state of a single peer.
@@ -96,7 +96,7 @@ impl Peers {
     }
 
     /// Returns the configured addresses to which peers may have moved.
-    pub(in crate::cluster) fn listed(&self) -> &ListedAddresses {
+    pub(in crate::cluster) fn listed(&self) -> &ListedMembers {
         &self.0.listed
     }
 

@@ -1,8 +1,8 @@
 //! Tells a restarted peer from a second process that runs under the same raft id.
 //!
 //! A copy of a quiet instance's data directory presents the same facts as that instance would after
-//! a restart. The only difference is that the earlier process still runs. So an instance accepts one
-//! process of each peer at a time, and watches that process's connections for signs of life.
+//! a restart. The only difference is that the earlier process still runs. So an instance accepts
+//! one process of each peer at a time, and watches that process's connections for signs of life.
 
 use std::{
     io,

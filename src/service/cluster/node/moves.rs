@@ -14,8 +14,7 @@ use super::Cluster;
 use crate::{
     base::{ids::InstanceId, log},
     cluster::{
-        membership::change::Change, replication::proposer::WriteError,
-        state::listed::ListedAddresses,
+        membership::change::Change, replication::proposer::WriteError, state::listed::ListedMembers,
     },
     storage::raft_types::Member,
 };
@@ -29,7 +28,7 @@ const CHECKS: usize = 3;
 
 pub(super) struct MoveRecorder<'a> {
     cluster: &'a Cluster,
-    listed: &'a ListedAddresses,
+    listed: &'a ListedMembers,
 }
 
 impl<'a> MoveRecorder<'a> {

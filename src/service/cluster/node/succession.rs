@@ -36,7 +36,8 @@ pub(super) enum HandoverReason {
     /// The leader is not connected to a quorum, and the successor is.
     NoQuorum,
     /// The leader's commits or its own disk have stalled for longer than the successor's quorum
-    /// needs for a commit, or its entries wait that long for much slower lines than the successor's.
+    /// needs for a commit, or its entries wait that long for much slower lines than the
+    /// successor's.
     Stalled,
     /// The successor is connected to more instances.
     FewerInstances,

@@ -115,7 +115,7 @@ pub(in crate::cluster) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, 
 
 /// The result of one step of an [`RpcFrameReader`].
 #[derive(Debug)]
-pub(in crate::cluster) enum Arrival {
+pub(in crate::cluster) enum ReadStep {
     /// A frame is complete.
     Frame(RpcFrame),
     /// Bytes have arrived, and they end inside a frame.
@@ -148,26 +148,26 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
     pub async fn next(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
         loop {
             match self.advance().await? {
-                Arrival::Frame(frame) => return Ok(Some(frame)),
-                Arrival::Part => {}
-                Arrival::End => return Ok(None),
+                ReadStep::Frame(frame) => return Ok(Some(frame)),
+                ReadStep::Part => {}
+                ReadStep::End => return Ok(None),
             }
         }
     }
 
     /// As [`Self::next`], but reads from the connection at most once, so that the caller sees the
     /// progress of a large frame.
-    pub(in crate::cluster) async fn advance(&mut self) -> Result<Arrival, RpcFrameError> {
+    pub(in crate::cluster) async fn advance(&mut self) -> Result<ReadStep, RpcFrameError> {
         if let Some(frame) = self.take()? {
-            return Ok(Arrival::Frame(frame));
+            return Ok(ReadStep::Frame(frame));
         }
         self.reserve();
         let bytes = self.input.read_buf(&mut self.buffer).await?;
         self.arrived_bytes = self.arrived_bytes.saturating_add(bytes);
         match bytes {
-            0 if self.is_between_frames() => Ok(Arrival::End),
+            0 if self.is_between_frames() => Ok(ReadStep::End),
             0 => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            _ => Ok(self.take()?.map_or(Arrival::Part, Arrival::Frame)),
+            _ => Ok(self.take()?.map_or(ReadStep::Part, ReadStep::Frame)),
         }
     }
 

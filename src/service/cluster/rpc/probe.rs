@@ -31,8 +31,8 @@ enum ProbeMessage {
     /// A small probe, or its response: the sender's report.
     Report(PeerReport),
     /// A large probe, or its response. The response is small, so that a loss is attributed to the
-    /// right direction. It is empty, or has one byte if the listener is catching up and asks for the
-    /// next probe to be empty. It is a string, because serde handles a `Vec<u8>` byte by byte.
+    /// right direction. It is empty, or has one byte if the listener is catching up and asks for
+    /// the next probe to be empty. It is a string, because serde handles a `Vec<u8>` byte by byte.
     Padding(String),
 }
 

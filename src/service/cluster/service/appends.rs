@@ -89,8 +89,8 @@ impl RequestHandler for Appends<'_> {
     }
 
     /// A busy line drops heartbeats, and a request may take longer than the lease. So every part of
-    /// a request renews the lease, as long as the leader still reports a quorum: the socket buffer of
-    /// a frozen leader keeps draining.
+    /// a request renews the lease, as long as the leader still reports a quorum: the socket buffer
+    /// of a frozen leader keeps draining.
     fn record_backlog(&self, receipt: Option<u64>) {
         let ServiceOptions { raft, greeter, contact, network, .. } = &self.service.0;
         if let Some(rate) = receipt {

@@ -108,8 +108,8 @@ impl Service {
         response.map_or_else(failed, Response::AppendEntries)
     }
 
-    /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry would
-    /// only add its bytes to that line again.
+    /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry
+    /// would only add its bytes to that line again.
     async fn propose(&self, batch: Option<BatchId>, commands: Vec<Command>) -> Response {
         let (mut writing, mut stall) = (self.0.proposals.write(batch, commands), Duration::ZERO);
         while stall < PROPOSAL_STALL_MAX {

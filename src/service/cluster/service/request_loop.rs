@@ -6,7 +6,7 @@ use crate::{
     base::{clock, ids::InstanceId},
     cluster::rpc::{
         Response, RpcFrameError, RpcFrameReader, RpcRequest,
-        frame::{self, Arrival},
+        frame::{self, ReadStep},
         link::write_out,
         receipt::{self, BacklogMeter},
         transport::Stream,
@@ -57,13 +57,13 @@ pub(super) async fn serve_requests(
             }
             arrival = frames.advance(), if work.len() < IN_FLIGHT_MAX => {
                 match arrival? {
-                    Arrival::Frame(frame) => {
+                    ReadStep::Frame(frame) => {
                         let request = frame::decode(&frame.body)?;
                         check_author(&request, peer)?;
                         work.begin(frame.id, request)?;
                     }
-                    Arrival::Part => {}
-                    Arrival::End => return Ok(()),
+                    ReadStep::Part => {}
+                    ReadStep::End => return Ok(()),
                 }
                 let bytes = frames.take_arrived_bytes();
                 if frames.is_between_frames() {

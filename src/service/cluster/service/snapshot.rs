@@ -16,7 +16,7 @@ use crate::{
     cluster::{
         rpc::{
             Response, RpcFrame, RpcFrameError, RpcFrameReader, RpcRequest,
-            frame::{self, Arrival},
+            frame::{self, ReadStep},
             link::{IDLE_TIMEOUT, write_out},
             receipt::{self, RECEIPT_INTERVAL},
             transport::Stream,
@@ -225,15 +225,15 @@ impl Attempt {
     async fn next_arrival(&mut self) -> Result<Option<RpcFrame>, RpcFrameError> {
         let arrival = tokio::select! {
             biased;
-            _ = &mut self.closed, if !self.closed.is_terminated() => Arrival::End,
+            _ = &mut self.closed, if !self.closed.is_terminated() => ReadStep::End,
             arrival = timeout(IDLE_TIMEOUT, self.frames.advance()) => {
                 arrival.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??
             }
         };
         match arrival {
-            Arrival::Frame(frame) => Ok(Some(frame)),
-            Arrival::Part => Ok(None),
-            Arrival::End => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+            ReadStep::Frame(frame) => Ok(Some(frame)),
+            ReadStep::Part => Ok(None),
+            ReadStep::End => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
         }
     }
 }

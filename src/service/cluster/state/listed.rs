@@ -15,7 +15,7 @@ use crate::base::{
 
 /// The listed addresses that have not been dropped, by the id in the list.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct ListedAddresses(Mutex<BTreeMap<InstanceId, ListedAddress>>);
+pub(in crate::cluster) struct ListedMembers(Mutex<BTreeMap<InstanceId, ListedAddress>>);
 
 #[derive(Debug)]
 struct ListedAddress {
@@ -24,7 +24,7 @@ struct ListedAddress {
     is_in_use: bool,
 }
 
-impl ListedAddresses {
+impl ListedMembers {
     /// Sets the list that this instance was started with.
     pub(in crate::cluster) fn set(&self, list: BTreeMap<InstanceId, String>) {
         let entry = |(id, address)| (id, ListedAddress { address, is_in_use: false });
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_listed_address_applies_to_a_replacement_until_it_has_been_recorded() {
-        let (listed, replacement) = (ListedAddresses::default(), InstanceId(1_000_002));
+        let (listed, replacement) = (ListedMembers::default(), InstanceId(1_000_002));
         listed.set([(InstanceId(2), "new:1".to_owned())].into());
         listed.forget_if_recorded(replacement, "old:1");
         assert_eq!(listed.other_than(replacement, "old:1").as_deref(), Some("new:1"));

@@ -18,12 +18,12 @@ const RESUMES_WITHIN: Duration = Duration::from_secs(60);
 
 /// The transfers of one instance.
 #[derive(Debug, Default)]
-pub(in crate::cluster) struct Transfers(Mutex<State>);
+pub(in crate::cluster) struct Transfers(Mutex<TransferTable>);
 
 #[derive(Debug, Default)]
-struct State {
-    /// The last receipt for entries from each follower, which may be this instance: its time, and its
-    /// bytes a second.
+struct TransferTable {
+    /// The last receipt for entries from each follower, which may be this instance: its time, and
+    /// its bytes a second.
     receipts: BTreeMap<InstanceId, (Instant, u64)>,
     /// The unfinished snapshots by recipient, which may be this instance.
     snapshots: BTreeMap<InstanceId, (Instant, SnapshotProgress)>,
@@ -63,7 +63,7 @@ pub(in crate::cluster) fn megabytes(bytes: u64) -> String {
 }
 
 impl Transfers {
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TransferTable> {
         mutex::lock(&self.0)
     }
 
