@@ -41,7 +41,7 @@ use emnetchain_common::{
     base::ids::InstanceId,
     platform::console::{say, try_say},
 };
-use emnetchain_service::config::{Config, Sources, key, warning_about};
+use emnetchain_service::config::{Config, Sources, check_with_warning, key};
 
 pub use self::compat::{Exit, announce, complain};
 use self::{
@@ -204,8 +204,7 @@ fn sources(command: &CliCommand, matches: &ArgMatches) -> Result<Sources, Failur
 
 fn check_config(sources: &Sources) -> Result<(), Failure> {
     let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
-    sources.check(names.iter().filter_map(|name| name.to_str()))?;
-    if let Some(warning) = warning_about(&sources.read()?) {
+    if let Some(warning) = check_with_warning(sources, names.iter().filter_map(|it| it.to_str()))? {
         complain(&format!("warning: {warning}"));
     }
     Ok(try_say("the configuration is good\n")?)

@@ -44,7 +44,7 @@ pub use raw::key;
 pub(crate) use relay::changed_relay_keys;
 pub use rooms::{TokenAudience, changed_room_keys};
 pub(crate) use sources::Automatic;
-pub use sources::Sources;
+pub use sources::{Sources, check_with_warning};
 pub use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 pub(crate) use web::changed_web_keys;
@@ -435,7 +435,7 @@ impl Config {
 
 /// Returns a warning if the settings are unwise together. They are not an error, because a
 /// configuration that has started once must start after an upgrade too.
-pub fn warning_about(config: &Config) -> Option<String> {
+pub(crate) fn warning_about(config: &Config) -> Option<String> {
     let Policy { client_retention_ms, gather_ms, .. } = config.policy();
     (1..=gather_ms / 5).contains(&client_retention_ms).then(|| {
         format!(

@@ -130,19 +130,7 @@ impl Sources {
     /// # Errors
     /// Every error in the configuration.
     pub fn check<'a>(&self, variables: impl Iterator<Item = &'a str>) -> Result<(), ConfigErrors> {
-        let mut raw = self.collect();
-        let config = read(&mut raw);
-        raw.check_files();
-        config.as_ref().inspect(|(config, _)| config.check_certificates(&mut raw));
-        let mut errors = raw.errors;
-        let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
-        for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
-            if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
-                let hint = near(name, known.iter().map(String::as_str));
-                errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
-            }
-        }
-        if errors.is_empty() { Ok(()) } else { Err(ConfigErrors(errors)) }
+        check_with_warning(self, variables).map(drop)
     }
 
     /// Parses a single key, for commands that need nothing else. The file is read if neither a flag
@@ -208,6 +196,31 @@ impl Sources {
         }
         raw
     }
+}
+
+/// As [`Sources::check`], and returns a warning if the settings are unwise together. It reads the
+/// sources only once, because the file may be standard input.
+///
+/// # Errors
+/// Every error in the configuration.
+pub fn check_with_warning<'a>(
+    sources: &Sources,
+    variables: impl Iterator<Item = &'a str>,
+) -> Result<Option<String>, ConfigErrors> {
+    let mut raw = sources.collect();
+    let config = read(&mut raw);
+    raw.check_files();
+    config.as_ref().inspect(|(config, _)| config.check_certificates(&mut raw));
+    let mut errors = raw.errors;
+    let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
+    for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
+        if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
+            let hint = near(name, known.iter().map(String::as_str));
+            errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
+        }
+    }
+    let warning = config.and_then(|(config, _)| super::warning_about(&config));
+    if errors.is_empty() { Ok(warning) } else { Err(ConfigErrors(errors)) }
 }
 
 /// Parses a configuration, and records all errors in `raw`. Invalid keys get their presets, so
