@@ -8,7 +8,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver as _;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Cluster;
 use crate::{
@@ -64,8 +64,13 @@ impl<'a> MoveRecorder<'a> {
         }
         let leader = self.cluster.raft.metrics().borrow_watched().current_leader.map(InstanceId);
         let is_my_task = leader == Some(self.cluster.instance) || leader == Some(id);
-        // An operator may have moved the member meanwhile.
-        if is_my_task && self.cluster.address(id) == recorded.raft_addr {
+        if !is_my_task {
+            return;
+        }
+        // An operator may have moved the member meanwhile, or in entries that this replica lacks.
+        let is_current = matches!(timeout(PROBE_TIMEOUT, self.cluster.catch_up()).await, Ok(Ok(_)));
+        let membership = self.cluster.raft.metrics().borrow_watched().membership_config.clone();
+        if is_current && membership.membership().get_node(&id.0) == Some(&recorded) {
             match self.cluster.change(Change::Add { instance: id, member: listed }).await {
                 Ok(done) => log::info!(peer = id.0, "following initial_cluster: {done}"),
                 Err(error) => log::debug!(peer = id.0, %error, "cannot record the new address"),

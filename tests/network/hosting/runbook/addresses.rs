@@ -35,7 +35,8 @@ fn one_instance_moves_and_then_all() {
     // Names would follow the hosts by themselves.
     let mut addresses = INSTANCES.map(|id| hosted.net.ip(id));
     for (id, address) in INSTANCES.into_iter().zip(addresses) {
-        hosted.follow(id, &format!("EMNetChain cluster add {id}={address}:7000"));
+        let add = format!("EMNetChain cluster add {id}={address}:7000");
+        hosted.follow(id, &format!("until {add}; do sleep 1; done"));
     }
 
     let [stop, record, start] = section("Move one instance");

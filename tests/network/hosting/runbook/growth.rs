@@ -94,6 +94,16 @@ fn assert_serves(hosted: &Hosted, running: &[u8], round: usize) {
     });
 }
 
+/// Waits until a learner has the server's entries, for as long as it makes progress.
+fn watch_catching_up(hosted: &Hosted, id: u8) {
+    let applied = |id| status(hosted, id)["applied_index"].as_u64();
+    let (goal, mut reached) = (applied(1), None);
+    while reached < goal {
+        let before = reached;
+        reached = eventually("it makes progress", || Some(applied(id)).filter(|it| *it > before));
+    }
+}
+
 fn grow(hosted: &mut Hosted) {
     let [prepare, certify, listen, add, promote] = blocks(&page(PAGE), "shell");
     let cluster = cluster_id(hosted);
@@ -107,6 +117,7 @@ fn grow(hosted: &mut Hosted) {
     for id in [2, 3] {
         hosted.install(id, &format!("cluster_id = \"{cluster}\"\n"));
     }
+    [2, 3].into_iter().for_each(|id| watch_catching_up(hosted, id));
     hosted.follow(1, &promote);
     expect_voters(hosted, &[1, 2, 3]);
     eprintln!("=> with {ROOMS} states, all three serve after {:.1?}", clock::now() - began);
