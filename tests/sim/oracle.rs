@@ -14,7 +14,10 @@ use std::{
 use emnetchain::{
     ids::{Endpoint, Incarnation, InstanceId, SessionId, Source},
     raft::{Entry, LogId, Vote},
-    registry::{Applied, Command, Effect, Note, Proposal, Record, Registry, Rules, Verdict, What},
+    registry::{
+        Applied, Command, Effect, Note, OrderAction, Proposal, Record, Registry, Rules, Verdict,
+        What,
+    },
     storage::{self, RegistryView, RunningDigest},
 };
 use openraft::{EntryPayload, vote::RaftLeaderId as _};
@@ -474,8 +477,15 @@ impl State {
             let known = std::mem::take(&mut self.sockets);
             let (now, policy) = (self.single.now(), self.single.policy());
             let clients = (clients, self.single.totals().clients);
-            let seen =
-                Seen { command, applied: &applied, since, now, policy, known: &known, clients };
+            let seen = Seen {
+                command: for_chain_rules(command),
+                applied: &applied,
+                since,
+                now,
+                policy,
+                known: &known,
+                clients,
+            };
             if *command != Command::Tick || !applied.effects.is_empty() {
                 self.trace.note(format!("  {command:?} -> {:?}", applied.effects));
             }
@@ -508,6 +518,17 @@ impl State {
     }
 }
 
+/// Returns the command by which the chain rules judge a command's answers. They reject the orders of
+/// back ends, because a ban ends links. A write of a state may do no more than a tick.
+fn for_chain_rules(command: &Command) -> &Command {
+    match command {
+        Command::Order(order) if matches!(order.action, OrderAction::SetState { .. }) => {
+            &Command::Tick
+        }
+        _ => command,
+    }
+}
+
 /// Returns a key that identifies a command, if a session sends that command only once.
 fn request_of(command: &Command) -> Option<(SessionId, String)> {
     match command {
@@ -521,4 +542,24 @@ fn request_of(command: &Command) -> Option<(SessionId, String)> {
         Command::Late(late) => request_of(&late.command()),
         _ => None,
     }
+}
+
+#[test]
+fn the_chain_rules_accept_a_back_ends_write_of_a_state_and_no_other_order() {
+    use emnetchain::{
+        ids::ChainName,
+        registry::{BanTarget, RoomOrder, Serial, StateBytes},
+    };
+
+    crate::begin_time();
+    let check = |action| {
+        let order = Command::Order(Box::new(RoomOrder::new(ChainName::default(), 1, action)));
+        let mut state = State::default();
+        let proposal = Proposal { at: state.registry.now(), batch: None, commands: vec![order] };
+        let applied = state.registry.apply(&proposal);
+        state.check_commands(&proposal, &applied)
+    };
+    assert_eq!(check(OrderAction::SetState { version: 0, data: StateBytes::default() }), Ok(()));
+    let target = BanTarget::Client(Serial(1));
+    assert!(check(OrderAction::Ban { target, reason: String::new(), ban_ms: 1 }).is_err());
 }
