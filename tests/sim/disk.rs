@@ -209,6 +209,14 @@ impl Disk {
         state.durable = Durable::default();
     }
 
+    /// Returns another disk with the same content, as when a running machine is cloned.
+    pub(crate) fn copy(&self, rng: TestRng) -> Arc<Self> {
+        let state = self.lock();
+        let copy = Self::new(rng, state.planted);
+        copy.lock().disk = state.disk.copy();
+        copy
+    }
+
     /// Saves a copy of the disk for [`Self::put_copy_back`].
     pub(crate) fn keep_copy(&self) {
         let mut state = self.lock();

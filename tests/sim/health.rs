@@ -58,6 +58,8 @@ pub(crate) struct Health {
     /// The last check at which Raft's rules allowed no voter to be elected.
     deadlocked: Cell<Option<Instant>>,
     probers: BTreeMap<InstanceId, Prober>,
+    /// Replaces [`PAUSE_MS`] in a scenario that needs few entries.
+    pause_ms: Option<(u64, u64)>,
     /// The last check that found a leader.
     led: Option<Instant>,
     /// The last check that found a serving quorum (see [`PROMPT_ANSWER`]).
@@ -74,6 +76,18 @@ fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
 }
 
 impl Health {
+    /// Makes the probers pause for about this long between requests.
+    pub(crate) fn slow_down_probers(&mut self, pause: Duration) {
+        let ms = u64::try_from(pause.as_millis()).expect("runs are short");
+        self.pause_ms = Some((ms / 2, ms * 3 / 2));
+    }
+
+    /// Closes the probers' connections, and forgets their requests.
+    pub(crate) fn dismiss_probers(&mut self) {
+        let probers = std::mem::take(&mut self.probers).into_values();
+        probers.filter_map(|it| it.stream).for_each(|(_, stream)| stream.close());
+    }
+
     /// Returns how long an instance's prober has been waiting for its current answer.
     pub(crate) fn wait_at(&self, id: InstanceId) -> Duration {
         let since = self.probers.get(&id).and_then(|prober| prober.since);
@@ -130,7 +144,8 @@ impl World {
 
     /// Sends the next request of an instance's prober, unless that is still waiting for an answer.
     pub(crate) fn probe(&mut self, id: InstanceId) {
-        self.schedule(PAUSE_MS.0, PAUSE_MS.1, Event::Probe(id));
+        let (least, most) = self.health.pause_ms.unwrap_or(PAUSE_MS);
+        self.schedule(least, most, Event::Probe(id));
         let mut prober = self.health.probers.remove(&id).unwrap_or_default();
         let had_asked = prober.since.is_some() && prober.stream.is_some();
         prober.since.get_or_insert_with(now);

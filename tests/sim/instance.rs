@@ -13,8 +13,12 @@ use std::{
 
 use emnetchain::{
     cluster::{
-        Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started, found::Founding,
-        gate::RaftGate, patience::Patience, transport::NodeName,
+        Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
+        found::Founding,
+        gate::RaftGate,
+        patience::Patience,
+        service::{ServeError, Service},
+        transport::NodeName,
     },
     ids::{InstanceId, StoreId},
     limits::PROPOSER_QUEUE_MAX,
@@ -36,7 +40,7 @@ use crate::{
     disk::{Disk, ROOT},
     log_store::LogStore,
     mailbox::{Mailbox, Notice},
-    network::Network,
+    network::{Incoming, Network},
     now_ms,
     oracle::Oracle,
     planted::Planted,
@@ -67,6 +71,8 @@ pub(crate) struct Shared {
 /// An instance, running or not.
 pub(crate) struct Instance {
     id: InstanceId,
+    /// Its place in the network. This differs from `id` only for a stranger.
+    pub(crate) host: InstanceId,
     disk: Arc<Disk>,
     shared: Shared,
     /// The initial member list that it is started with.
@@ -87,6 +93,8 @@ struct Running {
     witness: Arc<Witness>,
     progress: watch::Receiver<String>,
     doors: Doors,
+    commands: mpsc::Sender<Queued>,
+    metrics: Metrics,
     cluster: Arc<OnceLock<Cluster>>,
     phase: watch::Sender<Phase>,
     process: runtime::Process,
@@ -100,6 +108,7 @@ impl Instance {
         let (running, is_retired) = (None, false);
         Self {
             id,
+            host: id,
             disk,
             shared,
             list,
@@ -117,6 +126,16 @@ impl Instance {
     pub(crate) fn install(&mut self, newest: Option<Rules>) {
         self.newest = newest;
         self.exit_message.lock().unwrap().take();
+    }
+
+    /// Sets the policy that the instance is configured with from its next start on.
+    pub(crate) fn set_policy(&mut self, policy: Policy) {
+        self.shared.policy = policy;
+    }
+
+    /// Whether it has exited for good.
+    pub(crate) fn has_exited(&self) -> bool {
+        self.exit_message().is_some()
     }
 
     /// Returns the error with which it has exited for good, if it has.
@@ -155,6 +174,18 @@ impl Instance {
     /// Returns its handle on the cluster, once Raft has started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.running.as_ref()?.cluster.get()
+    }
+
+    /// Returns the metrics of its running process.
+    pub(crate) fn metrics(&self) -> Option<&Metrics> {
+        self.running.as_ref().map(|running| &running.metrics)
+    }
+
+    /// Passes a back end's command to the proposer. It is lost if the instance does not serve.
+    pub(crate) fn propose(&self, command: Command) {
+        if let Some(running) = self.running.as_ref().filter(|_| self.is_serving()) {
+            drop(running.commands.try_send(command.into()));
+        }
     }
 
     /// Whether its process is paused.
@@ -230,10 +261,12 @@ impl Instance {
         let (_, options) = watch::channel(ServerOptions::default());
         let (phase, phases) = watch::channel(Phase::Serving);
         let reports = commands.clone();
-        let doors = Doors::new(commands, Arc::clone(&outbox), options, metrics.clone(), phases);
+        let doors =
+            Doors::new(commands.clone(), Arc::clone(&outbox), options, metrics.clone(), phases);
         let witness = Witness::new((self.id, boot), planted, oracle, outbox, reports, said);
         let process = Process {
             id: self.id,
+            host: self.host,
             shared: self.shared.clone(),
             boot,
             disk: Arc::clone(&self.disk),
@@ -246,6 +279,16 @@ impl Instance {
             progress,
             expected_exit: self.expected_exit,
             exit_message: Arc::clone(&self.exit_message),
+        };
+        let running = Running {
+            witness,
+            progress: shown,
+            doors,
+            commands,
+            metrics: metrics.clone(),
+            cluster,
+            phase,
+            process: tasks.clone(),
         };
         let (id, newest, cluster_id) = (self.id, self.newest, self.shared.cluster);
         tokio::spawn(tasks.run(async move {
@@ -273,15 +316,14 @@ impl Instance {
             process.ended(ended);
         }));
         self.shared.oracle.set_running(self.id, true);
-        self.running =
-            Some(Running { witness, progress: shown, doors, cluster, phase, process: tasks });
+        self.running = Some(running);
     }
 
     /// Kills the process at once. Its disk may lose unsynced data.
     pub(crate) fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
         running.witness.on_crash();
-        self.shared.network.disconnect(self.id);
+        self.shared.network.disconnect(self.host);
         self.disk.crash();
         running.process.kill();
         self.shared.oracle.set_running(self.id, false);
@@ -343,9 +385,22 @@ fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::S
     sender
 }
 
+/// Serves a connection from another process, and counts it if that is a stranger who is accepted.
+async fn serve(
+    service: Arc<Service>,
+    incoming: Incoming,
+    shared: Shared,
+) -> Result<(), ServeError> {
+    let Incoming { mut stream, peer, host } = incoming;
+    let verified = service.handshake(&mut stream, |name: NodeName| name.node == peer).await?;
+    shared.oracle.count(|stats| stats.strangers_accepted += u64::from(host != peer));
+    service.serve_peer(stream, verified).await
+}
+
 /// The state of one boot of an instance, owned by its main task.
 struct Process {
     id: InstanceId,
+    host: InstanceId,
     shared: Shared,
     boot: u64,
     disk: Arc<Disk>,
@@ -424,7 +479,7 @@ impl Process {
             cluster: self.shared.cluster,
             instance: self.id,
             store,
-            transport: self.shared.network.transport(self.id),
+            transport: self.shared.network.transport(self.id, self.host),
             guard,
             inbox,
             log_bounds: LOG_BOUNDS,
@@ -439,14 +494,12 @@ impl Process {
         let Started { cluster, service } = started.map_err(|error| text(&error))?;
         let service = Arc::new(service);
         assert!(self.cluster.set(cluster.clone()).is_ok(), "a process starts once");
-        let mut incoming = self.shared.network.listen(self.id);
+        let mut incoming = self.shared.network.listen(self.host);
         let serving = async {
             let mut connections = JoinSet::new();
-            while let Some((stream, peer)) = incoming.recv().await {
-                let service = Arc::clone(&service);
-                connections.spawn(self.tasks.run(async move {
-                    service.serve(stream, |name: NodeName| name.node == peer).await
-                }));
+            while let Some(incoming) = incoming.recv().await {
+                let serving = serve(Arc::clone(&service), incoming, self.shared.clone());
+                connections.spawn(self.tasks.run(serving));
                 while connections.try_join_next().is_some() {}
             }
             Ok(())

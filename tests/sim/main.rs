@@ -5,7 +5,8 @@
 //! the cluster must recover by itself.
 //!
 //! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed. With
-//!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long.
+//!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long, and with
+//!   `EMNETCHAIN_SIM_SEEDS=1000` until it has run that many.
 //! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs
 //!   seeds for an hour. With `--nocapture`, it prints statistics.
 //!
@@ -24,6 +25,7 @@
     reason = "a test fails by panicking, and says why"
 )]
 
+mod aftermath;
 mod bootstrap;
 mod client_stream;
 mod clients;
@@ -33,6 +35,7 @@ mod health;
 mod instance;
 mod late;
 mod leaders;
+mod line;
 mod log_store;
 mod lost_disks;
 mod mailbox;
@@ -56,16 +59,22 @@ mod rooms;
 mod run;
 mod sim_client;
 mod sim_disk;
+mod strangers;
 #[path = "../model/told/mod.rs"]
 mod told;
 mod trace;
+mod transfers;
 mod watcher;
 mod witness;
 mod world;
 
 use std::{
     cell::Cell,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
     thread,
     time::Duration,
 };
@@ -76,7 +85,7 @@ use tokio::time::Instant;
 use emnetchain_fuzz::TestRng;
 use oracle::Stats;
 use planted::Planted;
-use run::{Outcome, Scenario, run};
+use run::{Outcome, STATES_EVERY, Scenario, run};
 
 /// How many seeds the test `seeds` runs by default, and the minimum for a run from a random seed.
 const SEEDS_QUICK: u64 = 3;
@@ -112,6 +121,11 @@ fn given_budget() -> Option<Duration> {
     Some(Duration::from_secs(seconds.parse().expect("a number of seconds")))
 }
 
+/// Returns the number of seeds in `EMNETCHAIN_SIM_SEEDS`, if that is set.
+fn given_count() -> Option<u64> {
+    Some(std::env::var("EMNETCHAIN_SIM_SEEDS").ok()?.parse().expect("a number of seeds"))
+}
+
 fn assert_passes(seed: u64, outcome: &Outcome) {
     if let Some(failure) = &outcome.failure {
         panic!(
@@ -127,22 +141,24 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
 #[test]
 #[ignore = "slow"]
 fn seeds() {
-    match (TestRng::given_seed(), given_budget()) {
-        (Some(seed), None) => drop(run_seeds(seed, 1, Duration::ZERO)),
-        (seed, Some(budget)) => explore(seed, budget),
-        (None, None) => assert_coverage(&run_seeds(1, SEEDS_QUICK, Duration::ZERO), SEEDS_QUICK),
+    match (TestRng::given_seed(), given_count(), given_budget()) {
+        (Some(seed), None, None) => drop(run_seeds(seed, 1, Duration::ZERO)),
+        (None, None, None) => explore(Some(1), SEEDS_QUICK, Duration::ZERO),
+        (seed, count, budget) => {
+            explore(seed, count.unwrap_or(SEEDS_LONG), budget.unwrap_or_default());
+        }
     }
 }
 
 #[test]
 #[ignore = "long"]
 fn random_runs() {
-    explore(TestRng::given_seed(), Duration::ZERO);
+    explore(TestRng::given_seed(), SEEDS_LONG, Duration::ZERO);
 }
 
-fn explore(first: Option<u64>, budget: Duration) {
+fn explore(first: Option<u64>, count: u64, budget: Duration) {
     let first = first.unwrap_or_else(TestRng::any_seed);
-    assert_coverage(&run_seeds(first, SEEDS_LONG, budget), SEEDS_LONG);
+    assert_coverage(&run_seeds(first, count, budget), count);
 }
 
 /// Fails if the runs did too little for their success to mean anything.
@@ -152,27 +168,34 @@ fn assert_coverage(all: &[Stats], seeds: u64) {
     let links: u64 = all.iter().map(|it| it.links).sum();
     assert!(crashes >= seeds * CRASHES_PER_SEED, "only {crashes} crashes");
     assert!(links >= seeds * LINKS_PER_SEED, "only {links} links");
+    let states: u64 = all.iter().map(|it| it.states_amid_faults).sum();
+    assert!(states >= seeds / STATES_EVERY, "only {states} large states");
+    aftermath::assert_coverage(all);
 }
 
-/// Runs `count` seeds from `first` on, however long that takes, and more while the budget lasts.
+/// Runs `count` seeds from `first` on, however long that takes and even if some fail. It then runs
+/// more seeds while the budget lasts and none has failed.
 fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
     let begun = emnetchain::clock::now();
     let next = AtomicU64::new(0);
-    let failed = AtomicBool::new(false);
+    let failed = Mutex::new(BTreeMap::new());
     let work = || {
         let mut all = Vec::new();
-        while !failed.load(Ordering::Relaxed) {
+        loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= count && emnetchain::clock::now() - begun >= budget {
+            let is_over = emnetchain::clock::now() - begun >= budget;
+            if number >= count && (is_over || !failed.lock().unwrap().is_empty()) {
                 break;
             }
             let seed = first.wrapping_add(number);
             let outcome = run(seed, Scenario::Wild, Planted::Nothing);
-            failed.fetch_or(outcome.failure.is_some(), Ordering::Relaxed);
-            assert_passes(seed, &outcome);
             // A refactoring must leave these lines as they were.
             eprintln!("seed {seed}: digest of all events {:016x}", outcome.digest);
             all.push(outcome.stats);
+            if let Some(failure) = &outcome.failure {
+                eprintln!("seed {seed} fails: {failure}");
+                failed.lock().unwrap().insert(seed, outcome);
+            }
         }
         all
     };
@@ -184,6 +207,16 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
             .flat_map(|stats| stats.unwrap_or_else(|why| std::panic::resume_unwind(why)))
             .collect()
     });
+    print_statistics(first, &all);
+    let failed = failed.into_inner().unwrap();
+    if let Some((seed, outcome)) = failed.first_key_value() {
+        eprintln!("these seeds fail: {:?}", Vec::from_iter(failed.keys()));
+        assert_passes(*seed, outcome);
+    }
+    all
+}
+
+fn print_statistics(first: u64, all: &[Stats]) {
     let sum = |of: fn(&Stats) -> u64| all.iter().map(of).sum::<u64>();
     eprintln!(
         "{} seeds from {first}, {} virtual seconds, {} crashes, {} pauses, {} partitions, \
@@ -203,7 +236,18 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
         sum(|f| f.told),
         sum(|f| f.hub_checks),
     );
-    all
+    eprintln!(
+        "{} large states amid faults; over thin lines {} backlogs, {} forwarded bursts and {} \
+         snapshots, which took {} s and met {} outages; {} twins, {} clones",
+        sum(|f| f.states_amid_faults),
+        sum(|f| f.thin_backlogs),
+        sum(|f| f.thin_proposals),
+        sum(|f| f.slow_snapshots),
+        sum(|f| f.slow_snapshot_seconds),
+        sum(|f| f.interrupted_snapshots),
+        sum(|f| f.twins),
+        sum(|f| f.clones),
+    );
 }
 
 /// openraft would let a restarted leader continue its old term. Followers may have entries that the

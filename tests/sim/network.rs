@@ -18,9 +18,12 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, time::sleep};
 
 use crate::{
-    TestRng, now,
+    TestRng,
+    line::Line,
+    now,
     pipe::{End, Impairment, Pipe},
     planted::Planted,
+    strangers::STRANGERS_HOST,
 };
 
 /// The timeout for opening a connection.
@@ -47,8 +50,14 @@ pub(crate) enum Firewall {
     Rejects,
 }
 
-/// An accepted connection, and the instance that opened it.
-pub(crate) type Incoming = (Box<dyn Stream>, InstanceId);
+/// An accepted connection.
+pub(crate) struct Incoming {
+    pub(crate) stream: Box<dyn Stream>,
+    /// The id in the certificate of the process that opened it.
+    pub(crate) peer: InstanceId,
+    /// Where that process runs. This differs from `peer` only for a stranger.
+    pub(crate) host: InstanceId,
+}
 
 /// The network; clones share it.
 #[derive(Clone)]
@@ -59,12 +68,16 @@ struct State {
     delays: BTreeMap<Route, (u64, u64)>,
     cut: BTreeSet<Route>,
     impairments: BTreeMap<Route, Impairment>,
+    /// The lines of the thin routes.
+    lines: BTreeMap<Route, Arc<Line>>,
     firewalls: BTreeMap<Route, Firewall>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
     /// The new addresses of the instances that have moved.
     addresses: BTreeMap<InstanceId, String>,
     planted: Planted,
     connections: Vec<(Route, Weak<Pipe>, Weak<Pipe>)>,
+    /// How many connections were opened, apart from probes and those of a stranger.
+    dials: u64,
 }
 
 impl State {
@@ -98,7 +111,10 @@ impl State {
             for (route, pipe) in [((*from, *to), there), ((*to, *from), back)] {
                 let Some(pipe) = pipe.upgrade() else { continue };
                 pipe.set_cut(self.cut.contains(&route) || firewall == Some(Firewall::Drops));
-                pipe.set_impairment(self.impairments.get(&route).copied().unwrap_or_default());
+                pipe.set_line(self.lines.get(&route));
+                pipe.set_packet_limit(
+                    self.impairments.get(&route).and_then(|it| it.packet_bytes_max),
+                );
                 if firewall == Some(Firewall::Rejects) {
                     pipe.reset();
                 }
@@ -117,11 +133,13 @@ impl Network {
             delays,
             cut,
             impairments: BTreeMap::new(),
+            lines: BTreeMap::new(),
             firewalls: BTreeMap::new(),
             listeners,
             addresses,
             planted,
             connections,
+            dials: 0,
         })))
     }
 
@@ -134,10 +152,10 @@ impl Network {
         self.0.lock().unwrap()
     }
 
-    /// Returns the transport by which the instance `from` connects to other instances.
-    pub(crate) fn transport(&self, from: InstanceId) -> Arc<dyn Transport> {
+    /// Returns the transport by which the instance `id` connects from `host` to other instances.
+    pub(crate) fn transport(&self, id: InstanceId, host: InstanceId) -> Arc<dyn Transport> {
         let first_addresses = Mutex::default();
-        Arc::new(SimTransport { network: self.clone(), from, first_addresses })
+        Arc::new(SimTransport { network: self.clone(), id, host, first_addresses })
     }
 
     /// Registers an instance's listener, which replaces its previous listener.
@@ -180,7 +198,21 @@ impl Network {
         let mut state = self.lock();
         state.impairments.remove(&route);
         state.impairments.extend(impairment.map(|it| (route, it)));
+        state.lines.remove(&route);
+        let rate = impairment.and_then(|it| it.bytes_per_second);
+        let divisor = if state.planted == Planted::LinesUnderused { 3 } else { 1 };
+        state.lines.extend(rate.map(|rate| (route, Line::new(rate / divisor))));
         state.update_pipes(route);
+    }
+
+    /// Returns how many bytes a route has carried since it became thin.
+    pub(crate) fn carried(&self, route: Route) -> u64 {
+        self.lock().lines.get(&route).map_or(0, |line| line.carried())
+    }
+
+    /// Returns how many connections the members have opened to each other, apart from probes.
+    pub(crate) fn dials_between_members(&self) -> u64 {
+        self.lock().dials
     }
 
     /// Puts a firewall on a route, or removes it with `None`.
@@ -215,7 +247,13 @@ impl Network {
         }
     }
 
-    async fn connect(self, (from, to): Route, address: String) -> io::Result<End> {
+    async fn connect(
+        self,
+        peer: InstanceId,
+        (from, to): Route,
+        address: String,
+        lane: Lane,
+    ) -> io::Result<End> {
         let deadline = now() + CONNECT_MAX;
         loop {
             let pause = {
@@ -238,6 +276,9 @@ impl Network {
                 Err(_) => return Err(io::ErrorKind::TimedOut.into()),
             }
         }
+        if self.lock().planted == Planted::StrangersDisplace && from != peer {
+            self.reset((peer, to));
+        }
         let mut state = self.lock();
         let (there, back) = (state.delay((from, to)), state.delay((to, from)));
         let (there, back) = (Pipe::new(there), Pipe::new(back));
@@ -245,10 +286,11 @@ impl Network {
         let is_there = state.addresses.get(&to).is_none_or(|known| *known == address);
         let listener = state.listeners.get(&to).filter(|_| is_there);
         let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
-        let incoming: Incoming = (Box::new(far), from);
+        let incoming = Incoming { stream: Box::new(far), peer, host: from };
         listener.send(incoming).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         state.connections.push(((from, to), Arc::downgrade(&there), Arc::downgrade(&back)));
         state.update_pipes((from, to));
+        state.dials += u64::from(lane != Lane::Probe && from != STRANGERS_HOST);
         Ok(near)
     }
 }
@@ -256,7 +298,8 @@ impl Network {
 /// One instance's access to the network.
 struct SimTransport {
     network: Network,
-    from: InstanceId,
+    id: InstanceId,
+    host: InstanceId,
     /// The first address that was dialled for each member, for [`Planted::OldAddressKept`].
     first_addresses: Mutex<BTreeMap<InstanceId, String>>,
 }
@@ -266,14 +309,14 @@ impl Transport for SimTransport {
         &self,
         target: InstanceId,
         member: &Member,
-        _: Lane,
+        lane: Lane,
     ) -> BoxFuture<'static, io::Result<Box<dyn Stream>>> {
         let mut address = member.raft_addr.clone();
         if self.network.lock().planted == Planted::OldAddressKept {
             let mut first = self.first_addresses.lock().unwrap();
             address.clone_from(first.entry(target).or_insert(address.clone()));
         }
-        let connecting = self.network.clone().connect((self.from, target), address);
+        let connecting = self.network.clone().connect(self.id, (self.host, target), address, lane);
         Box::pin(async move { Ok(Box::new(connecting.await?) as Box<dyn Stream>) })
     }
 }

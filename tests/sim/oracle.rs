@@ -65,6 +65,20 @@ pub(crate) struct Stats {
     pub(crate) partial_failures: u64,
     /// Disks that were slow, hung or failed.
     pub(crate) disk_faults: u64,
+    /// Large states that a back end wrote amid random faults.
+    pub(crate) states_amid_faults: u64,
+    /// The transfers over thin lines that were completed: of missed entries, of forwarded writes,
+    /// and of snapshots.
+    pub(crate) thin_backlogs: u64,
+    pub(crate) thin_proposals: u64,
+    pub(crate) slow_snapshots: u64,
+    /// The total duration of the slow snapshots, and how many of them met an outage.
+    pub(crate) slow_snapshot_seconds: u64,
+    pub(crate) interrupted_snapshots: u64,
+    pub(crate) twins: u64,
+    pub(crate) clones: u64,
+    /// Handshakes in which a member accepted a twin or a clone.
+    pub(crate) strangers_accepted: u64,
     /// Liveness checks that found a healthy quorum while some other voter was unhealthy.
     pub(crate) degraded_checks: u64,
     /// Liveness checks that found a voter connected to all live instances.

@@ -104,7 +104,7 @@ impl PartialFailure {
 
 impl World {
     /// Returns the routes between an instance and all other instances.
-    fn routes_of(&self, id: InstanceId, direction: Direction) -> Vec<Route> {
+    pub(crate) fn routes_of(&self, id: InstanceId, direction: Direction) -> Vec<Route> {
         let routes = self.ids().into_iter().filter(|other| *other != id).map(|other| (id, other));
         let is_hit = |(from, _): &Route| match direction {
             Direction::Incoming => *from != id,
@@ -122,7 +122,7 @@ impl World {
         routes.iter().for_each(|route| self.network.set_firewall(*route, Some(firewall)));
     }
 
-    fn pace_logs(&self, ids: &[InstanceId], pace: Option<Pace>) {
+    pub(crate) fn pace_logs(&self, ids: &[InstanceId], pace: Option<Pace>) {
         ids.iter().for_each(|id| self.instances[id].disk().set_pace("raft", pace));
     }
 
@@ -246,13 +246,13 @@ impl World {
     }
 
     /// Returns the highest term of any running instance.
-    fn term(&self) -> u64 {
+    pub(crate) fn term(&self) -> u64 {
         let clusters = self.instances.values().filter_map(|it| it.cluster());
         clusters.map(|cluster| cluster.status().term).max().unwrap_or_default()
     }
 
     /// Returns the sum of all instances' incarnations, according to the leader.
-    fn incarnations(&self) -> Option<u64> {
+    pub(crate) fn incarnations(&self) -> Option<u64> {
         let view = self.instances[&self.leader()?].cluster()?.view();
         Some(view.read(|registry| self.ids().iter().map(|id| registry.incarnation(*id).0).sum()))
     }

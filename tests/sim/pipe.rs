@@ -1,12 +1,13 @@
 //! Simulated TCP. A [`Pipe`] is one direction of a connection: its bytes arrive in order after a
-//! delay, and are held back while its route is cut or drops packets of their size. An [`End`] joins
-//! two pipes into an async stream.
+//! delay, and are held back while its route is cut or drops packets of their size. On a thin route,
+//! they first wait in the sender's socket buffer for the [`Line`]. An [`End`] joins two pipes into
+//! an async stream.
 
 use std::{
     collections::VecDeque,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, Weak},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -16,13 +17,13 @@ use tokio::{
     time::{Instant, Sleep, sleep_until},
 };
 
-use crate::now;
+use crate::{
+    line::{Line, PACKET_BYTES},
+    now,
+};
 
-/// How many bytes can be in flight before the writer has to wait.
+/// The socket buffer: how many bytes can be unsent, in flight or unread before the writer has to wait.
 const BYTES_MAX: usize = 256 * 1024;
-
-/// On a thin route, a write arrives in pieces of this size.
-const PIECE_BYTES: usize = 4096;
 
 /// How a route half works.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,16 +31,25 @@ pub(crate) struct Impairment {
     /// A longer write does not arrive, and holds back all later bytes of its connection, as when
     /// TCP retransmits a packet that is too large for a tunnel.
     pub(crate) packet_bytes_max: Option<usize>,
-    /// The bandwidth of each connection.
+    /// The bandwidth, which all connections on the route share.
     pub(crate) bytes_per_second: Option<u32>,
 }
 
 /// One direction of a connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Pipe(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
+    me: Weak<Pipe>,
+    /// The line, if the route is thin.
+    line: Option<Arc<Line>>,
+    /// The writes that wait for the line. An empty write marks the end of the stream.
+    unsent: VecDeque<VecDeque<u8>>,
+    /// Whether the pipe is waiting for its turn on the line.
+    awaits_turn: bool,
+    /// Whether the writer has filled the socket buffer, and may not continue yet.
+    is_full: bool,
     /// The chunks in flight, each with its arrival time. An empty chunk marks the end of the
     /// stream.
     chunks: VecDeque<(Instant, Vec<u8>)>,
@@ -50,7 +60,7 @@ struct State {
     delay: Duration,
     /// While this is set, bytes are held back. They are not lost.
     cut: bool,
-    impairment: Impairment,
+    packet_bytes_max: Option<usize>,
     /// The connection is broken.
     reset: bool,
     /// The reading process is gone, so its kernel will answer further bytes with a reset.
@@ -65,7 +75,54 @@ impl State {
     /// Returns the arrival time of the next chunk, unless there is none or it is held back.
     fn next_arrival(&self) -> Option<Instant> {
         let (due, bytes) = self.chunks.front().filter(|_| !self.cut)?;
-        self.impairment.packet_bytes_max.is_none_or(|most| bytes.len() <= most).then_some(*due)
+        self.packet_bytes_max.is_none_or(|most| bytes.len() <= most).then_some(*due)
+    }
+
+    /// Puts a chunk in flight, which leaves the sender at `sent`.
+    fn launch(&mut self, sent: Instant, bytes: Vec<u8>) {
+        let due = sent + self.delay;
+        let due = self.chunks.back().map_or(due, |(last, _)| due.max(*last));
+        self.chunks.push_back((due, bytes));
+        self.reader.take().into_iter().for_each(Waker::wake);
+    }
+
+    /// Sends the unsent bytes at once or, on a thin route, asks for a turn on the line.
+    fn send(&mut self) {
+        let Some(line) = &self.line else {
+            for bytes in std::mem::take(&mut self.unsent) {
+                self.launch(now(), bytes.into());
+            }
+            return;
+        };
+        if !self.awaits_turn && !self.unsent.is_empty() && !self.cut && !self.reset {
+            self.awaits_turn = true;
+            line.request_turn(self.me.clone());
+        }
+    }
+
+    /// Removes a packet from the unsent bytes. The end of the stream is an empty packet.
+    fn next_packet(&mut self) -> Option<Vec<u8>> {
+        if self.unsent.front()?.is_empty() {
+            return self.unsent.pop_front().map(Vec::from);
+        }
+        let mut packet = Vec::new();
+        while packet.len() < PACKET_BYTES
+            && let Some(bytes) = self.unsent.front_mut().filter(|it| !it.is_empty())
+        {
+            packet.extend(bytes.drain(..bytes.len().min(PACKET_BYTES - packet.len())));
+            if bytes.is_empty() {
+                self.unsent.pop_front();
+            }
+        }
+        Some(packet)
+    }
+
+    /// Returns how many bytes a write may add. Linux wakes a blocked writer only once a third of
+    /// the socket buffer is free, which takes seconds on a thin line.
+    fn room(&mut self) -> usize {
+        let free = BYTES_MAX.saturating_sub(self.bytes);
+        self.is_full = free == 0 || (self.is_full && self.line.is_some() && free < BYTES_MAX / 3);
+        if self.is_full { 0 } else { free }
     }
 
     fn wake(&mut self) {
@@ -77,7 +134,7 @@ impl State {
 impl Pipe {
     /// Creates a pipe with this latency.
     pub(crate) fn new(delay: Duration) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { delay, ..State::default() })))
+        Arc::new_cyclic(|me| Self(Mutex::new(State { me: me.clone(), delay, ..State::default() })))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -93,18 +150,41 @@ impl Pipe {
     pub(crate) fn set_cut(&self, cut: bool) {
         let mut state = self.lock();
         state.cut = cut;
+        state.send();
         state.wake();
     }
 
-    /// Impairs the pipe. Bytes that were queued on a thin route arrive once it is no longer thin.
-    pub(crate) fn set_impairment(&self, impairment: Impairment) {
+    /// Holds back every chunk that is longer than this, and all later bytes.
+    pub(crate) fn set_packet_limit(&self, packet_bytes_max: Option<usize>) {
         let mut state = self.lock();
-        if state.impairment.bytes_per_second.is_some() && impairment.bytes_per_second.is_none() {
-            let latest = now() + state.delay;
-            state.chunks.iter_mut().for_each(|(due, _)| *due = latest.min(*due));
-        }
-        state.impairment = impairment;
+        state.packet_bytes_max = packet_bytes_max;
         state.wake();
+    }
+
+    /// Puts the pipe on a thin line. With `None`, the bytes that waited for a line leave at once.
+    pub(crate) fn set_line(&self, line: Option<&Arc<Line>>) {
+        let mut state = self.lock();
+        if state.line.as_ref().map(Arc::as_ptr) != line.map(Arc::as_ptr) {
+            (state.line, state.awaits_turn) = (line.cloned(), false);
+            state.send();
+        }
+    }
+
+    /// Takes the pipe's turn on a line. `occupy` gets the length of the packet, and returns when
+    /// the line will have transmitted it.
+    pub(crate) fn transmit_packet(&self, line: &Arc<Line>, occupy: impl FnOnce(usize) -> Instant) {
+        let mut state = self.lock();
+        if !state.line.as_ref().is_some_and(|own| Arc::ptr_eq(own, line)) {
+            return;
+        }
+        state.awaits_turn = false;
+        if !state.cut
+            && !state.reset
+            && let Some(packet) = state.next_packet()
+        {
+            state.launch(occupy(packet.len()), packet);
+            state.send();
+        }
     }
 
     /// Breaks the connection.
@@ -155,20 +235,9 @@ impl Pipe {
     /// Sends bytes, regardless of [`BYTES_MAX`]. An empty vector ends the stream.
     pub(crate) fn push(&self, bytes: Vec<u8>) {
         let mut state = self.lock();
-        let due = now() + state.delay;
-        let due = state.chunks.back().map_or(due, |(last, _)| due.max(*last));
         state.bytes += bytes.len();
-        match state.impairment.bytes_per_second.filter(|_| !bytes.is_empty()) {
-            None => state.chunks.push_back((due, bytes)),
-            Some(rate) => {
-                let mut due = due;
-                for piece in bytes.chunks(PIECE_BYTES) {
-                    due += Duration::from_millis(piece.len() as u64 * 1000 / u64::from(rate));
-                    state.chunks.push_back((due, piece.to_vec()));
-                }
-            }
-        }
-        state.reader.take().into_iter().for_each(Waker::wake);
+        state.unsent.push_back(bytes.into());
+        state.send();
     }
 
     /// Reads up to `most` bytes. Returns `None` if nothing has arrived, and an empty vector at the
@@ -231,11 +300,11 @@ impl Pipe {
     /// If the connection is broken.
     pub(crate) fn write(&self, bytes: &[u8]) -> io::Result<Option<usize>> {
         let room = {
-            let state = self.lock();
+            let mut state = self.lock();
             if state.reset {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
-            BYTES_MAX - state.bytes.min(BYTES_MAX)
+            state.room()
         };
         let count = room.min(bytes.len());
         if count > 0 {
@@ -247,7 +316,7 @@ impl Pipe {
     /// Waits until a write would not block.
     pub(crate) fn poll_room(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut state = self.lock();
-        if state.reset || state.bytes < BYTES_MAX {
+        if state.reset || state.room() > 0 {
             return Poll::Ready(());
         }
         state.writer = Some(context.waker().clone());

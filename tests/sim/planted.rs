@@ -30,6 +30,8 @@ pub(crate) enum Planted {
     CommandsLost,
     /// A corrupted replica's digest is not compared with those of the other replicas.
     DiffersAndServes,
+    /// After an outage, the receiver of a snapshot has lost the part that had arrived.
+    DraftsForgotten,
     /// The log reports entries as durable before they are synced.
     DurableTooEarly,
     /// Entries sent to other instances are not always those in the log.
@@ -52,6 +54,8 @@ pub(crate) enum Planted {
     LeaderNeverQuiet,
     /// A leader never gives way to a voter that is better connected.
     LeaderNeverYields,
+    /// A sender uses only a third of a thin line's rate.
+    LinesUnderused,
     /// The link numbers that clients get decrease instead of increasing.
     LinksGoBack,
     /// A crash loses the snapshots, although the log that they replace has been purged.
@@ -89,6 +93,8 @@ pub(crate) enum Planted {
     StoresLookAlike,
     /// An instance ignores its configured member list, so a foreign member in it goes unnoticed.
     StrangerTaken,
+    /// A connection that claims a member's id ends that member's connections, before the handshake.
+    StrangersDisplace,
     /// An instance that sends SUSPECT also reports the partner as lost, which ends the link.
     SuspectsTear,
     /// File syncs do nothing.
@@ -191,6 +197,7 @@ found! {
         "L3: a majority that is well answers or I7: everything comes right"
     differs_and_serves DiffersAndServes Damaged 0
         "divergence: a replica that differs leaves service"
+    drafts_forgotten DraftsForgotten SlowSnapshot 0 "resend: or catch-up: "
     durable_too_early DurableTooEarly Wild 1 "S12: what is applied is on the disks of a majority"
     entries_changed EntriesChanged Wild 1 "S14: logs match"
     epochs_ignored EpochsIgnored Rooms 0 "R3: no write of an old epoch follows one of a newer"
@@ -203,6 +210,7 @@ found! {
     leader_believed LeaderBelieved Forgotten 0 "overwrite: what was applied is never another entry"
     leader_never_quiet LeaderNeverQuiet LeaderCutOff 0 "L3: a majority that is well answers"
     leader_never_yields LeaderNeverYields Wild 1 "L3: "
+    lines_underused LinesUnderused ThinLine 0 "catch-up: a working line suffices"
     links_go_back LinksGoBack Wild 1 "P1: the numbers of links rise"
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
     map_order_in_apply MapOrderInApply Wild 0 "S10: replicas agree"
@@ -225,6 +233,8 @@ found! {
     stores_look_alike StoresLookAlike LostDisks 0
         "lost-disk: a store that was lost votes no more or S6: a store opens again after a crash"
     stranger_taken StrangerTaken Stranger 0 "member-list: a list that names a stranger is refused"
+    twins_displace StrangersDisplace Twin 0 "twin: a stranger changes nothing"
+    clones_displace StrangersDisplace Clone 0 "clone: a stranger "
     suspects_tear SuspectsTear Wild 1 "P3: SUSPECT tears no link"
     sync_removed SyncRemoved Wild 1 "S6: "
     term_keeps_time_base TermKeepsTimeBase Wild 1 "log-time: log time passes while its stamper runs"

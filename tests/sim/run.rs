@@ -11,7 +11,9 @@ use emnetchain::{
 };
 
 use crate::{
-    TestRng, begin_time,
+    TestRng,
+    aftermath::Aftermath,
+    begin_time,
     instance::Shared,
     late,
     lost_disks::{self, Case},
@@ -24,7 +26,9 @@ use crate::{
     partial::{self, PartialFailure},
     planted::Planted,
     plays, replay, restore, rooms,
-    world::World,
+    strangers::{self, Stranger},
+    transfers::{self, Transfer},
+    world::{Event, World},
 };
 
 /// How long the recovery may take (I7). It includes detecting a dead instance, the resume grace of
@@ -34,11 +38,14 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 /// The interval between two checks of whether the cluster has recovered.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
+/// One in this many random runs has large entries amid its faults.
+pub(crate) const STATES_EVERY: u64 = 4;
+
 /// What happens to the cluster in a run. `plays.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
     /// Random faults of every kind, for 15 to 40 s. Every third run ends with lasting partial
-    /// failures.
+    /// failures. After the recovery, most runs continue with an [`Aftermath`].
     Wild,
     /// One partial failure, which lasts.
     Partial(PartialFailure),
@@ -88,6 +95,14 @@ pub(crate) enum Scenario {
     Restore,
     /// A member moves and an instance is drained, and each of these events wakes several tasks.
     WakeTogether,
+    /// A follower misses large entries, and returns on a thin line.
+    ThinLine,
+    /// A new instance gets a snapshot over a very thin line, which fails for a few seconds.
+    SlowSnapshot,
+    /// Another host starts with a follower's id and an empty disk.
+    Twin,
+    /// A copy of a quiet leader's disk boots on another host.
+    Clone,
 }
 
 impl Scenario {
@@ -126,7 +141,7 @@ pub(crate) struct Outcome {
 
 /// Runs a scenario with a seed, and with a planted bug unless that is [`Planted::Nothing`].
 pub(crate) fn run(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
-    on_a_runtime(seed, simulate(TestRng::from_seed(seed), scenario, planted))
+    on_a_runtime(seed, simulate(seed, scenario, planted))
 }
 
 fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
@@ -136,17 +151,11 @@ fn on_a_runtime(seed: u64, playing: impl Future<Output = Outcome>) -> Outcome {
     runtime.block_on(playing)
 }
 
-async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome {
+async fn simulate(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
     begin_time();
-    let mut world = build(rng, scenario, planted);
+    let mut world = build(TestRng::from_seed(seed), scenario, planted);
     match scenario {
-        Scenario::Wild => {
-            let wild = Duration::from_secs(world.rng.between(15, 40));
-            world.run_for(wild).await;
-            if world.rng.percent(33) {
-                partial::random_lasting_failures(&mut world).await;
-            }
-        }
+        Scenario::Wild => wild(&mut world, seed).await,
         Scenario::Partial(failure) => partial::play(&mut world, failure).await,
         Scenario::LeaderComesBack => plays::leader_comes_back(&mut world).await,
         Scenario::SlowDisks => plays::slow_disks(&mut world).await,
@@ -175,9 +184,35 @@ async fn simulate(rng: TestRng, scenario: Scenario, planted: Planted) -> Outcome
         Scenario::Rooms => rooms::play(&mut world).await,
         Scenario::Restore => restore::play(&mut world).await,
         Scenario::WakeTogether => replay::play(&mut world).await,
+        Scenario::ThinLine | Scenario::SlowSnapshot | Scenario::Twin | Scenario::Clone
+            if !world.calm_down().await => {}
+        Scenario::ThinLine => transfers::play(&mut world, Transfer::ENTRIES).await,
+        Scenario::SlowSnapshot => transfers::play(&mut world, Transfer::SNAPSHOT).await,
+        Scenario::Twin => strangers::play(&mut world, Stranger::Twin, false, false).await,
+        Scenario::Clone => strangers::play(&mut world, Stranger::Clone, true, true).await,
     }
     let unchecked = [Scenario::LostDisks, Scenario::Restore, Scenario::WakeTogether];
     finish(world, !unchecked.contains(&scenario)).await
+}
+
+/// Plays the random scenario.
+async fn wild(world: &mut World, seed: u64) {
+    if seed % STATES_EVERY == 2 {
+        world.schedule(2_000, 5_000, Event::WriteStates);
+    }
+    let wild = Duration::from_secs(world.rng.between(15, 40));
+    world.run_for(wild).await;
+    if world.rng.percent(33) {
+        partial::random_lasting_failures(world).await;
+    }
+    // A planted bug of this scenario must be caught by the property of the random faults.
+    let aftermath = Aftermath::of_seed(seed).filter(|_| world.shared.planted == Planted::Nothing);
+    if let Some(aftermath) = aftermath.filter(|_| world.oracle.failure().is_none()) {
+        heal_and_await_recovery(world).await;
+        if world.oracle.failure().is_none() {
+            aftermath.play(world).await;
+        }
+    }
 }
 
 /// Runs one case of lost disks.

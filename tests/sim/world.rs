@@ -60,6 +60,8 @@ pub(crate) enum Event {
     Spare,
     /// A drained instance stops.
     Stop(InstanceId),
+    /// A back end writes large states of rooms.
+    WriteStates,
 }
 
 /// The whole simulation: the instances, and everything around them.
@@ -282,6 +284,7 @@ impl World {
             Event::CheckLinks(client) => self.check_links(client),
             Event::Spare => self.choose_spared(),
             Event::Stop(id) => self.crash_for_a_while(id),
+            Event::WriteStates => self.write_some_states(),
         }
         if affects_health {
             self.update_health();

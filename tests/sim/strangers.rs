@@ -1,0 +1,157 @@
+//! Another host starts with the id of a running instance, while the members' addresses still lead
+//! to the original. The members must refuse that stranger, and nothing else may change.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use emnetchain::{cluster::change::Change, ids::InstanceId};
+
+use crate::{
+    assert_scenario_passes,
+    disk::Disk,
+    health::PROMPT_ANSWER,
+    instance::{Instance, Shared},
+    mailbox::Mailbox,
+    now,
+    oracle::Oracle,
+    plays::ms,
+    run::Scenario,
+    world::World,
+};
+
+/// The stranger's place in the network. No instance has this id.
+pub(crate) const STRANGERS_HOST: InstanceId = InstanceId(100);
+
+/// How long the log stays quiet after the stranger's start. The first entry makes a clone an older
+/// copy, which is easier to refuse.
+const QUIET: Duration = Duration::from_secs(6);
+
+/// How long the cluster is watched. A fault of a path is reported after about 7 s.
+const WATCHED: Duration = Duration::from_secs(10);
+
+/// The kinds of stranger.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stranger {
+    /// It has an empty disk, and so another store.
+    Twin,
+    /// It has a copy of the original's disk.
+    Clone,
+}
+
+/// What a stranger must not change.
+#[derive(Debug, PartialEq, Eq)]
+struct Condition {
+    leader: Option<InstanceId>,
+    term: u64,
+    incarnations: Option<u64>,
+    failure_tolerance: Option<i64>,
+    /// The members' reasons for not being ready, and the faults of paths that they report.
+    complaints: Vec<String>,
+}
+
+impl World {
+    fn condition(&self) -> Condition {
+        let mut complaints = Vec::new();
+        for id in self.oracle.members().all() {
+            let instance = &self.instances[&id];
+            let unready = instance.cluster().and_then(|it| it.unready_reason());
+            let metrics = instance.metrics().map(|it| it.render()).unwrap_or_default();
+            let faults = metrics.lines().filter(|it| it.starts_with("emnetchain_raft_peer_fault{"));
+            let faults = faults.filter(|it| !it.ends_with(" 0")).map(str::to_owned);
+            complaints.extend(faults.chain(unready).map(|it| format!("{id:?}: {it}")));
+        }
+        let leader = self.leader();
+        let status = leader.and_then(|id| Some(self.instances[&id].cluster()?.status()));
+        let failure_tolerance = status.and_then(|it| it.failure_tolerance());
+        let (term, incarnations) = (self.term(), self.incarnations());
+        Condition { leader, term, incarnations, failure_tolerance, complaints }
+    }
+
+    /// Starts a stranger with an instance's id. It gets an oracle without checks, because what it
+    /// does to its own disk does not matter.
+    fn start_stranger(&mut self, kind: Stranger, original: InstanceId) -> Instance {
+        let disk = match kind {
+            Stranger::Twin => Disk::new(self.rng.fork(), self.shared.planted),
+            Stranger::Clone => self.instances[&original].disk().copy(self.rng.fork()),
+        };
+        let mailbox = Mailbox::default();
+        let oracle = Oracle::new(mailbox.clone());
+        oracle.disable_checks();
+        let shared = Shared { oracle, mailbox, ..self.shared.clone() };
+        let mut stranger = Instance::new(original, disk, shared);
+        (stranger.host, stranger.expected_exit) = (STRANGERS_HOST, Some(""));
+        stranger.start();
+        stranger
+    }
+
+    /// Transfers the leadership to an instance, and returns the error if that fails.
+    async fn make_leader(&mut self, id: InstanceId) -> Result<(), String> {
+        let answer = Arc::new(OnceLock::new());
+        let told = Arc::clone(&answer);
+        self.instances[&id].spawn(move |cluster| async move {
+            let changed = cluster.change(Change::TransferLeader(Some(id))).await;
+            told.set(changed).expect("it is asked once");
+        });
+        let leads = self.wait_for(ms(3_000), |world| world.leader() == Some(id)).await;
+        leads.then_some(()).ok_or_else(|| format!("{:?}", answer.get()))
+    }
+}
+
+/// Starts a stranger with the id of the leader or of a follower, in a calm cluster. With
+/// `is_quiet`, the clients return only some seconds later.
+pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_quiet: bool) {
+    let (leader, follower) = world.leader_and_follower();
+    let original = if of_leader { leader } else { follower };
+    world.oracle.note(format!("a {kind:?} of {original:?} starts, and {leader:?} leads"));
+    let (before, dials) = (world.condition(), world.network.dials_between_members());
+    let mut stranger = world.start_stranger(kind, original);
+    let name = format!("{kind:?}").to_lowercase();
+    let changed = |what| format!("{name}: a stranger changes nothing: of {original:?}: {what}");
+    let (begun, mut quiet) = (now(), Some(if is_quiet { QUIET } else { Duration::ZERO }));
+    while now() - begun < WATCHED && world.oracle.failure().is_none() {
+        if quiet.take_if(|quiet| now() - begun >= *quiet).is_some() {
+            world.health.slow_down_probers(ms(500));
+            world.start_liveness_checks();
+        }
+        let end = now() + ms(500);
+        if world.wait_for(ms(500), |_| stranger.is_running() && stranger.has_exited()).await {
+            world.oracle.note(format!("the stranger exits: {:?}", stranger.exit_message()));
+            stranger.crash();
+            world.run_until(end).await;
+        }
+        let after = world.condition();
+        let waits = world.oracle.members().all().into_iter().map(|id| world.health.wait_at(id));
+        if after != before {
+            world.oracle.fail(changed(format!("{before:?} became {after:?}")));
+        } else if let Some(wait) = waits.max().filter(|wait| *wait > PROMPT_ANSWER) {
+            world.oracle.fail(changed(format!("a client has waited for {wait:?}")));
+        }
+    }
+    let (accepted, exit) = (world.oracle.count(|_| {}).strangers_accepted, stranger.exit_message());
+    let redials = world.network.dials_between_members() - dials;
+    stranger.crash();
+    if accepted > 0 || !exit.as_ref().is_some_and(|it| it.starts_with("the data directory is")) {
+        let what = format!("of {original:?}: {accepted} handshakes succeed, and it says {exit:?}");
+        world.oracle.fail(format!("{name}: a stranger is refused: {what}"));
+    } else if redials > 0 {
+        world.oracle.fail(changed(format!("the members have dialled {redials} times")));
+    } else if !of_leader && let Err(why) = world.make_leader(original).await {
+        world.oracle.fail(changed(format!("the original may not lead: {why}")));
+    }
+    world.oracle.count(|stats| match kind {
+        Stranger::Twin => stats.twins += 1,
+        Stranger::Clone => stats.clones += 1,
+    });
+}
+
+#[test]
+fn a_refused_twin_changes_nothing() {
+    assert_scenario_passes(Scenario::Twin, 0..1);
+}
+
+#[test]
+fn the_clone_of_a_quiet_leader_is_refused() {
+    assert_scenario_passes(Scenario::Clone, 0..1);
+}
