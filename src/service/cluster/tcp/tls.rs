@@ -71,7 +71,7 @@ struct LoadedTls {
     ca: Vec<CertificateDer<'static>>,
     /// This instance's certificate, followed by any intermediate certificates.
     chain: Vec<CertificateDer<'static>>,
-    /// The period in which all certificates are valid; `None` if no certificate's dates can be
+    /// The period from which the warnings of expiry follow; `None` if no certificate's dates can be
     /// parsed.
     dates: Option<Dates>,
     client: ClientConfig,
@@ -249,7 +249,7 @@ fn assemble(
     let mut roots = RootCertStore::empty();
     let authority = ca.iter().filter_map(Dates::of).max_by_key(|dates| dates.until);
     let own = chain.iter().filter_map(Dates::of);
-    let dates = own.chain(authority).reduce(Dates::and);
+    let dates = Dates::watched(own.chain(authority));
     for root in &ca {
         roots
             .add(root.clone())
