@@ -532,8 +532,8 @@ impl State {
     }
 }
 
-/// Returns the command by which the chain rules judge a command's answers. They reject the orders of
-/// back ends, because a ban ends links. A write of a state may do no more than a tick.
+/// Returns the command by which the chain rules judge a command's answers. They reject the orders
+/// of back ends, because a ban ends links. A write of a state may do no more than a tick.
 fn for_chain_rules(command: &Command) -> &Command {
     match command {
         Command::Order(order) if matches!(order.action, OrderAction::SetState { .. }) => {

@@ -22,7 +22,8 @@ use crate::{
     now,
 };
 
-/// The socket buffer: how many bytes can be unsent, in flight or unread before the writer has to wait.
+/// The socket buffer: how many bytes can be unsent, in flight or unread before the writer has to
+/// wait.
 const BYTES_MAX: usize = 256 * 1024;
 
 /// How a route half works.
