@@ -161,6 +161,10 @@ impl Cluster {
     /// a leader; `None` if no cause is known.
     pub fn write_delay_reason(&self, waited: Duration) -> Option<String> {
         let leader = InstanceId(self.raft.metrics().borrow_watched().current_leader?);
+        if !self.members().contains_key(&self.instance) {
+            // A learner's log has not reached its own addition, so its addresses are out of date.
+            return Some("it is catching up with the leader's log".to_owned());
+        }
         let address = self.address(leader);
         match self.handshaker.peers().reach(leader) {
             _ if leader == self.instance => (waited > SLOW_WRITE).then(|| {

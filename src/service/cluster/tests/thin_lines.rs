@@ -190,6 +190,7 @@ async fn a_learner_is_not_promoted_while_a_few_large_entries_are_on_their_way() 
     let two = Instance::start(&wires, Given::with(2, &[1])).await;
     one.change(Change::Add { instance: two.id, member: Member::at(address(2)) }).await.unwrap();
     assert_says(&promote(&one, 2).await.unwrap_err().to_string(), &["entries behind"]);
+    assert_says(&two.write_delay_reason(PATIENCE).unwrap(), &["it is catching up"]);
     until("it serves", || two.serves()).await;
     assert_eq!(promote(&one, 2).await.unwrap(), "instance 2 votes");
 }
