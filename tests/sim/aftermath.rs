@@ -110,7 +110,7 @@ impl World {
                 return false;
             }
             // Hundreds of the probers' records expire, each by an entry of its own. With slow disks
-            // they share entries, which saves a quarter of the run's CPU time.
+            // they share entries, which saves CPU time.
             let pace = (entries > before + 3 && self.check_recovered().is_ok())
                 .then_some(Pace::Slow(400, 400));
             self.pace_logs(&self.ids(), pace);

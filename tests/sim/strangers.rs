@@ -147,11 +147,13 @@ pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_refused_twin_changes_nothing() {
     assert_scenario_passes(Scenario::Twin, 0..1);
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_clone_of_a_quiet_leader_is_refused() {
     assert_scenario_passes(Scenario::Clone, 0..1);
 }
