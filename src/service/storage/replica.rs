@@ -1,6 +1,7 @@
 //! The in-memory registry behind its lock, and the read-only view that other layers get.
 
 use std::{
+    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -65,7 +66,9 @@ pub struct RegistryView {
     pub(super) feed: Feed,
     pub(super) deadline: watch::Receiver<Option<Timestamp>>,
     pub(super) installed: Arc<AtomicU64>,
-    pub(super) snapshots: SnapshotDir,
+    /// This type is public, and must stay `UnwindSafe`. A panic leaves at most a temporary file in
+    /// the directory.
+    pub(super) snapshots: Arc<AssertUnwindSafe<SnapshotDir>>,
 }
 
 impl RegistryView {

@@ -10,6 +10,7 @@
 
 use std::{
     io,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -144,7 +145,7 @@ impl StateMachine {
             feed: feed.clone(),
             deadline: watch,
             installed: Arc::clone(&installed),
-            snapshots: snapshots.clone(),
+            snapshots: Arc::new(AssertUnwindSafe(snapshots.clone())),
         };
         let counted_through = log.last.map(|last| last.index);
         let machine = Self {
