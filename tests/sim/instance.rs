@@ -248,12 +248,7 @@ impl Instance {
         let Shared { oracle, planted, .. } = self.shared.clone();
         let (progress, shown) = watch::channel(String::new());
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
-        let commands = match planted {
-            Planted::CommandsLost | Planted::SecretsByPrefix | Planted::SeqsIgnored => {
-                corrupt_commands(planted, commands)
-            }
-            _ => commands,
-        };
+        let commands = corrupt_commands(planted, commands);
         let cluster = Arc::new(OnceLock::new());
         let tasks = runtime::Process::default();
         let (metrics, (reporter, mut failure)) = (Metrics::new(), fault::channel());
@@ -296,17 +291,14 @@ impl Instance {
             let (unused, _) = mpsc::channel(1);
             let stores =
                 Stores::open_on(disk, path, id, Some(cluster_id), unused, &metrics, &reporter);
-            let stores = stores.map(|mut stores| {
-                stores.machine.send_outcomes_to(effects);
-                stores
-            });
             let ended = async {
-                let stores = match newest {
-                    Some(newest) => stores.and_then(|stores| stores.limited_to(newest)),
-                    None => stores,
-                };
                 let text = |error| format!("S6: a store opens again after a crash: {error}");
-                Box::pin(process.serve_until_error(stores.map_err(text)?, reporter, queue)).await
+                let mut stores = stores.map_err(text)?;
+                stores.machine.send_outcomes_to(effects);
+                if let Some(newest) = newest {
+                    stores = stores.limited_to(newest).map_err(text)?;
+                }
+                Box::pin(process.serve_until_error(stores, reporter, queue)).await
             };
             let ended: Result<(), String> = tokio::select! {
                 biased;
@@ -366,6 +358,9 @@ fn patience(planted: Planted) -> Patience {
 /// Planted bugs: returns a sender that drops or alters the sessions' commands on their way to the
 /// proposer.
 fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::Sender<Queued> {
+    if !matches!(planted, Planted::CommandsLost | Planted::SecretsByPrefix | Planted::SeqsIgnored) {
+        return commands;
+    }
     let (sender, mut queue) = mpsc::channel::<Queued>(PROPOSER_QUEUE_MAX);
     tokio::spawn(async move {
         let mut count = 0;

@@ -190,6 +190,8 @@ impl World {
         while now() < deadline && self.oracle.failure().is_none() {
             let size = self.instances[&leader].metrics()?.snapshot_bytes.get().unsigned_abs();
             if size >= bytes {
+                // The log is purged at its next check. Until then a follower would get entries.
+                self.run_for(ms(1_500)).await;
                 return Some(size);
             }
             self.instances[&leader].propose(Command::Tick);
