@@ -26,8 +26,10 @@ impl Cluster {
         let states = self.raft.metrics();
         let now = states.borrow_watched();
         let entries = now.cluster_committed?.index.saturating_sub(now.last_log_index?);
-        (lag.delay > patience)
-            .then(|| format!("it is catching up with the leader's log, {entries} entries behind"))
+        (lag.delay > patience).then(|| match entries {
+            0 => "it is catching up with the leader's log".to_owned(),
+            _ => format!("it is catching up with the leader's log, {entries} entries behind"),
+        })
     }
 
     /// Describes the partial failures of the network, and the followers that this leader is

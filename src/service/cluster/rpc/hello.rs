@@ -127,7 +127,10 @@ impl PeerRefusal {
             Self::Preamble => "it sent an invalid handshake",
             Self::Removed => "it was removed from the cluster",
             Self::RolledBack => "its data directory is an older copy",
-            Self::Store => "its node id belongs to another store: the disk was lost or replaced",
+            Self::Store => {
+                "its node id belongs to another store: the disk was lost or replaced, or a second \
+                 host uses that id"
+            }
             Self::Target => "it expects another instance at this address",
             Self::Timeout => "it did not complete the handshake in time",
             Self::Tls => "it has no certificate that is valid here",

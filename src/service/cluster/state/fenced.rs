@@ -70,7 +70,8 @@ fn copy_text(
         return format!(
             "the data directory is a copy of a running instance: instance {me} is running \
              elsewhere with the same store ({store}), and answers instance {by}; leave this \
-             process stopped, or give it an empty data directory and an unused node id"
+             process stopped, or empty its data directory and add it under an unused node id, with \
+             a certificate of its own (see deploy/instances.md)"
         );
     }
     format!(
