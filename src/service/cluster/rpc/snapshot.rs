@@ -3,7 +3,7 @@
 //! connection.
 //!
 //! If the request's id is not 0, it identifies the file, and the recipient sends
-//! [receipts](super::receipt). The first receipt says how much of the file the recipient has kept
+//! receipts (see `receipt`). The first receipt says how much of the file the recipient has kept
 //! from an interrupted attempt, and the sender continues from there.
 
 use std::{pin::pin, time::Duration};
