@@ -97,7 +97,10 @@ impl<'a> Leadership<'a> {
             (leader.map(|id| (now.current_term, InstanceId(id))), now.membership_config.clone())
         };
         let others = membership.membership().nodes().map(|(id, _)| InstanceId(*id));
-        let others = others.filter(|id| *id != me);
+        // Until a learner's log reaches its own addition, the addresses in that log may be out of
+        // date. Its failures to connect are then no faults, and must not favour any voter.
+        let is_member = membership.membership().get_node(&me.0).is_some();
+        let others = others.filter(|id| *id != me && is_member);
         let peers: Vec<_> = others.map(|id| known_peer(&cluster.handshaker, id)).collect();
         let sync_time = log.recent().max(log.pending().unwrap_or_default());
         let is_quorum = |ids: &BTreeSet<InstanceId>| is_quorum(&membership, |id| ids.contains(&id));

@@ -69,6 +69,33 @@ async fn a_member_that_starts_late_is_found_at_its_new_address() {
 
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
+async fn a_learner_that_replays_former_addresses_reports_no_fault_and_moves_no_leader() {
+    runtime::follow_seed(97);
+    let (wires, hosts) = (Wires::default(), [1, 2, 6]);
+    let three = found(&wires, &FIRST).await;
+    for number in 0..60 {
+        three[0].write((0..100).map(|offset| add_peer(100 * number + offset)).collect()).await;
+    }
+    let three = restart(&wires, three, hosts, hosts).await;
+    until("the addresses are recorded", || all_record(&three, hosts)).await;
+    let leader = &three[lead(&three, 3).await];
+    seconds(8.0).await;
+    let term = leader.status().term;
+    wires.set_rate(&[4], 32_000);
+    let learner = Instance::start(&wires, given(4, 4, hosts)).await;
+    let member = Member::at(address(4));
+    leader.change(Change::Add { instance: learner.id, member }).await.unwrap();
+    until("the learner serves", || {
+        assert_eq!((leader.peer_faults(), learner.peer_faults()), (vec![], vec![]));
+        learner.serves()
+    })
+    .await;
+    seconds(15.0).await;
+    assert_eq!((leader.status().term, leader.peer_faults()), (term, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_stale_list_does_not_undo_a_move() {
     runtime::follow_seed(93);
     let wires = Wires::default();
