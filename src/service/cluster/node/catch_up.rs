@@ -5,6 +5,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::Cluster;
 use crate::{base::ids::InstanceId, cluster::state::lease::LOST_AFTER};
 
+pub(super) const CATCHING_UP: &str = "it is catching up with the leader's log";
+
 impl Cluster {
     /// Describes the snapshot that this instance needs; `None` if it needs none.
     pub(crate) fn incoming_snapshot(&self) -> Option<String> {
@@ -27,8 +29,8 @@ impl Cluster {
         let now = states.borrow_watched();
         let entries = now.cluster_committed?.index.saturating_sub(now.last_log_index?);
         (lag.delay > patience).then(|| match entries {
-            0 => "it is catching up with the leader's log".to_owned(),
-            _ => format!("it is catching up with the leader's log, {entries} entries behind"),
+            0 => CATCHING_UP.to_owned(),
+            _ => format!("{CATCHING_UP}, {entries} entries behind"),
         })
     }
 
@@ -65,11 +67,8 @@ impl Cluster {
     /// Unlike [`ClusterStatus::failure_tolerance`](crate::cluster::ClusterStatus), this allows for
     /// voters that are far behind, and for partial failures.
     pub(crate) fn failure_tolerance(&self) -> Option<i64> {
-        let mut status = self.status();
-        for (_, member) in status.members.iter_mut().filter(|(id, _)| self.is_far_behind(**id)) {
-            member.silence = None;
-        }
+        let tolerance = self.status().failure_tolerance_without(|id| self.is_far_behind(id))?;
         let most = if self.is_needed_for_quorum() { 0 } else { i64::MAX };
-        Some(status.failure_tolerance()?.min(most))
+        Some(tolerance.min(most))
     }
 }

@@ -6,7 +6,7 @@ use std::{fmt::Write as _, time::Duration};
 
 use openraft::{Instant as _, ServerState, async_runtime::WatchReceiver};
 
-use super::{Cluster, bootstrap_status::removed_text};
+use super::{Cluster, bootstrap_status::removed_text, catch_up::CATCHING_UP};
 use crate::{
     base::ids::InstanceId,
     cluster::{
@@ -21,6 +21,8 @@ const SLOW_WRITE: Duration = Duration::from_secs(3);
 
 /// The start of the transport's error when a member's name does not resolve.
 const UNRESOLVED: &str = "its name cannot be resolved";
+
+const OTHER_CERTIFICATE: &str = "its certificate belongs to another instance or cluster";
 
 /// The procedure for members whose addresses have changed without a quorum.
 const MOVE_PAGE: &str = "see deploy/addresses.md";
@@ -163,7 +165,7 @@ impl Cluster {
         let leader = InstanceId(self.raft.metrics().borrow_watched().current_leader?);
         if !self.members().contains_key(&self.instance) {
             // A learner's log has not reached its own addition, so its addresses are out of date.
-            return Some("it is catching up with the leader's log".to_owned());
+            return Some(CATCHING_UP.to_owned());
         }
         let address = self.address(leader);
         match self.handshaker.peers().reach(leader) {
@@ -309,7 +311,8 @@ fn explain(why: &str) -> String {
         ("BadSignature", "its certificate is from another CA"),
         ("UnknownCA", "it does not accept this instance's certificate: another CA"),
         ("DecryptError", "it does not accept this instance's certificate: another CA"),
-        ("NotValidForName", "its certificate belongs to another instance or cluster"),
+        ("NotValidForName", OTHER_CERTIFICATE),
+        ("not valid for name", OTHER_CERTIFICATE),
         ("No route to host", "no route to the host"),
         ("Network is unreachable", "no route to the host"),
         ("unexpected end of file", "it closes the connection"),
@@ -343,6 +346,7 @@ mod tests {
             ("received fatal alert: CertificateExpired", "this instance's certificate"),
             ("invalid peer certificate: BadSignature", "from another CA"),
             ("received fatal alert: DecryptError", "another CA"),
+            ("invalid peer certificate: certificate not valid for name \"a\"", "another instance"),
             ("no connection in time", "no answer from there"),
             ("its name cannot be resolved: Connection refused", "its name cannot be resolved"),
             ("something else", "something else"),

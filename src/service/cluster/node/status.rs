@@ -60,14 +60,22 @@ impl ClusterStatus {
     /// Returns how many more voters may fail without losing the quorum, counting silent voters as
     /// failed; `None` unless this instance is the leader.
     pub fn failure_tolerance(&self) -> Option<i64> {
+        self.failure_tolerance_without(|_| false)
+    }
+
+    /// Like [`Self::failure_tolerance`], but also counts the voters that match as failed.
+    pub(super) fn failure_tolerance_without(
+        &self,
+        is_failed: impl Fn(InstanceId) -> bool,
+    ) -> Option<i64> {
         if self.leader != Some(self.node) || self.role != "leader" {
             return None;
         }
-        let voters = self.members.values().filter(|member| member.voter);
-        let is_heard =
-            |member: &ClusterMember| member.silence.is_some_and(|it| it <= CUT_OFF_AFTER);
-        let (all, heard) = voters
-            .fold((0, 0), |(all, heard), member| (all + 1, heard + i64::from(is_heard(member))));
+        let voters = self.members.iter().filter(|(_, member)| member.voter);
+        let (all, heard) = voters.fold((0, 0), |(all, heard), (id, member)| {
+            let is_heard = member.silence.is_some_and(|it| it <= CUT_OFF_AFTER);
+            (all + 1, heard + i64::from(is_heard && !is_failed(*id)))
+        });
         Some(heard - (all / 2 + 1))
     }
 }

@@ -50,7 +50,7 @@ impl AppendStream {
         let requested = stream::unfold(receiver, |mut receiver| async move {
             receiver.recv().await.map(|request| (request, receiver))
         });
-        Self { requests, answers: service.0.raft.stream_append(requested).boxed() }
+        Self { requests, answers: service.options.raft.stream_append(requested).boxed() }
     }
 }
 
@@ -92,7 +92,7 @@ impl RequestHandler for Appends<'_> {
     /// a request renews the lease, as long as the leader still reports a quorum: the socket buffer
     /// of a frozen leader keeps draining.
     fn record_backlog(&self, receipt: Option<u64>) {
-        let ServiceOptions { raft, greeter, contact, network, .. } = &self.service.0;
+        let ServiceOptions { raft, greeter, contact, network, .. } = &self.service.options;
         if let Some(rate) = receipt {
             network.transfers().record_receipt(greeter.me(), rate);
         }
@@ -114,10 +114,10 @@ impl RequestHandler for Appends<'_> {
         if let Ok(last @ Some(_)) = result {
             // The entries are durable. Record that before the response lets the leader rely on
             // them.
-            self.service.0.greeter.acknowledged().note(Progress { vote, last });
+            self.service.options.greeter.acknowledged().note(Progress { vote, last });
         }
         if has_entries && !refused {
-            self.service.4.discard();
+            self.service.snapshots.discard();
         }
         let mut answers = vec![(id, Response::AppendEntries(result.into()))];
         if refused {

@@ -49,7 +49,7 @@ impl RequestHandler for Calls<'_> {
     fn begin(&mut self, id: u64, request: RpcRequest) -> Result<(), ServeError> {
         let (service, peer) = (self.service, self.peer);
         if let RpcRequest::Signals(batch) = request {
-            if let Some(queue) = &service.2 {
+            if let Some(queue) = &service.signals {
                 queue.push_batch(batch);
             }
             return Ok(());
@@ -70,7 +70,7 @@ impl RequestHandler for Calls<'_> {
 impl Service {
     /// Reports the bootstrap state to an instance that wants to join.
     async fn introduce(&self, peer: InstanceId) -> Response {
-        match BootstrapAnswer::of(&self.0.raft, &self.0.greeter, peer).await {
+        match BootstrapAnswer::of(&self.options.raft, &self.options.greeter, peer).await {
             Ok(Some(answer)) => Response::Introduced(answer),
             Ok(None) => failed("this instance is starting"),
             Err(fatal) => failed(fatal),
@@ -79,8 +79,8 @@ impl Service {
 
     /// Returns whether the membership in this instance's own log lets its store vote: see [`gate`].
     fn may_vote(&self) -> bool {
-        let greeter = &self.0.greeter;
-        let membership = self.0.raft.metrics().borrow_watched().membership_config.clone();
+        let greeter = &self.options.greeter;
+        let membership = self.options.raft.metrics().borrow_watched().membership_config.clone();
         gate::names(&membership, greeter.me().0, greeter.store())
     }
 
@@ -95,8 +95,8 @@ impl Service {
             return Response::Contradicted(fault.to_string());
         }
         self.observe_leader(&rpc);
-        self.0.contact.record_heartbeat();
-        let (raft, vote, is_heartbeat) = (&self.0.raft, rpc.vote, rpc.entries.is_empty());
+        self.options.contact.record_heartbeat();
+        let (raft, vote, is_heartbeat) = (&self.options.raft, rpc.vote, rpc.entries.is_empty());
         let mut handling = pin!(raft.append_entries(without_later_commit(rpc)));
         let response = match timeout(HEARTBEAT_WAIT, &mut handling).await {
             Ok(response) => response,
@@ -111,12 +111,17 @@ impl Service {
     /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry
     /// would only add its bytes to that line again.
     async fn propose(&self, batch: Option<BatchId>, commands: Vec<Command>) -> Response {
-        let (mut writing, mut stall) = (self.0.proposals.write(batch, commands), Duration::ZERO);
+        let (mut writing, mut stall) =
+            (self.options.proposals.write(batch, commands), Duration::ZERO);
         while stall < PROPOSAL_STALL_MAX {
             if let Ok(written) = timeout(PROPOSAL_STALL_MAX - stall, &mut writing).await {
                 return written.map_or_else(failed, Response::Proposed);
             }
-            stall = self.3.stalls.of_quorum().map_or(Duration::MAX, |quorum| quorum.lag.stall);
+            stall = self
+                .leader_state
+                .stalls
+                .of_quorum()
+                .map_or(Duration::MAX, |quorum| quorum.lag.stall);
         }
         failed("the write timed out")
     }
@@ -130,7 +135,7 @@ impl Service {
     /// Once openraft's lease has been ended, it stays ended for the whole term. So this instance's
     /// own lease decides whether a leader that is heard again is protected again.
     async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
-        let Self(ServiceOptions { raft, greeter, contact, .. }, ..) = self;
+        let ServiceOptions { raft, greeter, contact, .. } = &self.options;
         let vote = raft.metrics().borrow_watched().vote;
         let leader = InstanceId(vote.leader_id.node_id);
         let is_following = vote.committed && leader != greeter.me();
@@ -153,16 +158,16 @@ impl Service {
     /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
     /// campaign.
     async fn vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
-        let (raft, vote) = (&self.0.raft, rpc.vote);
+        let (raft, vote) = (&self.options.raft, rpc.vote);
         self.record_vote(&vote);
         if vote >= raft.metrics().borrow_watched().vote {
-            self.0.contact.record_candidate();
+            self.options.contact.record_candidate();
         }
         match raft.vote(rpc).await {
             Ok(answer) => {
                 if answer.vote_granted {
-                    self.0.greeter.acknowledged().note(Progress::of_vote(vote));
-                    self.0.contact.record_candidate();
+                    self.options.greeter.acknowledged().note(Progress::of_vote(vote));
+                    self.options.contact.record_candidate();
                 }
                 Response::Vote(answer)
             }
@@ -171,9 +176,9 @@ impl Service {
     }
 
     async fn handle(&self, request: RpcRequest, peer: InstanceId) -> Response {
-        let raft = &self.0.raft;
+        let raft = &self.options.raft;
         let bypasses_gate = matches!(request, RpcRequest::Introduce | RpcRequest::Announce(_));
-        if !self.0.greeter.gate().is_open() && !bypasses_gate {
+        if !self.options.greeter.gate().is_open() && !bypasses_gate {
             return failed("this instance is not in the cluster yet");
         }
         let is_for_voters = matches!(
@@ -186,17 +191,17 @@ impl Service {
         match request {
             RpcRequest::Introduce => self.introduce(peer).await,
             RpcRequest::Announce(facts) => {
-                if let Err(refusal) = self.0.greeter.update_peer(peer, &facts) {
-                    self.0.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
+                if let Err(refusal) = self.options.greeter.update_peer(peer, &facts) {
+                    self.options.metrics.raft_refused.with_label_values(&[refusal.as_str()]).inc();
                     // Close the peer's connections. Its next handshake tells it why it is refused.
-                    self.1.close_all(peer);
+                    self.connections.close_all(peer);
                 }
-                Response::Announced(self.0.greeter.facts_for(peer))
+                Response::Announced(self.options.greeter.facts_for(peer))
             }
             #[cfg(feature = "rules-3")]
             RpcRequest::Mark(mark) => {
                 let marks = vec![Command::Mark(mark)];
-                let written = self.0.proposals.write(None, marks).await;
+                let written = self.options.proposals.write(None, marks).await;
                 written.map_or_else(failed, Response::Proposed)
             }
             RpcRequest::AppendEntries(rpc) => self.append(rpc).await,
@@ -210,14 +215,15 @@ impl Service {
             }
             RpcRequest::Vote(rpc) => self.vote(rpc).await,
             RpcRequest::Change(Change::Upgrade) => {
-                self.0.upgrades.raise().await.map_or_else(failed, Response::Changed)
+                self.options.upgrades.raise().await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Change(change) => {
-                let Self(ServiceOptions { view, greeter, network, .. }, _, _, state, _) = self;
+                let ServiceOptions { view, greeter, network, .. } = &self.options;
+                let state = &self.leader_state;
                 let changed = Leading { raft, view, peers: greeter.peers(), network, state };
                 changed.carry_out(change).await.map_or_else(failed, Response::Changed)
             }
-            RpcRequest::Digests => Response::Digests(self.0.view.digests()),
+            RpcRequest::Digests => Response::Digests(self.options.view.digests()),
         }
     }
 }

@@ -79,13 +79,13 @@ impl std::fmt::Debug for ServiceOptions {
 
 /// The raft RPC server.
 #[derive(Debug)]
-pub struct Service(
-    pub(super) ServiceOptions,
-    OpenConnections,
-    Option<SignalQueue>,
-    Arc<LeaderState>,
-    SnapshotReceiver,
-);
+pub struct Service {
+    pub(super) options: ServiceOptions,
+    connections: OpenConnections,
+    signals: Option<SignalQueue>,
+    leader_state: Arc<LeaderState>,
+    snapshots: SnapshotReceiver,
+}
 
 /// Why the server closed a connection.
 #[derive(Debug, thiserror::Error)]
@@ -130,17 +130,18 @@ impl Service {
     /// Creates a service.
     pub fn new(options: ServiceOptions) -> Self {
         let snapshots = SnapshotReceiver::new(&options);
-        Self(options, OpenConnections::default(), None, Arc::default(), snapshots)
+        let connections = OpenConnections::default();
+        Self { options, connections, signals: None, leader_state: Arc::default(), snapshots }
     }
 
     /// Shares the state of this instance's writer with the changes that other instances forward.
     pub(super) fn with_leader_state(self, state: Arc<LeaderState>) -> Self {
-        Self(self.0, self.1, self.2, state, self.4)
+        Self { leader_state: state, ..self }
     }
 
     /// Passes the signals of other instances to this queue. Without a queue, they are dropped.
     pub(super) fn with_signals(self, queue: SignalQueue) -> Self {
-        Self(self.0, self.1, Some(queue), self.3, self.4)
+        Self { signals: Some(queue), ..self }
     }
 
     /// Performs the handshake, then serves requests until the connection closes or a newer
@@ -168,7 +169,7 @@ impl Service {
         stream: &mut Box<dyn Stream>,
         proven: impl Fn(NodeName) -> bool,
     ) -> Result<VerifiedPeer, ServeError> {
-        self.0.greeter.respond(stream, proven).await.map_err(ServeError::Unwelcome)
+        self.options.greeter.respond(stream, proven).await.map_err(ServeError::Unwelcome)
     }
 
     /// Serves a verified peer's requests until the connection closes or a newer connection replaces
@@ -187,15 +188,15 @@ impl Service {
             // It times out when it is unused.
             return self.serve_lane(stream, peer, lane).await;
         }
-        let superseded = self.1.register(peer, lane);
-        let connections = self.0.metrics.raft_connections.with_label_values(&[lane.as_str()]);
+        let superseded = self.connections.register(peer, lane);
+        let connections = self.options.metrics.raft_connections.with_label_values(&[lane.as_str()]);
         let _open = ConnectionGauge::new(connections);
         let served = tokio::select! {
             biased;
             served = self.serve_lane(stream, peer, lane) => served,
             _ = superseded => Ok(()),
         };
-        self.1.remove_closed();
+        self.connections.remove_closed();
         served
     }
 
@@ -208,21 +209,21 @@ impl Service {
     ) -> Result<(), ServeError> {
         let served = match lane {
             // A store that may have lost data must not acknowledge entries or a snapshot.
-            Lane::Append | Lane::Snapshot if !self.0.greeter.gate().is_open() => Ok(()),
+            Lane::Append | Lane::Snapshot if !self.options.greeter.gate().is_open() => Ok(()),
             Lane::Append => serve_requests(stream, peer, Appends::new(self, peer)).await,
             Lane::Calls => return serve_requests(stream, peer, Calls::new(self, peer)).await,
             Lane::Probe => {
-                let connectivity = self.0.greeter.peers().connectivity();
+                let connectivity = self.options.greeter.peers().connectivity();
                 return Ok(ProbeConnection::new(stream, peer, connectivity)
-                    .serve(&self.3.stalls)
+                    .serve(&self.leader_state.stalls)
                     .await?);
             }
-            Lane::Snapshot => self.4.receive(stream, peer).await,
+            Lane::Snapshot => self.snapshots.receive(stream, peer).await,
         };
         // Entries or a snapshot in a newer format mean that the cluster has upgraded its rules.
         // This binary cannot follow, so the instance must exit.
         if let Err(ServeError::Frame(RpcFrameError::Newer(newer))) = &served {
-            self.0.faults.refuse(format!("what instance {} sends: {newer}", peer.0));
+            self.options.faults.refuse(format!("what instance {} sends: {newer}", peer.0));
         }
         served
     }
@@ -230,15 +231,15 @@ impl Service {
     /// Rejects entries that contradict applied entries. openraft assumes that every entry below the
     /// commit index matches, whatever its id.
     fn check(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Result<(), DataFault> {
-        self.0.guard.check_leader(&rpc.vote, rpc.prev_log_id, &rpc.entries)
+        self.options.guard.check_leader(&rpc.vote, rpc.prev_log_id, &rpc.entries)
     }
 
     /// Renews the lease if the request comes from the leader of the newest term. Raft itself may
     /// respond much later, once the disk has caught up.
     fn observe_leader(&self, rpc: &AppendEntriesRequest<TypeConfig>) {
         self.record_vote(&rpc.vote);
-        if rpc.vote >= self.0.raft.metrics().borrow_watched().vote {
-            self.0.contact.record_leader();
+        if rpc.vote >= self.options.raft.metrics().borrow_watched().vote {
+            self.options.contact.record_leader();
         }
     }
 
@@ -246,7 +247,7 @@ impl Service {
     /// vote before it sent it.
     fn record_vote(&self, vote: &Vote) {
         let author = InstanceId(*vote.leader_id.node_id());
-        self.0.greeter.peers().acknowledged(author, Progress::of_vote(*vote));
+        self.options.greeter.peers().acknowledged(author, Progress::of_vote(*vote));
     }
 }
 

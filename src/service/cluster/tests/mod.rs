@@ -456,7 +456,7 @@ async fn serve(
 ) -> Result<(), String> {
     let service = Arc::new(service);
     while let Some((stream, peer, broken)) = incoming.recv().await {
-        let (service, metrics) = (Arc::clone(&service), service.0.metrics.clone());
+        let (service, metrics) = (Arc::clone(&service), service.options.metrics.clone());
         let is_known = !wires.0.lock().unwrap().distrusted.contains(&(peer, id));
         runtime::spawn(async move {
             tokio::select! {
