@@ -15,6 +15,7 @@
 //! events, and runs them in the order that [`Core::drive`] states.
 
 pub(super) mod action;
+mod bound;
 mod channel;
 mod input;
 pub(super) mod keys;

@@ -2,6 +2,7 @@
 //! keeps the manual's delivery guarantees. The client's simulator and the network tests both use
 //! this module, so it knows nothing of the library.
 
+mod aging;
 mod calls;
 pub mod excuses;
 mod messages;

@@ -128,6 +128,11 @@ pub struct Record {
     pub loss: u64,
     /// The longest round trip, if a line is slower than the usual 40 ms.
     pub slow_trip: Millis,
+    /// By how many thousandths the fastest clock is faster than the slowest.
+    pub drift: u64,
+    pub has_small_tables: bool,
+    /// When the service has returned from a restore.
+    pub restores: Vec<Millis>,
     /// How late something may have been recorded.
     pub lag: Millis,
     pub now: Millis,

@@ -74,6 +74,17 @@ pub enum Act {
     NoUdp,
     /// Gives the processes that the member starts from now on a grace, in seconds.
     Grace(Millis),
+    /// Sets the speed of the machine's clock, in thousandths of the true speed. The script's times
+    /// are on the service's clock.
+    Clock(u64),
+    /// Gives the tables of all nodes only a handful of entries.
+    SmallTables,
+    Backup,
+    /// An outage of this length, after which the service continues from the last backup. The
+    /// backup is ignored if a process has started or ended since.
+    Restore(Millis),
+    /// Sends an unreliable broadcast, which the oracle does not follow.
+    SendUnreliable,
     Send {
         to: Option<char>,
         bytes: usize,
@@ -123,6 +134,11 @@ impl Act {
             ["uplink", rate] => Self::Uplink(rate.parse().ok()?),
             ["loss", percent] => Self::Loss(percent.parse().ok()?),
             ["grace", time] => Self::Grace(parse_time(time)?),
+            ["clock", speed] => Self::Clock(parse_time(speed)?),
+            ["small-tables"] => Self::SmallTables,
+            ["backup"] => Self::Backup,
+            ["restore", time] => Self::Restore(parse_time(time)?),
+            ["send-unreliable"] => Self::SendUnreliable,
             ["no-udp"] => Self::NoUdp,
             ["send", "all", bytes] => Self::Send { to: None, bytes: bytes.parse().ok()? },
             ["send", to, bytes] => {
@@ -174,6 +190,11 @@ impl fmt::Display for Act {
             Self::Uplink(rate) => write!(f, "uplink {rate}"),
             Self::Loss(percent) => write!(f, "loss {percent}"),
             Self::Grace(time) => write!(f, "grace {}", seconds(time)),
+            Self::Clock(speed) => write!(f, "clock {}", seconds(speed)),
+            Self::SmallTables => write!(f, "small-tables"),
+            Self::Backup => write!(f, "backup"),
+            Self::Restore(time) => write!(f, "restore {}", seconds(time)),
+            Self::SendUnreliable => write!(f, "send-unreliable"),
             Self::NoUdp => write!(f, "no-udp"),
             Self::Send { to: None, bytes } => write!(f, "send all {bytes}"),
             Self::Send { to: Some(to), bytes } => write!(f, "send {to} {bytes}"),

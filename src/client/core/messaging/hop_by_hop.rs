@@ -14,6 +14,7 @@ use crate::{
         clock::Instant,
         ids::{Part, PartExt as _, Sides},
     },
+    client::core::bound::TableBound,
     client::{
         core::{
             channel::LinkChannels,
@@ -26,7 +27,7 @@ use crate::{
 };
 
 /// The most senders whose latest broadcast is remembered in order to drop duplicates.
-const ORIGINS_MAX: usize = 256;
+const ORIGINS_MAX: TableBound = TableBound::new(256, 4);
 
 /// The gap that strict mode delivers in place of a hop-by-hop message whose sender is unverified.
 const REFUSED: NodeEvent = NodeEvent::Gap { from: None, messages: 1 };
@@ -214,7 +215,7 @@ pub(super) fn is_new(seen: &mut Vec<BroadcastId>, broadcast: BroadcastId) -> boo
     if known.is_some_and(|at| seen[at].count >= broadcast.count) {
         return false;
     }
-    if let Some(at) = known.or((seen.len() == ORIGINS_MAX).then_some(0)) {
+    if let Some(at) = known.or((seen.len() == ORIGINS_MAX.get()).then_some(0)) {
         seen.remove(at);
     }
     seen.push(broadcast);

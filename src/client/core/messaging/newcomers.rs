@@ -11,6 +11,7 @@ use std::{collections::VecDeque, time::Duration};
 use super::clock::LocalTime;
 use crate::{
     base::{clock::Instant, departure::DepartureReason, ids::MemberId},
+    client::core::bound::TableBound,
     client::{members::Departure, node_event::NodeEvent},
     wire::multicast::MessageLogId,
 };
@@ -20,7 +21,7 @@ use crate::{
 const JOINED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most senders that wait, or are excused, at a time. Unverified messages can name any sender.
-const SENDERS_MAX: usize = 1024;
+const SENDERS_MAX: TableBound = TableBound::new(1024, 4);
 
 /// The most events that are held. Beyond it, the oldest unreliable message is dropped.
 const HELD_MAX: usize = 1024;
@@ -85,7 +86,7 @@ impl NewcomerGate {
             }
         }
         if !self.is_waiting(sender) {
-            if self.waits.len() >= SENDERS_MAX {
+            if self.waits.len() >= SENDERS_MAX.get() {
                 return true;
             }
             self.waits.push((sender, now + JOINED_TIMEOUT));
@@ -197,7 +198,7 @@ impl NewcomerGate {
 
     fn unlist(&mut self, sender: MemberId, standing: SenderStanding) {
         self.excuses += 1;
-        if self.excuses > SENDERS_MAX {
+        if self.excuses > SENDERS_MAX.get() {
             self.excuses = 1;
             self.admitted.retain(|it| matches!(it.1, SenderStanding::Listed(_)));
         }
@@ -317,13 +318,13 @@ mod tests {
         let (mut gate, mut now) = (NewcomerGate::new(true), clock::now());
         gate.handle_member_event(&joined(0), LocalTime::START);
         for round in 0..3 {
-            for sender in (1..=2 * SENDERS_MAX as u64).map(|it| 10_000 * round + it) {
+            for sender in (1..=2 * SENDERS_MAX.get() as u64).map(|it| 10_000 * round + it) {
                 gate.admits(id(sender), None, now);
             }
-            assert_eq!(gate.waits.len(), SENDERS_MAX);
+            assert_eq!(gate.waits.len(), SENDERS_MAX.get());
             now += JOINED_TIMEOUT;
             gate.handle_timeout(now);
-            assert!(gate.admitted.len() <= SENDERS_MAX + 1 && gate.deadline().is_none());
+            assert!(gate.admitted.len() <= SENDERS_MAX.get() + 1 && gate.deadline().is_none());
         }
         assert!(gate.admits(id(0), None, now));
     }

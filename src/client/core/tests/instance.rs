@@ -8,7 +8,7 @@ use std::{
 
 use emnetchain_service::{
     RelayClient, SimulatedInstance,
-    registry::{Rules, Serial, UnlinkedReason},
+    registry::{Registry, Rules, Serial, UnlinkedReason},
     server::Protocol,
 };
 use serde_json::{Value, json};
@@ -33,6 +33,7 @@ pub(super) struct Instance {
     /// The open connections, by the server's numbers for them.
     open: BTreeMap<u64, (Open, Decoder)>,
     accepted: u64,
+    backup: Option<Registry>,
     /// Set if the bug of [`Self::with_false_hold_downs`] is planted: for each socket that has lost
     /// a neighbour, the new links that were falsely reported since.
     false_reports: Option<BTreeMap<(Open, String), BTreeSet<u64>>>,
@@ -42,7 +43,7 @@ impl Instance {
     /// Only an instance on the internet has a relay.
     fn start(ip: IpAddr, rules: Rules) -> Self {
         let server = SimulatedInstance::new((ip, 8081).into(), rules, ip == SERVICE);
-        Self { server, open: BTreeMap::new(), accepted: 0, false_reports: None }
+        Self { server, open: BTreeMap::new(), accepted: 0, backup: None, false_reports: None }
     }
 
     /// Returns an instance on loopback with early rules, which certifies no keys.
@@ -67,6 +68,20 @@ impl Instance {
     /// reports that node's next two links as failed, so the registry holds a healthy pair down.
     pub(super) fn with_false_hold_downs() -> Self {
         Self { false_reports: Some(BTreeMap::new()), ..Self::newest() }
+    }
+
+    pub(super) fn back_up(&mut self) {
+        self.backup = Some(self.server.back_up());
+    }
+
+    pub(super) fn discard_backup(&mut self) {
+        self.backup = None;
+    }
+
+    /// Lets the next run continue from the backup, and returns whether there is a backup.
+    pub(super) fn restore(&mut self, now: u64) -> bool {
+        const UNIX_MS: u64 = 1_800_000_000_000;
+        self.backup.take().map(|backup| self.server.restore(backup, UNIX_MS + now)).is_some()
     }
 
     pub(super) fn hide_members(&self) {

@@ -85,6 +85,20 @@ impl SimulatedInstance {
         *self = Self::start(self.address, next, Arc::clone(&self.registry), has_relay);
     }
 
+    /// Returns a copy of the registry.
+    pub fn back_up(&self) -> Registry {
+        mutex::lock(&self.registry).clone()
+    }
+
+    /// Replaces the registry by a backup, at this Unix time. [`Self::restart`] must follow.
+    pub fn restore(&mut self, mut backup: Registry, unix_ms: u64) {
+        self.incarnation = self.incarnation.next();
+        let start = Command::Start { instance: INSTANCE, incarnation: self.incarnation };
+        apply_at_start(&mut backup, start);
+        backup.leave_history_at(unix_ms);
+        self.registry = Arc::new(Mutex::new(backup));
+    }
+
     fn start(
         address: SocketAddr,
         incarnation: Incarnation,

@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::base::{clock::Instant, ids::MemberId};
+use crate::{
+    base::{clock::Instant, ids::MemberId},
+    client::core::bound::TableBound,
+};
 
 /// Beyond this, the member whose last failure is the oldest is forgotten.
-const MEMBERS_MAX: usize = 1024;
+const MEMBERS_MAX: TableBound = TableBound::new(1024, 3);
 
 /// For each member, the failures in a row and the time of the last.
 #[derive(Debug, Default)]
@@ -14,7 +17,7 @@ pub(super) struct FailureTable(BTreeMap<MemberId, (u32, Instant)>);
 impl FailureTable {
     pub(super) fn record(&mut self, member: MemberId, now: Instant) {
         let count = self.0.remove(&member).map_or(0, |(count, _)| count);
-        if self.0.len() == MEMBERS_MAX
+        if self.0.len() == MEMBERS_MAX.get()
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, at))| *at)
         {
             self.0.remove(&oldest);
@@ -49,13 +52,13 @@ mod tests {
     #[test]
     fn a_full_table_forgets_the_oldest_failure() {
         let (mut table, now) = (FailureTable::default(), clock::now());
-        for (age, number) in (0..=MEMBERS_MAX as u64).rev().enumerate() {
+        for (age, number) in (0..=MEMBERS_MAX.get() as u64).rev().enumerate() {
             table.record(MemberId::from_raw(number), now + Duration::from_secs(age as u64));
         }
-        assert_eq!(table.0.len(), MEMBERS_MAX);
+        assert_eq!(table.0.len(), MEMBERS_MAX.get());
         assert!(
             table.contains(MemberId::from_raw(0))
-                && !table.contains(MemberId::from_raw(MEMBERS_MAX as u64))
+                && !table.contains(MemberId::from_raw(MEMBERS_MAX.get() as u64))
         );
     }
 }

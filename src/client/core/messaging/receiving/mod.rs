@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     base::{limits::LINK_DELIVERY_TIMEOUT, log},
+    client::core::bound::TableBound,
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
@@ -36,7 +37,7 @@ use crate::{
     },
 };
 
-const SENDERS_MAX: usize = 4096;
+const SENDERS_MAX: TableBound = TableBound::new(4096, 24);
 
 /// The most bytes of messages that are held back behind barriers. Above it, a sender's barriers are
 /// given up and become gaps. It is twice what the senders share, because barriers count too.
@@ -377,7 +378,7 @@ impl IncomingMessages {
         log: MessageLogId,
     ) -> &mut SenderOrder {
         let now = transport.now();
-        if self.senders.len() >= SENDERS_MAX
+        if self.senders.len() >= SENDERS_MAX.get()
             && !self.senders.contains_key(&log)
             && let Some((&idlest, _)) = self.senders.iter().min_by_key(|(_, it)| it.active_at)
         {

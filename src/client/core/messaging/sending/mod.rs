@@ -32,6 +32,7 @@ use super::{
 };
 use crate::{
     base::{clock::Instant, ids::MemberId},
+    client::core::bound::TableBound,
     client::{compact::BoxMap, core::channel::FrameLinks},
     wire::{
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
@@ -49,7 +50,7 @@ const OVERTAKING_BYTES_MIN: usize = MIB;
 const OVERTAKING_BYTES_MAX: usize = 4 * MIB;
 
 /// When this many recipients have a queue, the empty queues are removed.
-const RECIPIENTS_MAX: usize = 4096;
+const RECIPIENTS_MAX: TableBound = TableBound::new(4096, 3);
 
 /// A message's share of the caller's send budget. Dropping it makes room for another message.
 pub(crate) trait BudgetShare: fmt::Debug + Send + Sync {
@@ -124,7 +125,7 @@ impl OutgoingMessages {
         message: WaitingMessage,
         permit: QueuePermit,
     ) {
-        if self.recipients.len() >= RECIPIENTS_MAX {
+        if self.recipients.len() >= RECIPIENTS_MAX.get() {
             let idle = self.recipients.extract_if(.., |_, queue| queue.messages.is_empty());
             self.forgotten_after =
                 idle.fold(self.forgotten_after, |count, it| it.1.after.max(count));

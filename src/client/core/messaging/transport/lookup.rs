@@ -13,13 +13,14 @@ use super::{
 };
 use crate::{
     base::{ids::MemberId, limits::LINK_DELIVERY_TIMEOUT},
+    client::core::bound::TableBound,
     client::{compact::BoxMap, core::keys::KeyAnswer},
     wire::certificate::MemberCertificate,
 };
 
 const REQUEST_MEMBERS_MAX: usize = 32;
 
-const LOOKUPS_MAX: usize = 4096;
+const LOOKUPS_MAX: TableBound = TableBound::new(4096, 10);
 
 /// Whether a message for a member can be sealed when it has to travel along the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +71,7 @@ impl KeyLookups {
     /// within the last `interval`.
     fn ask(&mut self, member: MemberId, interval: Duration, now: LocalTime) -> &mut KeyLookup {
         let Self { members, due, .. } = self;
-        if members.len() >= LOOKUPS_MAX && !members.contains_key(&member) {
+        if members.len() >= LOOKUPS_MAX.get() && !members.contains_key(&member) {
             members.pop_first();
         }
         let lookup = members.entry(member).or_default();
@@ -83,7 +84,7 @@ impl KeyLookups {
         lookup.used_at = now;
         if lookup.asked_at.is_none_or(|at| at + interval <= now) {
             lookup.asked_at = Some(now);
-            if due.len() < LOOKUPS_MAX && !due.contains(&member) {
+            if due.len() < LOOKUPS_MAX.get() && !due.contains(&member) {
                 due.push(member);
             }
         }

@@ -21,6 +21,7 @@ use crate::{
         ids::{MemberId, Part},
         limits::ALONE_LINGER,
     },
+    client::core::bound::TableBound,
     client::{
         compact::{collect_map, sort_short},
         core::channel::{FrameChannel, LinkId, OpenLink, OutStream},
@@ -51,7 +52,7 @@ const EARLY_BYTES_MAX: usize = 64 * 1024;
 const TREE_BYTES_MAX: usize = 16 * 1024;
 
 /// The most senders for which a link remembers when their certificate was last sent in a datagram.
-const INTRODUCED_MAX: usize = 1024;
+const INTRODUCED_MAX: TableBound = TableBound::new(1024, 3);
 
 /// A token bucket that refills at `RATE` tokens per second, and holds two seconds' worth.
 #[derive(Debug, Default)]
@@ -253,7 +254,7 @@ impl PeerState {
     /// certificate, and records it if so. All broadcasts of the first second do, because any of
     /// them may be lost. After that, one broadcast a second does.
     pub(crate) fn take_certificate_turn(&mut self, log: MessageLogId, now: LocalTime) -> bool {
-        if self.introduced.len() >= INTRODUCED_MAX {
+        if self.introduced.len() >= INTRODUCED_MAX.get() {
             self.introduced.clear();
         }
         let (first, last) = self.introduced.entry(log).or_insert((now, now));

@@ -22,12 +22,13 @@ use super::{
 };
 use crate::{
     base::ids::{MemberId, Part, PartExt as _, Sides},
+    client::core::bound::TableBound,
     client::{compact::BoxMap, core::channel::LinkId, event::LinkPath},
     wire::{mesh::SMALL_ROOM_MAX, multicast::MessageLogId, tree::TreeFrame},
 };
 
 /// The most senders that have a tree. The idlest tree makes room for another.
-const TREES_MAX: usize = 1024;
+const TREES_MAX: TableBound = TableBound::new(1024, 4);
 
 /// A link is pruned after this many duplicates in a row. A single duplicate may only show that a
 /// packet was lost or a process was busy, and would leave the tree with a slow path.
@@ -110,7 +111,7 @@ impl BroadcastTrees {
         peers: &mut PeerStates,
         now: LocalTime,
     ) -> &mut SenderTree {
-        if self.0.len() >= TREES_MAX
+        if self.0.len() >= TREES_MAX.get()
             && !self.0.contains_key(&log)
             && let Some((&idlest, tree)) = self.0.iter_mut().min_by_key(|(_, it)| it.active_at)
         {

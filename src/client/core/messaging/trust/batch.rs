@@ -7,6 +7,7 @@ use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::ids::MemberId,
     client::compact::BoxMap,
+    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         entry_stream::EntryStreamFrame,
@@ -17,7 +18,7 @@ use crate::{
 
 /// The most logs for which a link keeps signature state. When one more is introduced, both ends
 /// clear their tables, so they stay in agreement without an extra frame.
-const LOGS_MAX: usize = 1024;
+const LOGS_MAX: TableBound = TableBound::new(1024, 3);
 
 /// A signature over a batch of chunks, with the certificate of its signer. Either this node has
 /// verified the signature, or the signer itself has sent the batch over an authenticated link.
@@ -45,7 +46,7 @@ impl Keyring {
 }
 
 fn introduce<T>(logs: &mut BTreeMap<MessageLogId, T>, log: MessageLogId, state: T) {
-    if logs.len() >= LOGS_MAX && !logs.contains_key(&log) {
+    if logs.len() >= LOGS_MAX.get() && !logs.contains_key(&log) {
         logs.clear();
     }
     logs.insert(log, state);

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     base::ids::MemberId,
     client::compact::BoxMap,
+    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         direct::{MessageNumber, MessageOrder},
@@ -19,7 +20,7 @@ use crate::{
     },
 };
 
-const SENDERS_MAX: usize = 1024;
+const SENDERS_MAX: TableBound = TableBound::new(1024, 2);
 
 /// The size of the replay window. A message is dropped as a possible replay if this many messages
 /// with higher numbers have arrived from its sender before it.
@@ -182,7 +183,7 @@ impl Keyring {
         }
         sender.certificate = Arc::clone(certificate);
         (sender.signed_at, sender.active_at) = (time, now);
-        if senders.len() > SENDERS_MAX
+        if senders.len() > SENDERS_MAX.get()
             && let Some((&idlest, sender)) = senders.iter().min_by_key(|(_, it)| it.active_at)
         {
             let signed_at = sender.signed_at;

@@ -35,6 +35,7 @@ use super::{
 };
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
+    client::core::bound::TableBound,
     client::core::{
         keys::{Certified, NodeKeys},
         random::RandomSource,
@@ -53,11 +54,11 @@ const ISSUERS_MAX: usize = 2;
 /// still match.
 const LOG_TARGET: &str = "emnetchain::client::core::trust";
 
-const MEMBERS_MAX: usize = 4096;
+const MEMBERS_MAX: TableBound = TableBound::new(4096, 10);
 
 /// At least this many recently verified signatures are cached. The same signature arrives on
 /// several links, and need be verified only once.
-const REMEMBERED_MIN: usize = 1024;
+const REMEMBERED_MIN: TableBound = TableBound::new(1024, 4);
 
 /// This node's keys and certificate, and the certificates of the other members.
 pub(crate) struct Keyring {
@@ -151,7 +152,7 @@ impl Keyring {
     }
 
     pub(super) fn mark_removed(&mut self, member: MemberId) {
-        if self.removed.len() >= MEMBERS_MAX {
+        if self.removed.len() >= MEMBERS_MAX.get() {
             self.removed.pop_first();
         }
         self.removed.insert(member);
@@ -186,7 +187,7 @@ impl Keyring {
         }
         let certificate = Arc::new(certificate);
         if known.is_none_or(|known| known.issued_at < certificate.issued_at) {
-            if self.members.len() >= MEMBERS_MAX {
+            if self.members.len() >= MEMBERS_MAX.get() {
                 self.members.pop_first();
             }
             self.members.insert(certificate.member, Arc::clone(&certificate));
@@ -217,7 +218,7 @@ impl Keyring {
     }
 
     fn remember(&mut self, digest: [u8; 32]) {
-        if self.remembered[0].len() >= REMEMBERED_MIN {
+        if self.remembered[0].len() >= REMEMBERED_MIN.get() {
             self.remembered[1] = std::mem::take(&mut self.remembered[0]);
         }
         self.remembered[0].insert(digest);

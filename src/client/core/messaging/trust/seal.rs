@@ -19,6 +19,7 @@ use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
     client::compact::BoxMap,
+    client::core::bound::TableBound,
     client::core::random::CoreRandom,
     wire::{
         certificate::{MemberCertificate, signing_context},
@@ -32,7 +33,7 @@ use crate::{
 
 /// The most keys that are cached for each direction. A full cache is cleared, and keys are derived
 /// again when they are needed.
-const PAIRS_MAX: usize = 1024;
+const PAIRS_MAX: TableBound = TableBound::new(1024, 3);
 
 const EXPORT_CONTEXT: &[u8] = b"key";
 
@@ -89,7 +90,7 @@ impl Keyring {
         let time = self.clock.latest(now);
         if self.seals.sending.get(&to).is_none_or(|known| known.recipient != recipient) {
             let key = self.encapsulate(to, recipient)?;
-            if self.seals.sending.len() >= PAIRS_MAX {
+            if self.seals.sending.len() >= PAIRS_MAX.get() {
                 self.seals.sending.clear();
             }
             self.seals.sending.insert(to, Box::new(key));
@@ -136,7 +137,7 @@ impl Keyring {
             return None;
         };
         if let Some(new) = new {
-            if self.seals.receiving.len() >= PAIRS_MAX {
+            if self.seals.receiving.len() >= PAIRS_MAX.get() {
                 self.seals.receiving.clear();
             }
             self.seals.receiving.insert(log, Box::new(new));

@@ -25,6 +25,7 @@ use crate::{
         clock::Instant,
         ids::{MemberId, Part, PartExt as _, Sides},
     },
+    client::core::bound::TableBound,
     client::{
         core::channel::{LinkChannels, LinkId},
         node_event::NodeEvent,
@@ -37,7 +38,7 @@ use crate::{
     },
 };
 
-const ROUTES_MAX: usize = 1024;
+const ROUTES_MAX: TableBound = TableBound::new(1024, 3);
 
 /// The most unreliable messages that may wait for their recipients' keys. Any more are dropped.
 const HELD_MAX: usize = 256;
@@ -56,7 +57,7 @@ pub(super) struct UnreliableState {
 
 impl UnreliableState {
     fn learn(&mut self, member: MemberId, part: Part, now: Instant) {
-        if self.sides.len() >= ROUTES_MAX {
+        if self.sides.len() >= ROUTES_MAX.get() {
             self.sides.clear();
         }
         self.sides.insert(member, (part, now + 2 * TRANSIT_TIME));

@@ -62,7 +62,7 @@ fn search(seeds: Range<u64>) {
     let (mut failures, mut kinds) = (0, BTreeMap::<Breach, usize>::new());
     let mut counts = ExcuseCounts::default();
     for seed in seeds.clone() {
-        let found = violations(&Script::random_with_backlog(seed), Some(&mut counts));
+        let found = violations(&Script::random_old(seed), Some(&mut counts));
         failures += usize::from(!found.is_empty());
         for violation @ Violation { breach, .. } in &found {
             eprintln!("seed {seed}: {violation}");
@@ -71,8 +71,7 @@ fn search(seeds: Range<u64>) {
             if *count <= examples {
                 let find =
                     |it: &Script| violations(it, None).into_iter().find(|it| it.breach == *breach);
-                let short =
-                    shrink(Script::random_with_backlog(seed), |script| find(script).is_some());
+                let short = shrink(Script::random_old(seed), |script| find(script).is_some());
                 eprintln!("  EMNETCHAIN_HISTORY='{short}'\n  {}", find(&short).unwrap());
             }
         }
@@ -89,8 +88,7 @@ fn random_histories_keep_the_guarantees() {
         let logs = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer();
         let _logs =
             tracing::subscriber::set_default(logs.without_time().with_target(false).finish());
-        let script =
-            text.parse().map_or_else(|_| Script::parse(&text), Script::random_with_backlog);
+        let script = text.parse().map_or_else(|_| Script::parse(&text), Script::random_old);
         let record = expect_kept(&script).record;
         return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }

@@ -47,12 +47,35 @@ struct PendingSend {
     called_at: Instant,
 }
 
+/// The monotonic clock of a process's machine.
+#[derive(Clone, Copy)]
+pub(super) struct MachineClock {
+    /// What the clock would have shown when the history began.
+    pub(super) origin: Instant,
+    /// How many microseconds it counts in a millisecond of the history.
+    pub(super) speed: u64,
+}
+
+impl MachineClock {
+    pub(super) fn duration(self, time: Millis) -> Duration {
+        Duration::from_micros(time * self.speed)
+    }
+
+    fn instant(self, at: Millis) -> Instant {
+        self.origin + self.duration(at)
+    }
+
+    /// Returns when the clock reaches an instant.
+    fn time_of(self, instant: Instant) -> Millis {
+        (instant - self.origin).as_nanos().div_ceil(u128::from(self.speed) * 1000) as Millis
+    }
+}
+
 pub(super) struct Program {
     /// Its index in the record.
     life: usize,
     core: Core,
-    /// What its monotonic clock would have shown when the history began.
-    origin: Instant,
+    pub(super) clock: MachineClock,
     /// What it is yet to do, in order.
     pub(super) agenda: VecDeque<Act>,
     call: Option<OpenCall>,
@@ -69,7 +92,7 @@ impl Program {
     pub(super) fn start(
         life: usize,
         record: &Record,
-        origin: Instant,
+        clock: MachineClock,
         grace: Duration,
         mut chance: TestRng,
     ) -> Self {
@@ -90,8 +113,8 @@ impl Program {
             (record.mode != Mode::ChainOnly, chance.percent(50));
         Self {
             life,
-            core: Core::new(settings, origin + Duration::from_millis(record.now), seeded(chance)),
-            origin,
+            core: Core::new(settings, clock.instant(record.now), seeded(chance)),
+            clock,
             agenda: VecDeque::new(),
             call: None,
             budget: SendBudget::default(),
@@ -105,9 +128,9 @@ impl Program {
 
     pub(super) fn handle(&mut self, input: Input<'_>, now: Millis) {
         if let Input::Suspended(time) = input {
-            self.origin -= time;
+            self.clock.origin -= time;
         }
-        self.core.handle(input, self.origin + Duration::from_millis(now));
+        self.core.handle(input, self.clock.instant(now));
     }
 
     /// Takes one turn. Returns the actions for the network, and when the next turn is due.
@@ -128,7 +151,7 @@ impl Program {
             let is_stalled = at <= now;
             ReaderSpace { events: 0, bytes: 0, is_behind: !is_stalled, is_stalled }
         });
-        let mut actions = self.core.drive(room, self.origin + Duration::from_millis(now)).actions;
+        let mut actions = self.core.drive(room, self.clock.instant(now)).actions;
         self.core.check_invariants();
         actions.retain(|action| {
             let Action::Emit(event) = action else { return true };
@@ -142,9 +165,9 @@ impl Program {
         {
             return (actions, now);
         }
-        let timeout = (self.core.poll_timeout() - self.origin).as_nanos().div_ceil(1_000_000);
+        let timeout = self.clock.time_of(self.core.poll_timeout());
         let reader = deaf_until.into_iter().chain(stall_at.filter(|at| *at > now));
-        (actions, reader.fold(timeout as Millis, Millis::min))
+        (actions, reader.fold(timeout, Millis::min))
     }
 
     fn may_act(&self) -> bool {
@@ -168,6 +191,9 @@ impl Program {
 
     fn act(&mut self, act: Act, record: &mut Record) {
         let at = record.now;
+        if act == Act::SendUnreliable {
+            return self.handle(Input::Unreliable { to: None, bytes: b"unreliable" }, at);
+        }
         let Act::Send { to: member, bytes } = act else {
             let (mark, departed) = (self.core.multicast_mark(), self.departed.clone());
             self.call = Some(OpenCall { act, mark, departed });
@@ -178,7 +204,7 @@ impl Program {
             let sent = &mut record.lives[self.life].sent;
             let payload = Record::payload((self.life, sent.len()), bytes);
             sent.push(Sent { at, to, bytes });
-            let called_at = self.origin + Duration::from_millis(at);
+            let called_at = self.clock.instant(at);
             self.send = Some(PendingSend {
                 to: to.map(MemberId::from_raw),
                 bytes: payload.into(),
@@ -227,18 +253,13 @@ impl Program {
     fn read(&mut self, event: &NodeEvent, record: &mut Record) -> Option<Seen> {
         let number = |id: &str| id.parse().ok().map(MemberId::number);
         match event {
-            &NodeEvent::Message { from, key, ref bytes, is_broadcast, .. } => {
-                Some(record.identify(bytes).map_or(Seen::Garbage, |id| {
-                    let keys = NodeKeys::new([record.lives[id.0].member as u8; 32], 0);
-                    let is_verified = key == Some(keys.public.signing);
-                    Seen::Message {
-                        id,
-                        from: from.map(|it| it.number()),
-                        is_broadcast,
-                        is_verified,
-                    }
-                }))
-            }
+            &NodeEvent::Message {
+                from, key, ref bytes, is_broadcast, is_reliable: true, ..
+            } => Some(record.identify(bytes).map_or(Seen::Garbage, |id| {
+                let keys = NodeKeys::new([record.lives[id.0].member as u8; 32], 0);
+                let is_verified = key == Some(keys.public.signing);
+                Seen::Message { id, from: from.map(|it| it.number()), is_broadcast, is_verified }
+            })),
             NodeEvent::Gap { from, messages } => {
                 self.gap_messages += messages;
                 Some(Seen::Gap(from.map(|it| it.number())))

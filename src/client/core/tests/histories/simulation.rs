@@ -8,17 +8,17 @@ use super::{
     guarantees::{
         Millis, NEVER, Oracle, SECOND,
         record::Record,
-        script::{Act, Fault, Script, Step},
+        script::{Act, Fault, SERVICE, Script, Step},
     },
     internet::{Arrival, Internet},
-    program::Program,
+    program::{MachineClock, Program},
 };
 use crate::{
     base::{
         clock::{self, Instant},
         log,
     },
-    client::core::Input,
+    client::core::{Input, bound::IS_SMALL},
 };
 
 /// All that happens within this time is handled in one turn, which keeps a history cheap.
@@ -45,6 +45,8 @@ struct Simulation {
     /// Those that run, by their indices in the record.
     processes: BTreeMap<usize, Process>,
     graces: BTreeMap<char, Duration>,
+    /// The speeds of the clocks that are wrong, in thousandths.
+    speeds: BTreeMap<char, u64>,
     hold_downs: Vec<Range<Millis>>,
 }
 
@@ -62,6 +64,7 @@ pub(super) struct History {
 pub(super) fn play(script: &Script, service: Instance) -> History {
     // A suspend moves a process's origin back.
     let origin = clock::now() + Duration::from_secs(3600);
+    IS_SMALL.set(script.steps.iter().any(|step| step.act == Act::SmallTables));
     let mut simulation = Simulation {
         seed: script.seed,
         origin,
@@ -69,6 +72,7 @@ pub(super) fn play(script: &Script, service: Instance) -> History {
         internet: Internet::new(script.seed, service),
         processes: BTreeMap::new(),
         graces: BTreeMap::new(),
+        speeds: BTreeMap::new(),
         hold_downs: Vec::new(),
     };
     for &Step { at, member, act } in &script.steps {
@@ -111,12 +115,28 @@ impl Simulation {
                 self.record.loss = self.record.loss.max(percent);
             }
             (Act::Grace(time), _) => _ = self.graces.insert(member, Duration::from_millis(time)),
+            (Act::Clock(speed), _) => {
+                self.speeds.insert(member, speed);
+                let speeds = || self.speeds.values().copied().chain([1000]);
+                self.record.drift = 1000 * speeds().max().unwrap() / speeds().min().unwrap() - 1000;
+            }
+            (Act::SmallTables, _) => self.record.has_small_tables = true,
+            (Act::Backup, _) => self.internet.service.back_up(),
+            (Act::Restore(time), _) if self.record.suffers(SERVICE, &[Fault::Outage]).is_none() => {
+                if self.internet.service.restore(now) {
+                    self.record.restores.push(now + time);
+                }
+                self.perform(SERVICE, Act::Suffer(Fault::Outage, time));
+            }
             (Act::NoUdp, _) => self.internet.line(member).has_udp = false,
             (Act::Kill, _) if let Some(life) = life => {
                 self.record.lives[life].kill(now);
                 self.remove(life);
             }
-            (Act::Send { .. } | Act::Flush | Act::Leave | Act::Detach, Some(process)) => {
+            (
+                Act::Send { .. } | Act::SendUnreliable | Act::Flush | Act::Leave | Act::Detach,
+                Some(process),
+            ) => {
                 process.program.agenda.push_back(act);
                 process.due_at = now;
             }
@@ -127,7 +147,7 @@ impl Simulation {
                     (Fault::Pause | Fault::Suspend | Fault::Deaf, None) => return,
                     (Fault::Pause, Some(process)) => process.stopped_until = now + time,
                     (Fault::Suspend, Some(process)) => {
-                        let input = Input::Suspended(Duration::from_millis(time));
+                        let input = Input::Suspended(process.program.clock.duration(time));
                         process.inbox.insert(0, Arrival::Input(input));
                         process.stopped_until = now + time;
                     }
@@ -145,12 +165,15 @@ impl Simulation {
     fn start(&mut self, member: char) {
         let life = self.record.start(member);
         self.internet.attach(member);
+        self.internet.service.discard_backup();
         // It does not depend on the other members, so that a shorter script fails alike.
         let name = self.record.lives[life].name.bytes();
         let seed = name.fold(self.seed, |seed, byte| seed.rotate_left(8) ^ u64::from(byte));
         let grace = self.graces.get(&member).copied().unwrap_or_default();
-        let program =
-            Program::start(life, &self.record, self.origin, grace, TestRng::from_seed(seed));
+        let [own, of_service] =
+            [member, SERVICE].map(|it| self.speeds.get(&it).copied().unwrap_or(1000));
+        let clock = MachineClock { origin: self.origin, speed: 1000 * own / of_service };
+        let program = Program::start(life, &self.record, clock, grace, TestRng::from_seed(seed));
         let process = Process { program, inbox: Vec::new(), due_at: 0, stopped_until: 0 };
         self.processes.insert(life, process);
     }
@@ -158,6 +181,7 @@ impl Simulation {
     fn remove(&mut self, life: usize) {
         self.processes.remove(&life);
         self.internet.close_sockets(life);
+        self.internet.service.discard_backup();
         let (member, now) = (self.record.lives[life].member, self.record.now);
         for (victim, fault, span) in &mut self.record.faults {
             if *victim == member && matches!(fault, Fault::Pause | Fault::Suspend | Fault::Deaf) {

@@ -42,6 +42,7 @@ use crate::{
         limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     },
     client::compact::BoxMap,
+    client::core::bound::TableBound,
     wire::{
         link::BroadcastId,
         multicast::{
@@ -52,7 +53,7 @@ use crate::{
 
 /// The most logs in a summary. The neighbour sends any log that is left out from its start, and
 /// this node drops the duplicates.
-const SUMMARY_LOGS_MAX: usize = 512;
+const SUMMARY_LOGS_MAX: TableBound = TableBound::new(512, 4);
 
 /// While several members send small messages, batches of acknowledgements are up to this many times
 /// [`ACK_INTERVAL`] apart. That exceeds a frame at 30 Hz, so a batch can wait for the next message.
@@ -528,7 +529,7 @@ impl NeighbourExchange {
                 // A neighbour that was away for long may have missed a whole log whose entries are
                 // all evicted. It needs the hole in order to report a gap. But if there are more
                 // logs than a summary lists, it may have had the log and forgotten it.
-                let is_missed = store.iter().len() <= SUMMARY_LOGS_MAX
+                let is_missed = store.iter().len() <= SUMMARY_LOGS_MAX.get()
                     && self.wants_since.is_some_and(|since| Some(since) <= log.sent_at);
                 if sent > LogOffset::default() || is_missed || log.is_alive(view.now) {
                     return Some((id, log));
@@ -749,5 +750,5 @@ fn most_recent_logs(store: &MessageStore) -> Vec<MessageLogId> {
     let used = store.iter().filter(|(_, log)| log.end > LogOffset::default());
     let mut logs = Vec::from_iter(used.map(|(id, log)| (log.active_at, id)));
     logs.sort_unstable();
-    logs.iter().rev().take(SUMMARY_LOGS_MAX).map(|(_, id)| *id).collect()
+    logs.iter().rev().take(SUMMARY_LOGS_MAX.get()).map(|(_, id)| *id).collect()
 }

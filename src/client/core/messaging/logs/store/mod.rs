@@ -38,6 +38,7 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::compact::collect_map,
+    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         multicast::{
@@ -47,7 +48,7 @@ use crate::{
 };
 
 /// The most logs that are kept. To make room, the log that has been idle longest is forgotten.
-const LOGS_MAX: usize = 4096;
+const LOGS_MAX: TableBound = TableBound::new(4096, 24);
 
 /// The most receipts kept for one log. It exceeds the number of chunks that fit in memory.
 const RECEIPTS_MAX: usize = 1 << 18;
@@ -172,7 +173,7 @@ impl MessageStore {
     }
 
     fn open_mut(&mut self, id: MessageLogId, view: &NodeView) -> &mut SenderLog {
-        if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&id) {
+        if self.logs.len() >= LOGS_MAX.get() && !self.logs.contains_key(&id) {
             self.forget_idlest_log(view);
         }
         self.logs.entry(id).or_insert_with(|| SenderLog::new(view.now))
@@ -572,7 +573,7 @@ impl MessageStore {
     #[cfg(test)]
     pub(super) fn check_invariants(&self, view: &NodeView) {
         assert!(self.changes.is_empty() && self.feedback.is_empty(), "an event was not routed");
-        assert!(self.logs.len() <= LOGS_MAX);
+        assert!(self.logs.len() <= LOGS_MAX.get());
         let unstable = self.logs.values().map(|log| log.unstable_bytes).sum::<usize>();
         assert_eq!(unstable, self.unstable_bytes);
         assert!(unstable <= view.limits.unstable);
