@@ -4,9 +4,10 @@ use super::{
     Millis, NEVER,
     excuses::Excuse,
     oracle::{Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
-    record::{Call, MessageId, Outcome, Seen, Sent},
+    record::{Call, Life, MessageId, Outcome, Seen, Sent},
     script::Act,
     seconds,
+    spans::{Span, Spans},
 };
 
 /// A node that has asked the service about one recipient waits this long before its next query.
@@ -172,6 +173,40 @@ impl Oracle<'_> {
             && !self.is_out_of_reach(id, reader)
     }
 
+    /// Returns when the chain has first lacked a link in a period without repairs. An outage of the
+    /// service alone breaks no link.
+    fn first_break(&self, period: Span) -> Millis {
+        let changes = self.lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]);
+        let breaks =
+            Spans::from_iter(changes.chain(self.everyone().flat_map(|it| self.absences(it))));
+        let first = breaks.touching(period.start.saturating_sub(KEPT)..period.end).next();
+        first.map_or(NEVER, |it| it.start.max(period.start))
+    }
+
+    /// Returns whether all members have a message and all their links, and its sender can know
+    /// that: it has made the last link itself, or the news has had time to reach it.
+    fn is_known_whole(&self, id: MessageId, done: Millis) -> bool {
+        let recent = done.saturating_sub(DETECTION)..done;
+        let is_running = |it: &&Life| it.start.start <= done && recent.start <= it.end.end;
+        let is_steady = |it: usize| {
+            let life = &self.lives[it];
+            // A link to a process that has just failed may not have been reported as down yet.
+            !is_running(&life)
+                || done < life.end.start && self.absences(it).all(|it| it.end < recent.start)
+        };
+        let running = || self.lives.iter().filter(is_running);
+        let events = || running().flat_map(|it| &it.seen).filter(|it| it.0 <= done);
+        let ups = || events().filter(|it| matches!(it.1, Seen::Up(_))).map(|it| it.0);
+        let link_ends = ups().count() - events().filter(|it| it.1 == Seen::Down).count();
+        let whole_at = ups().max().unwrap_or(0);
+        let is_own_link = |it: &(Millis, Seen)| it.0 == whole_at && matches!(it.1, Seen::Up(_));
+        self.everyone().all(is_steady)
+            && link_ends + 2 == 2 * running().count()
+            && self.audience(id, done).all(|it| self.arrival(id, it).is_some_and(|at| at <= done))
+            && (self.record.lag == 0 && self.lives[id.0].seen.iter().any(is_own_link)
+                || whole_at + TRANSIT + self.record.lag < done)
+    }
+
     fn is_in_doubt(&self, id: MessageId, done: Millis) -> bool {
         let sent = self.sent(id);
         let is_confirmed = |reader: usize| self.is_confirmed(id, reader, done, REPAIR);
@@ -193,9 +228,10 @@ impl Oracle<'_> {
             self.outages.with(self.absences(id.0).chain(self.unnoticed_failures())).bridged(REPAIR);
         let is_behind_gap = gaps.touching(sent.at.saturating_sub(REPAIR)..done).any(|gap| {
             let is_over = self.delays.longest_break(gap.end..done) > REPAIR + self.record.lag;
-            gap.start + KEPT <= done.min(gap.end + REPAIR) + REPAIR
+            let broken_at = self.first_break(gap.clone());
+            broken_at + KEPT <= done.min(gap.end + REPAIR) + REPAIR
                 && !(is_over && self.audience(id, done).all(is_confirmed))
-        });
+        }) && !self.is_known_whole(id, done);
         self.accepts(Excuse::BrokenChain) && is_behind_gap
             || self.accepts(Excuse::RecipientAbsent)
                 && self.addressees(id).any(is_absent)

@@ -334,3 +334,19 @@ fn a_large_message_earns_little_time_on_ordinary_lines() {
         assert_eq!(has_breach(&record, Breach::Stall), is_stall, "{bytes} bytes at {arrival}");
     }
 }
+
+/// The service is down throughout. In the second history, `b` has crashed too.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_be_unconfirmed_in_an_outage_only_if_the_chain_lacks_a_link() {
+    for (crash, is_false) in [("", true), ("21 b kill", false)] {
+        let mut record = expect_kept(&Script::parse(&format!(
+            "0 a start; 0.1 b start; 0.2 c start; 20 * outage 40; {crash}; 45 a send all 20; \
+            45 a flush"
+        )))
+        .record;
+        let call = &mut record.lives[0].calls[0];
+        call.result = call.result.map(|(at, _)| (at, Outcome::NotConfirmed));
+        assert_eq!(has_breach(&record, Breach::FalseNotConfirmed), is_false);
+    }
+}
