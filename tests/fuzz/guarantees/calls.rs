@@ -27,10 +27,11 @@ impl Oracle<'_> {
             let until = returns.fold(at, Millis::max) + KEPT;
             let unnoticed = self.unnoticed_failures().map(|it| it.start..it.end.min(until));
             let wait = self.delays_between(sender, sender).with(unnoticed).longest_break(at..done);
-            let limit = self
-                .repair_time()
-                .max(self.allowance(Excuse::SlowDetection, DETECTION + self.record.lag))
-                + NEWCOMER;
+            let detection = self.allowance(Excuse::SlowDetection, DETECTION + self.record.lag);
+            let limit = match self.is_calm(at..done) {
+                true => self.transit_time() + NEWCOMER,
+                false => self.repair_time().max(detection) + NEWCOMER,
+            };
             if wait > limit && wait > limit + self.transfer_time(at..done) {
                 report(Breach::Hang, format!("{name}, and waits {} s", seconds(wait)));
             }

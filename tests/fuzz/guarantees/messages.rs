@@ -174,7 +174,8 @@ impl Oracle<'_> {
     /// Returns for how long, if too long, a reader has lacked a message that another process had,
     /// while both were present and nothing was in its way.
     fn needless_wait(&self, id: MessageId, reader: usize, until: Millis) -> Option<Millis> {
-        let limit = self.repair_time();
+        let is_calm = self.is_calm(self.sent(id).at..until);
+        let limit = if is_calm { self.transit_time() } else { self.repair_time() };
         let waits = self.holders(id).filter(|it| it.1 + limit < until).map(|(holder, since)| {
             let delays = self.delays_between(holder, reader).with(self.order_waits(id, reader));
             let since = since.max(self.lives[reader].start.end);

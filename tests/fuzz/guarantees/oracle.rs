@@ -212,9 +212,21 @@ impl<'a> Oracle<'a> {
         if self.accepts(excuse) { time } else { 0 }
     }
 
-    /// Returns how long a message may take while no fault is in its way.
+    /// Returns how long a message may take after the last fault in its way.
     pub(super) fn repair_time(&self) -> Millis {
-        self.allowance(Excuse::Repair, REPAIR).max(TRANSIT)
+        self.transit_time() + self.allowance(Excuse::Repair, REPAIR - TRANSIT)
+    }
+
+    /// Returns whether no member has failed, come or gone in a period or shortly before it, and the
+    /// service has run. No repair can then delay a message.
+    pub(super) fn is_calm(&self, period: Span) -> bool {
+        let faults = self.record.faults.iter().map(|(.., span)| span.clone());
+        !self.delays.with(faults).touches(period.start.saturating_sub(DETECTION)..period.end)
+    }
+
+    /// Returns how long a message may take in a calm period.
+    pub(super) fn transit_time(&self) -> Millis {
+        TRANSIT
             + self.allowance(Excuse::LongRoundTrip, LINK_TRIPS * self.record.slow_trip)
             + self.record.lag
     }

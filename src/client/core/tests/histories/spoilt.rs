@@ -350,3 +350,19 @@ fn a_flush_may_be_unconfirmed_in_an_outage_only_if_the_chain_lacks_a_link() {
         assert_eq!(has_breach(&record, Breach::FalseNotConfirmed), is_false);
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_message_and_a_flush_may_take_seconds_only_after_a_fault() {
+    for (fault, is_late) in [("", true), ("18 b pause 0.1", false)] {
+        let steps = format!("0 a start; 0 b start; {fault}; 20 a send all 9; 20 a flush");
+        let mut record = expect_kept(&Script::parse(&steps)).record;
+        record.now += 20 * SECOND;
+        record.lives[0].calls[0].result = Some((23_200, Outcome::Flushed));
+        let is_message = |it: &&mut (_, Seen)| matches!(it.1, Seen::Message { .. });
+        record.lives[1].seen.iter_mut().find(is_message).unwrap().0 = 21_200;
+        for breach in [Breach::Stall, Breach::Hang] {
+            assert_eq!(has_breach(&record, breach), is_late, "{breach:?}");
+        }
+    }
+}
