@@ -112,12 +112,19 @@ impl Oracle<'_> {
             let is_due =
                 was_available && !self.may_lapse(id, reader) && !self.came_too_late(id, reader);
             let breach = match gap {
-                None if is_passed || is_due => Breach::SilentLoss,
+                None if is_passed || is_due || self.is_remembered(id, reader) => Breach::SilentLoss,
                 Some(_) if is_due => Breach::Dropped,
                 None | Some(_) => continue,
             };
             report(breach, format!("never gets {}", self.record.describe(id)));
         }
+    }
+
+    /// Returns whether a reader ends the history in one room with a process that has had a message.
+    /// However long the reader was away, that process can tell it of the loss.
+    fn is_remembered(&self, id: MessageId, reader: usize) -> bool {
+        let stays = |it: usize| self.lives[it].exit.is_none();
+        stays(reader) && self.holders(id).any(|(holder, _)| holder != id.0 && stays(holder))
     }
 
     /// Returns whether a message's sender was told that it is alone, before the reader had joined.

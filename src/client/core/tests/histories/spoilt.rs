@@ -366,3 +366,16 @@ fn a_message_and_a_flush_may_take_seconds_only_after_a_fault() {
         }
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_departed_senders_message_may_be_missed_silently_only_if_its_readers_are_gone_too() {
+    for (exit, is_silent) in [("", true), ("20 a leave", false)] {
+        let mut record = expect_kept(&Script::parse(&format!(
+            "0 a start; 0 b start; 2 b suspend 60; 10 c start; 11 c send all 9; 12 c leave; {exit}"
+        )))
+        .record;
+        record.lives[1].seen.retain(|(_, seen)| !matches!(seen, Seen::Gap(_)));
+        assert_eq!(has_breach(&record, Breach::SilentLoss), is_silent);
+    }
+}
