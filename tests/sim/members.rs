@@ -73,6 +73,11 @@ impl Members {
         self.committed.is_majority(of) && proposed.all(|config| config.is_majority(of))
     }
 
+    /// Whether these instances are a quorum of the committed membership.
+    pub(crate) fn is_committed_majority(&self, of: &BTreeSet<u64>) -> bool {
+        self.committed.is_majority(of)
+    }
+
     /// Returns the committed members, learners included.
     pub(crate) fn all(&self) -> BTreeSet<InstanceId> {
         self.committed.all.iter().map(|id| InstanceId(*id)).collect()
