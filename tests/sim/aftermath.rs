@@ -129,13 +129,16 @@ impl World {
 
     /// Returns the leader, and a random other voter without which the cluster keeps its quorum.
     /// In a calm cluster, the memberships that deposed leaders have proposed no longer count.
-    pub(crate) fn leader_and_follower(&mut self) -> (InstanceId, InstanceId) {
+    /// There is no such voter if two concurrent removals have left only two voters.
+    pub(crate) fn leader_and_follower(&mut self) -> Option<(InstanceId, InstanceId)> {
         let (leader, others) = self.roles();
         let members = self.oracle.members();
         let is_dispensable = |id: &InstanceId| {
             let mut rest = members.voters();
             rest.remove(id) && members.is_committed_majority(&rest.iter().map(|id| id.0).collect())
         };
-        (leader, others.into_iter().find(is_dispensable).expect("there are at least three voters"))
+        let follower = others.into_iter().find(is_dispensable);
+        assert!(follower.is_some() || members.voters().len() < 3, "{members:?}");
+        Some((leader, follower?))
     }
 }

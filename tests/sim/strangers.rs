@@ -102,7 +102,7 @@ impl World {
 /// Starts a stranger with the id of the leader or of a follower, in a calm cluster. With
 /// `is_quiet`, the clients return only some seconds later.
 pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_quiet: bool) {
-    let (leader, follower) = world.leader_and_follower();
+    let Some((leader, follower)) = world.leader_and_follower() else { return };
     let original = if of_leader { leader } else { follower };
     world.oracle.note(format!("a {kind:?} of {original:?} starts, and {leader:?} leads"));
     let (before, dials) = (world.condition(), world.network.dials_between_members());

@@ -238,7 +238,7 @@ impl World {
         transfer: &Transfer,
         rooms: &[u64],
     ) -> Option<(InstanceId, u64)> {
-        let (leader, mut id) = self.leader_and_follower();
+        let (leader, mut id) = self.leader_and_follower()?;
         let mut bytes = transfer.states * ROOM_STATE_BYTES_MAX as u64;
         if transfer.cargo == Cargo::Proposals {
             self.put_behind_thin_lines(id, transfer);
