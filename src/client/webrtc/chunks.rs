@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 /// The common header of a packet, and the header of a DATA chunk.
 pub(super) const DATA_OVERHEAD: usize = PACKET_HEADER + DATA_HEADER;
 pub(super) const PACKET_HEADER: usize = 12;
@@ -24,6 +26,13 @@ pub(super) const FORWARD_TSN: u8 = 192;
 pub(super) const UNORDERED: u8 = 0b100;
 pub(super) const LAST_FRAGMENT: u8 = 0b001;
 pub(super) const UNFRAGMENTED: u8 = 0b011;
+
+/// The offsets in a SACK: of its cumulative TSN, of its numbers of gap blocks and of duplicate
+/// TSNs, and of the list of both. Each entry has four bytes.
+pub(super) const CUMULATIVE_TSN: usize = 4;
+pub(super) const BLOCK_COUNT: usize = 12;
+pub(super) const DUPLICATE_COUNT: usize = 14;
+pub(super) const ENTRIES: usize = 16;
 
 /// A chunk, with its header.
 #[derive(Clone, Copy)]
@@ -80,6 +89,21 @@ pub(super) fn chunks(packet: &[u8]) -> Option<Vec<SctpChunk<'_>>> {
 /// Returns by how much a TSN is ahead of another. The numbers wrap.
 pub(super) fn distance(tsn: u32, other: u32) -> i32 {
     tsn.wrapping_sub(other).cast_signed()
+}
+
+/// Cuts a packet that holds only a SACK down to a length. The library lists every gap, however
+/// many there are. The earliest gaps stay, as RFC 9260 asks in section 6.2.
+pub(super) fn shorten_sack(packet: Bytes, length_max: usize) -> Bytes {
+    let all = (packet.len() > length_max).then(|| chunks(&packet)).flatten();
+    let Some(&[sack]) = all.as_deref().filter(|it| it[0].kind() == SACK) else { return packet };
+    let blocks = sack.short_field(BLOCK_COUNT).min((length_max - PACKET_HEADER - ENTRIES) / 4);
+    let length = ENTRIES + 4 * blocks;
+    let mut short = packet[..PACKET_HEADER + length].to_vec();
+    for (offset, value) in [(2, length), (BLOCK_COUNT, blocks), (DUPLICATE_COUNT, 0)] {
+        short[PACKET_HEADER + offset..][..2].copy_from_slice(&(value as u16).to_be_bytes());
+    }
+    seal(&mut short);
+    short.into()
 }
 
 /// Sets the checksum of a packet.

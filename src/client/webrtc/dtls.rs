@@ -11,6 +11,7 @@ use super::{
     DATAGRAM_BYTES_MAX, DataChannelError, RECEIVED_BYTES_MAX,
     certificate::{DtlsIdentity, fingerprint},
     crypto::PROVIDER,
+    fragments::HandshakeFragments,
 };
 
 /// The header, the explicit nonce and the tag of a record.
@@ -42,6 +43,7 @@ pub(super) struct DtlsSession {
     is_verified: bool,
     is_connected: bool,
     handshake_bytes: usize,
+    fragments: HandshakeFragments,
     /// Takes the library's output. dimpl panics if a certificate does not fit, so until the
     /// handshake is complete, this holds all that the peer may send.
     buffer: Vec<u8>,
@@ -64,6 +66,7 @@ impl DtlsSession {
             is_verified: false,
             is_connected: false,
             handshake_bytes: 0,
+            fragments: HandshakeFragments::default(),
             buffer: vec![0; HANDSHAKE_BYTES_MAX],
             outbox: Vec::new(),
             due_at: now,
@@ -85,14 +88,18 @@ impl DtlsSession {
         if datagram.len() > RECEIVED_BYTES_MAX {
             return Ok(Vec::new());
         }
-        if !self.is_connected {
-            self.handshake_bytes += datagram.len();
-            if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
-                return Err(DataChannelError::Limit);
-            }
-        }
         self.inner.handle_timeout(now)?;
-        self.inner.handle_packet(datagram)?;
+        if self.is_connected {
+            self.inner.handle_packet(datagram)?;
+            return self.poll();
+        }
+        self.handshake_bytes += datagram.len();
+        if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
+            return Err(DataChannelError::Limit);
+        }
+        for record in self.fragments.reassemble(datagram) {
+            self.inner.handle_packet(&record)?;
+        }
         self.poll()
     }
 
@@ -128,6 +135,7 @@ impl DtlsSession {
                 }
                 Output::Connected if self.is_verified => {
                     self.is_connected = true;
+                    self.fragments = HandshakeFragments::default();
                     self.buffer = vec![0; RECEIVED_BYTES_MAX];
                 }
                 Output::PeerCert(_) | Output::Connected => {

@@ -8,18 +8,12 @@
 use std::collections::VecDeque;
 
 use super::chunks::{
-    DATA, FORWARD_TSN, LAST_FRAGMENT, PACKET_HEADER, SACK, SctpChunk, chunks, distance, seal,
+    BLOCK_COUNT, CUMULATIVE_TSN, DATA, DUPLICATE_COUNT, ENTRIES, FORWARD_TSN, LAST_FRAGMENT,
+    PACKET_HEADER, SACK, SctpChunk, chunks, distance, seal,
 };
 
 /// A chunk counts as lost once a chunk that is this far ahead of it has arrived.
 const REORDERING: u32 = 3;
-
-/// The offsets in a SACK: of its cumulative TSN, of its numbers of gap blocks and of duplicate
-/// TSNs, and of the list of both. Each entry has four bytes.
-const CUMULATIVE_TSN: usize = 4;
-const BLOCK_COUNT: usize = 12;
-const DUPLICATE_COUNT: usize = 14;
-const ENTRIES: usize = 16;
 
 /// What this end has sent, as far as a gap can be skipped.
 #[derive(Debug, Default)]

@@ -3,7 +3,8 @@
 //!
 //! The caller supplies the time. The libraries draw their own random numbers, as TLS does in QUIC.
 //!
-//! - [`dtls`]: the handshake and the records, with a [`certificate`] and ring's [`crypto`].
+//! - [`dtls`]: the handshake and the records, with a [`certificate`], ring's [`crypto`], and the
+//!   reassembly of [`fragments`].
 //! - [`sctp`]: the messages, with [`limits`] on what a peer can make the library hold, and a filter
 //!   for [`losses`]. Both read the packets' [`chunks`].
 
@@ -11,13 +12,17 @@ mod certificate;
 mod chunks;
 mod crypto;
 mod dtls;
+mod fragments;
 mod limits;
 mod losses;
 mod sctp;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::time::Instant;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Instant,
+};
 
 pub(crate) use self::certificate::DtlsIdentity;
 use self::{dtls::DtlsSession, sctp::SctpSession};
@@ -41,6 +46,15 @@ pub(crate) enum DataChannelError {
     Limit,
     #[error("the peer has closed it")]
     Closed,
+    #[error("the DTLS or SCTP library has panicked")]
+    Panic,
+}
+
+/// Turns a panic of the libraries into an error, so that it ends one channel and not the node. For
+/// example, a counter of sctp-proto overflows after 4 GiB, which panics in a program that is built
+/// with overflow checks. The channel is dropped after any error, so its state does not matter.
+fn contain<T>(work: impl FnOnce() -> Result<T, DataChannelError>) -> Result<T, DataChannelError> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(DataChannelError::Panic))
 }
 
 /// Tells DTLS from STUN and QUIC by the first byte (RFC 9443).
@@ -63,7 +77,7 @@ impl DataChannel {
         is_client: bool,
         now: Instant,
     ) -> Result<Self, DataChannelError> {
-        let dtls = DtlsSession::new(own, fingerprint, is_client, now)?;
+        let dtls = contain(|| DtlsSession::new(own, fingerprint, is_client, now))?;
         Ok(Self { dtls, sctp: SctpSession::listen() })
     }
 
@@ -77,12 +91,14 @@ impl DataChannel {
         datagram: &[u8],
         now: Instant,
     ) -> Result<Vec<Vec<u8>>, DataChannelError> {
-        let mut messages = Vec::new();
-        for packet in self.dtls.handle_datagram(datagram, now)? {
-            self.sctp.handle_packet(packet, now, &mut messages)?;
-        }
-        self.flush(now)?;
-        Ok(messages)
+        contain(|| {
+            let mut messages = Vec::new();
+            for packet in self.dtls.handle_datagram(datagram, now)? {
+                self.sctp.handle_packet(packet, now, &mut messages)?;
+            }
+            self.flush(now)?;
+            Ok(messages)
+        })
     }
 
     /// Sends messages. They are dropped if the channel is not open, or is congested.
@@ -91,17 +107,21 @@ impl DataChannel {
         messages: impl IntoIterator<Item = &'a [u8]>,
         now: Instant,
     ) -> Result<(), DataChannelError> {
-        messages.into_iter().for_each(|message| self.sctp.send(message));
-        self.flush(now)
+        contain(|| {
+            messages.into_iter().for_each(|message| self.sctp.send(message));
+            self.flush(now)
+        })
     }
 
     pub(crate) fn handle_timeout(&mut self, now: Instant) -> Result<(), DataChannelError> {
         if now < self.poll_timeout() {
             return Ok(());
         }
-        self.dtls.handle_timeout(now)?;
-        self.sctp.handle_timeout(now);
-        self.flush(now)
+        contain(|| {
+            self.dtls.handle_timeout(now)?;
+            self.sctp.handle_timeout(now);
+            self.flush(now)
+        })
     }
 
     pub(crate) fn poll_timeout(&self) -> Instant {
@@ -114,6 +134,8 @@ impl DataChannel {
     }
 
     fn flush(&mut self, now: Instant) -> Result<(), DataChannelError> {
+        #[cfg(test)]
+        assert!(!tests::PANICS_NEXT.take(), "a planted fault of the libraries");
         if !self.dtls.is_connected() {
             return Ok(());
         }

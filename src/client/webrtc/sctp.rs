@@ -17,7 +17,7 @@ use sctp_proto::{
 
 use super::{
     DATAGRAM_BYTES_MAX, DataChannelError, RECEIVED_BYTES_MAX,
-    chunks::DATA_OVERHEAD,
+    chunks::{DATA_OVERHEAD, shorten_sack},
     dtls::RECORD_OVERHEAD,
     limits::{RECEIVE_WINDOW_BYTES, STREAM, SctpLimits},
     losses::LossFilter,
@@ -27,8 +27,10 @@ use super::{
 pub(super) const PEER: SocketAddr =
     SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 1));
 
+const PACKET_BYTES_MAX: usize = DATAGRAM_BYTES_MAX - RECORD_OVERHEAD;
+
 /// The payload of a full packet, in which a chunk is padded to a multiple of four bytes.
-const FRAGMENT_BYTES_MAX: usize = (DATAGRAM_BYTES_MAX - RECORD_OVERHEAD - DATA_OVERHEAD) / 4 * 4;
+const FRAGMENT_BYTES_MAX: usize = (PACKET_BYTES_MAX - DATA_OVERHEAD) / 4 * 4;
 
 /// One end of the association.
 #[derive(Debug)]
@@ -129,7 +131,7 @@ impl SctpSession {
         let mut packets = Vec::from_iter(self.losses.poll_packet().map(Bytes::from));
         let transmit = self.association.as_mut().and_then(|it| it.poll_transmit(now));
         if let Some(Payload::RawEncode(more)) = transmit.map(|it| it.payload) {
-            packets.extend(more);
+            packets.extend(more.into_iter().map(|it| shorten_sack(it, PACKET_BYTES_MAX)));
         }
         for packet in &packets {
             self.limits.note_sent(packet);

@@ -18,6 +18,11 @@ use crate::{
 
 const TICK: Duration = Duration::from_millis(10);
 
+thread_local! {
+    /// Makes the next call into a channel on this thread panic.
+    pub(crate) static PANICS_NEXT: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+}
+
 /// The end that begins the SCTP handshake, and has no limits.
 pub(crate) struct BrowserChannel {
     dtls: DtlsSession,
@@ -229,6 +234,43 @@ fn the_handshake_survives_the_loss_of_any_datagram() {
             pair.assert_works();
         }
     }
+}
+
+/// Returns a datagram with a part of the one handshake message in another datagram.
+fn fragment(datagram: &[u8], span: std::ops::Range<usize>) -> Vec<u8> {
+    let (prefix, header, message) = (&datagram[..11], &datagram[13..19], &datagram[25..]);
+    let [offset, length] = [span.start, span.len()].map(|it| (it as u32).to_be_bytes());
+    let record_length = (12 + span.len() as u16).to_be_bytes();
+    [prefix, &record_length, header, &offset[1..], &length[1..], &message[span]].concat()
+}
+
+/// The first fragment is lost, and the browser repeats its ClientHello in smaller pieces.
+#[test]
+fn a_hello_that_is_cut_anew_is_reassembled() {
+    let mut pair = Pair::new(false);
+    let hello = pair.browser.poll(pair.now).remove(0);
+    let end = hello.len() - 25;
+    for span in [60..end, 0..30, 25..70] {
+        assert_eq!(pair.native.drain_datagrams().count(), 0);
+        pair.native.handle_datagram(&fragment(&hello, span), pair.now).unwrap();
+    }
+    // This ends before the browser's first retransmission.
+    pair.pass(10 * TICK).unwrap();
+    assert!(pair.is_open());
+}
+
+#[test]
+fn an_acknowledgement_of_many_gaps_fits_a_datagram() {
+    let mut pair = Pair::open(false);
+    (0..1000).for_each(|gap| {
+        _ = pair.inject(&data(pair.first_tsn().wrapping_add(1 + 2 * gap), WHOLE, 0))
+    });
+    pair.browser.send(b"one more");
+    for datagram in pair.browser.poll(pair.now) {
+        pair.native.handle_datagram(&datagram, pair.now).unwrap();
+    }
+    let longest = pair.native.drain_datagrams().map(|it| it.len()).max().unwrap();
+    assert!((DATAGRAM_BYTES_MAX - 4..=DATAGRAM_BYTES_MAX).contains(&longest), "{longest}");
 }
 
 #[test]

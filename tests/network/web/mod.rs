@@ -9,6 +9,7 @@ mod hosting;
 mod identity;
 pub(crate) mod life;
 mod loading;
+mod long;
 mod native;
 pub(crate) mod nodejs;
 mod package;

@@ -115,6 +115,18 @@ fn a_page_elsewhere_learns_no_private_address_by_listing_the_nodes_public_addres
     assert!(!capture.contains("192.168."));
 }
 
+/// The page is the DTLS client. Firefox's first ClientHello does not fit, so it cuts the next anew.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn a_page_that_joins_second_links_directly_on_a_path_that_drops_large_packets() {
+    build_package();
+    let mut hosted = start_service(&[]);
+    [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
+    hosted.net.lose_large(1420, 10, 11);
+    let browser = Browser::start(hosted.net.host(10));
+    MixedPair::link(&hosted, &browser, 11, false).talk(1);
+}
+
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn nothing_is_lost_when_the_direct_path_fails_the_node_moves_or_the_page_freezes_or_reloads() {

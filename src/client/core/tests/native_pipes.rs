@@ -126,6 +126,21 @@ fn nothing_is_lost_when_a_settled_pipe_fails_and_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_panic_in_a_pipe_loses_nothing_and_the_link_becomes_direct_again() {
+    for (page, seconds) in [(0, 1), (0, 6), (1, 1), (1, 6)] {
+        let mut area = direct(page);
+        let mut talk = Talk::default();
+        talk.go_on(&mut area, seconds);
+        crate::client::webrtc::tests::PANICS_NEXT.set(true);
+        talk.go_on(&mut area, 15);
+        talk.assert_nothing_is_lost(&mut area);
+        assert_eq!(area.path(), Some(Direct));
+        assert!(area.browsers[&page].opened > 1);
+    }
+}
+
+#[test]
 fn a_later_round_has_a_new_pipe() {
     for page in 0..2 {
         let mut area = pair(page, false);
