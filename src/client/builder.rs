@@ -341,6 +341,7 @@ impl ChainBuilder {
             undelivered: Default::default(),
             losses: Mutex::default(),
             finished: finished.subscribe(),
+            has_crashed: Default::default(),
             links: links.subscribe(),
             departures: Default::default(),
             key,

@@ -72,8 +72,8 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     /// The error code, such as `ADDRESS_TAKEN`; `proto-docs/protocol/protocol-2.md` lists them. It
-    /// is empty if the service was not reached. [`Self::UNREACHABLE`] and [`Self::UNDELIVERED`]
-    /// come from the node itself.
+    /// is empty if the service was not reached. [`Self::UNREACHABLE`], [`Self::UNDELIVERED`] and
+    /// [`Self::CRASHED`] come from the node itself.
     pub code: String,
     /// The request field that caused the error, or empty.
     pub field: String,
@@ -88,6 +88,10 @@ impl Trouble {
     /// The code for reliable messages that were dropped. `field` names the side. It appears in one
     /// [`Event::Status`] only; the next one has the lasting state again.
     pub const UNDELIVERED: &str = "UNDELIVERED";
+
+    /// The code of the last event of a node whose task has panicked, which is a bug in this
+    /// library.
+    pub const CRASHED: &str = "CRASHED";
 
     /// Returns whether the service has refused the node's access token, or misses one.
     pub fn is_about_access_token(&self) -> bool {

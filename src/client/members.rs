@@ -86,6 +86,9 @@ pub enum MembersError {
     /// The node has stopped.
     #[error("the node has ended")]
     Ended,
+    /// The node's task has panicked. Its last event has the cause.
+    #[error("the node has crashed")]
+    Crashed,
 }
 
 impl From<MembersError> for RoomError {
@@ -95,6 +98,7 @@ impl From<MembersError> for RoomError {
             MembersError::Unsupported => Self::Unsupported,
             MembersError::Unavailable => Self::Unavailable,
             MembersError::Ended => Self::Ended,
+            MembersError::Crashed => Self::Crashed,
         }
     }
 }

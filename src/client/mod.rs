@@ -194,8 +194,8 @@ pub enum SendFailed {
     /// This side has no neighbour now. Wait for [`Event::Up`], or send reliably.
     #[error("there is no neighbour on this side")]
     NoNeighbour,
-    /// The node has stopped: it was closed or refused ([`Event::Refused`]), or its runtime shut
-    /// down.
+    /// The node has stopped: it was closed, it was refused or has crashed ([`Event::Refused`]), or
+    /// its runtime shut down.
     #[error("the node has ended")]
     Ended,
     /// The message exceeds 1,200 bytes. The value is its size.

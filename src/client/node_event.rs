@@ -113,7 +113,8 @@ pub enum NodeEvent {
     WatchFailed(MembersError),
     /// [`Status::id`] or [`Status::trouble`] has changed.
     Status(Status),
-    /// The service has rejected this node permanently. This is the last event.
+    /// The service has rejected this node permanently, or the node has
+    /// [crashed](Trouble::CRASHED). This is the last event.
     Refused(Arc<Trouble>),
     /// A member has become unreachable, but stays a member during its
     /// [grace](super::ChainBuilder::grace). [`Self::Back`] or [`Self::Left`] follows. Only with

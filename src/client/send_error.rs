@@ -20,4 +20,7 @@ pub enum SendError {
     /// The node has stopped: it was closed or refused, or its runtime shut down.
     #[error("the node has ended")]
     Ended,
+    /// The node's task has panicked. Its last event has the cause.
+    #[error("the node has crashed")]
+    Crashed,
 }

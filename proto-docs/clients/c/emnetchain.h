@@ -152,6 +152,8 @@ enum emnet_event_kind
     // - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
     // - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
     // - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
+    //
+    // The error that other languages call "CRASHED" is EMNET_INTERNAL.
     EMNET_EVENT_ENDED = 5,
     // A new member: `id`, `member`. Existing members come first, in order and with this node.
     // The member's first message waits for this event, for up to 2 seconds.

@@ -47,7 +47,7 @@ pub(super) async fn send_lines(
         let Some(line) = lines.recv().await else { break };
         match sender.broadcast(format!("{name}: {line}")).await {
             Ok(()) => {}
-            Err(SendError::Full | SendError::Ended) => break,
+            Err(SendError::Full | SendError::Ended | SendError::Crashed) => break,
             // The size in the error would be that of the truncated line.
             Err(SendError::TooLarge { limit, .. }) => {
                 complain(&format!(

@@ -69,6 +69,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
             Err(EarlyExit::BrokenPipe) => Exit::Clean,
             Err(EarlyExit::WriteFailed) => Exit::Disk,
             Err(EarlyExit::Refused) => Exit::Unavailable,
+            Err(EarlyExit::Crashed) => Exit::Internal,
         };
         // After a failed write the node is still running.
         chain.close(on_stop, STOP_LINGER);
@@ -146,7 +147,9 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
             "confirmed by every node",
             "a node is unreachable; `EMNetChain room show` lists the broken links",
         ),
-        DeliveryError::Unconfirmed | DeliveryError::Aborted => return error.to_string(),
+        DeliveryError::Unconfirmed | DeliveryError::Aborted | DeliveryError::Crashed => {
+            return error.to_string();
+        }
         _ => return error.to_string(), // the type is `non_exhaustive`
     };
     let lines = match count {

@@ -21,6 +21,8 @@ const CLEAR: &str = "\r\x1b[K";
 pub(super) enum EarlyExit {
     /// The service refused the node. Already reported on stderr.
     Refused,
+    /// The node's task has panicked. Already reported on stderr.
+    Crashed,
     /// The reader of standard output closed the pipe.
     BrokenPipe,
     /// Writing to standard output failed. Already reported on stderr.
@@ -119,6 +121,10 @@ impl Printer {
             ),
             NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
                 self.print_message(*from, *key, bytes, *is_broadcast, *is_reliable)
+            }
+            NodeEvent::Refused(trouble) if trouble.code == Trouble::CRASHED => {
+                complain(&trouble.to_string());
+                Err(EarlyExit::Crashed)
             }
             NodeEvent::Refused(trouble) => {
                 complain(&format!("the service refuses this node: {trouble}"));

@@ -30,7 +30,7 @@ mod upload;
 
 use std::time::Duration;
 
-use emnetchain_client::client::{MemberId, MemberKey, NodeEvent, Status};
+use emnetchain_client::client::{MemberId, MemberKey, NodeEvent, Status, Trouble};
 use emnetchain_common::base::sanitise::plain;
 use tokio::time::{Interval, MissedTickBehavior};
 
@@ -68,6 +68,9 @@ fn message_of<'a>(
         Some(NodeEvent::Status(Status { trouble: Some(trouble), .. })) => {
             screen.warn(&plain(&format!("{trouble}; retrying")));
             Ok(None)
+        }
+        Some(NodeEvent::Refused(trouble)) if trouble.code == Trouble::CRASHED => {
+            Err(Failure::internal(trouble))
         }
         Some(NodeEvent::Refused(trouble)) => {
             Err(Failure::unavailable(format!("the service refuses this node: {trouble}")))

@@ -36,6 +36,9 @@ pub enum FlushError {
     /// The node's runtime was shut down, so the fate of its messages is unknown.
     #[error("the node's runtime was shut down")]
     Aborted,
+    /// The node's task has panicked, so the fate of its messages is unknown.
+    #[error("the node has crashed")]
+    Crashed,
 }
 
 impl ChainSender {
@@ -66,7 +69,7 @@ impl ChainSender {
     pub async fn flush(&self) -> Result<(), FlushError> {
         // If the node is ending, it counts what is left.
         if !self.settle().await && !self.shared.wait_until_finished().await {
-            return Err(FlushError::Aborted);
+            return Err(self.shared.why_gone(FlushError::Aborted, FlushError::Crashed));
         }
         match self.shared.take_undelivered() {
             [0, 0] => Ok(()),

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -58,6 +58,8 @@ pub(crate) struct NodeShared {
     pub(crate) recipient_losses: Mutex<RecipientLosses>,
     /// Set when all three are final.
     pub(crate) finished: watch::Receiver<bool>,
+    /// Set before the task drops its channels, so that every call which then fails finds it.
+    pub(crate) has_crashed: AtomicBool,
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
     pub(crate) departures: DepartureLog,
     pub(crate) key: MemberKey,
@@ -79,7 +81,13 @@ impl NodeShared {
         act(&mut mutex::lock(&self.losses))
     }
 
-    /// Waits until the node has ended. Returns false if its runtime was shut down before that.
+    /// Returns the error for a call that has found the task gone.
+    pub(crate) fn why_gone<E>(&self, if_ended: E, if_crashed: E) -> E {
+        if self.has_crashed.load(Ordering::Acquire) { if_crashed } else { if_ended }
+    }
+
+    /// Waits until the node has ended. Returns false if it has crashed, or its runtime was shut
+    /// down before that.
     pub(crate) async fn wait_until_finished(&self) -> bool {
         self.finished.clone().wait_for(|finished| *finished).await.is_ok()
     }

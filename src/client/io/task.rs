@@ -1,7 +1,16 @@
 //! A native node's event loop. It feeds datagrams, connection events and timeouts into the
 //! [`NodeDriver`], and executes the actions that it returns. It contains no protocol logic.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
+use std::{
+    any::Any,
+    collections::BTreeMap,
+    future::poll_fn,
+    net::SocketAddr,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    task::Poll,
+};
 
 use tokio::{
     sync::mpsc,
@@ -27,6 +36,8 @@ use crate::{
             action::{Action, ConnectionId},
         },
         driver::NodeDriver,
+        event::Trouble,
+        node_event::NodeEvent,
         url::{HostPort, Scheme, ServiceUrl},
     },
 };
@@ -86,6 +97,35 @@ struct NodeOperations {
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
     pub(super) async fn run(mut self) {
+        let outcome = {
+            let mut serving = pin!(self.serve());
+            poll_fn(|context| {
+                let poll = AssertUnwindSafe(|| serving.as_mut().poll(context));
+                catch_unwind(poll).map_or_else(|panic| Poll::Ready(Err(panic)), |it| it.map(Ok))
+            })
+            .await
+        };
+        if let Err(panic) = outcome {
+            self.report_crash(&*panic);
+        }
+    }
+
+    /// Tells the application of a panic, which would otherwise look like an orderly end. The core
+    /// may be in any state, so it is not used again.
+    fn report_crash(&mut self, panic: &(dyn Any + Send)) {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let cause = formatted.or_else(|| panic.downcast_ref().copied()).unwrap_or("a panic");
+        let text = format!("the node has crashed: {cause}");
+        let trouble = Arc::new(Trouble { code: Trouble::CRASHED.into(), ..Trouble::new(text) });
+        let driver = &mut self.driver;
+        driver.shared.has_crashed.store(true, Ordering::Release);
+        driver.status.send_modify(|status| status.trouble = Some(Arc::clone(&trouble)));
+        driver.events.emit(NodeEvent::Refused(trouble));
+    }
+
+    async fn serve(&mut self) {
+        // The tests of each language need a crash. Optimised builds have no way to cause one.
+        debug_assert!(self.service.name != "emnetchain-test-crash", "a planted crash");
         let (reporter, mut reports) = mpsc::channel(16);
         let (relay_reporter, mut relay_reports) = mpsc::channel(INPUTS_PER_TURN);
         let mut running = NodeOperations {

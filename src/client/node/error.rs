@@ -4,22 +4,13 @@ use std::collections::BTreeSet;
 
 use crate::{
     base::ids::MemberId,
-    client::{SendFailed, core::messaging::LossTally, send_error::SendError},
+    client::{core::messaging::LossTally, send_error::SendError},
 };
 
 impl SendError {
     pub(super) fn check_size<T: AsRef<[u8]>>(bytes: T, limit: usize) -> Result<T, Self> {
         let size = bytes.as_ref().len();
         if size > limit { Err(Self::TooLarge { size, limit }) } else { Ok(bytes) }
-    }
-
-    pub(super) fn of_link(error: SendFailed) -> Self {
-        match error {
-            SendFailed::TooLarge(size) => {
-                Self::TooLarge { size, limit: crate::base::limits::LINK_MESSAGE_BYTES_MAX }
-            }
-            SendFailed::NoNeighbour | SendFailed::Ended => Self::Ended,
-        }
     }
 }
 
@@ -74,15 +65,18 @@ pub enum DeliveryError {
         /// See [`Self::is_expected`].
         is_expected: bool,
     },
+    /// The node's task has panicked, so it is unknown whether its messages arrived.
+    #[error("the node has crashed")]
+    Crashed,
 }
 
 impl DeliveryError {
     /// Returns whether this error is normal for a program that is ending, which may then ignore it.
     /// For example, all players say goodbye and quit at the same time.
     ///
-    /// It is always true for `Alone` and `Unconfirmed`, and never for `Lost` or `Aborted`. For
-    /// `NotReceived` and `NotConfirmed`, it is true if every recipient concerned had either only
-    /// just left, or was known to be gone because the program had read its
+    /// It is always true for `Alone` and `Unconfirmed`, and never for `Lost`, `Aborted` or
+    /// `Crashed`. For `NotReceived` and `NotConfirmed`, it is true if every recipient concerned had
+    /// either only just left, or was known to be gone because the program had read its
     /// [`Left`](crate::client::NodeEvent::Left).
     pub fn is_expected(self) -> bool {
         match self {
@@ -90,7 +84,7 @@ impl DeliveryError {
                 is_expected
             }
             Self::Alone { .. } | Self::Unconfirmed => true,
-            Self::Lost { .. } | Self::Aborted => false,
+            Self::Lost { .. } | Self::Aborted | Self::Crashed => false,
         }
     }
 

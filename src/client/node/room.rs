@@ -38,7 +38,7 @@ impl NodeSender {
     /// If the node has stopped.
     pub async fn set_access_token(&self, token: impl AsRef<str>) -> Result<(), RoomError> {
         let token = Secret(trim(token.as_ref()).to_owned());
-        self.queries.send(MemberQuery::AccessToken(token)).await.map_err(|_| RoomError::Ended)
+        self.queries.send(MemberQuery::AccessToken(token)).await.map_err(|_| self.room_ended())
     }
 
     /// Replaces this node's [`Member::data`](crate::client::Member::data), which holds up to 256
@@ -189,7 +189,11 @@ impl NodeSender {
         self.queries
             .send(MemberQuery::Change(action, reply))
             .await
-            .map_err(|_| RoomError::Ended)?;
-        answer.await.unwrap_or(Err(RoomError::Ended))
+            .map_err(|_| self.room_ended())?;
+        answer.await.map_err(|_| self.room_ended())?
+    }
+
+    fn room_ended(&self) -> RoomError {
+        self.shared().why_gone(RoomError::Ended, RoomError::Crashed)
     }
 }

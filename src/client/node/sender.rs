@@ -14,10 +14,11 @@ use crate::{
         departure::DepartureReason,
         ids::{MemberId, Part},
         keys::MemberKey,
-        limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+        limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
         mutex,
     },
     client::{
+        SendFailed,
         chain::ChainSender,
         core::{action::MemberQueryResult, messaging::SubmittedMessage, service::MemberQueryKind},
         driver::budget::{BudgetClaim, BudgetLane},
@@ -218,7 +219,12 @@ impl NodeSender {
         part: Part,
         message: impl Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.hop_by_hop.send_reliable(part, message).await.map_err(SendError::of_link)
+        self.hop_by_hop.send_reliable(part, message).await.map_err(|error| match error {
+            SendFailed::TooLarge(size) => {
+                SendError::TooLarge { size, limit: LINK_MESSAGE_BYTES_MAX }
+            }
+            SendFailed::NoNeighbour | SendFailed::Ended => self.ended(),
+        })
     }
 
     /// Waits until the reliable messages sent so far are delivered, or their delivery has failed.
@@ -282,7 +288,7 @@ impl NodeSender {
     pub async fn flush_to(&self, to: MemberId) -> Result<(), DeliveryError> {
         let departed = self.shared().reader.departed();
         if !self.await_outcomes(Some(to)).await && !self.shared().wait_until_finished().await {
-            return Err(DeliveryError::Aborted);
+            return Err(self.shared().why_gone(DeliveryError::Aborted, DeliveryError::Crashed));
         }
         let tally = mutex::lock(&self.shared().recipient_losses).take(to);
         DeliveryError::check(&tally, &departed)
@@ -304,7 +310,7 @@ impl NodeSender {
         departed: &BTreeSet<MemberId>,
     ) -> Result<(), DeliveryError> {
         if !self.settle().await {
-            return Err(DeliveryError::Aborted);
+            return Err(self.shared().why_gone(DeliveryError::Aborted, DeliveryError::Crashed));
         }
         let mut tally = self.shared().with_losses(std::mem::take);
         let [tail, head] = self.shared().take_undelivered();
@@ -328,6 +334,7 @@ impl NodeSender {
     pub async fn linked(&self) -> Result<(), SendError> {
         let mut links = self.shared().links.clone();
         let linked = links.wait_for(|links| links.iter().any(Option::is_some)).await;
+        self.check_alive()?;
         linked.map(drop).map_err(|_| SendError::Ended)
     }
 
@@ -339,6 +346,7 @@ impl NodeSender {
     pub async fn joined(&self) -> Result<MemberId, SendError> {
         let mut status = self.status.clone();
         let joined = status.wait_for(|status| id_of(status).is_some()).await;
+        self.check_alive()?;
         joined.ok().and_then(|status| id_of(&status)).ok_or(SendError::Ended)
     }
 
@@ -396,8 +404,9 @@ impl NodeSender {
 
     pub(super) async fn query(&self, kind: MemberQueryKind) -> MemberQueryResult {
         let (reply, answer) = oneshot::channel();
-        self.queries.send(MemberQuery::Read(kind, reply)).await.map_err(|_| MembersError::Ended)?;
-        answer.await.unwrap_or(Err(MembersError::Ended))
+        let ended = || self.shared().why_gone(MembersError::Ended, MembersError::Crashed);
+        self.queries.send(MemberQuery::Read(kind, reply)).await.map_err(|_| ended())?;
+        answer.await.map_err(|_| ended())?
     }
 
     /// Returns the reason for the latest [`NodeEvent::Left`](crate::client::NodeEvent::Left) of
@@ -479,6 +488,15 @@ impl NodeSender {
         self.status.has_changed().is_err()
     }
 
+    fn ended(&self) -> SendError {
+        self.shared().why_gone(SendError::Ended, SendError::Crashed)
+    }
+
+    /// Fails after a crash, whose last state would otherwise let a call succeed.
+    fn check_alive(&self) -> Result<(), SendError> {
+        self.shared().why_gone(Ok(()), Err(SendError::Crashed))
+    }
+
     pub(super) fn shared(&self) -> &NodeShared {
         &self.hop_by_hop.shared
     }
@@ -493,26 +511,28 @@ impl NodeSender {
         let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
         let payload = bytes.as_ref().len();
         let claim = BudgetClaim { lane: BudgetLane::Send(to), payload, may_overdraw };
-        let permit = Box::new(self.shared().send_budget.acquire(claim).await?);
+        let permit =
+            Box::new(self.shared().send_budget.acquire(claim).await.map_err(|_| self.ended())?);
         self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at, permit })
     }
 
     fn try_submit(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
         let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
+        self.check_alive()?;
         let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.len());
         let permit = Box::new(self.shared().send_budget.try_acquire(claim)?);
         self.enqueue(SubmittedMessage { to, bytes, called_at: clock::now(), permit })
     }
 
     fn enqueue(&self, message: SubmittedMessage) -> Result<(), SendError> {
-        self.reliable.send(ReliableCommand::Send(message)).map_err(|_| SendError::Ended)
+        self.reliable.send(ReliableCommand::Send(message)).map_err(|_| self.ended())
     }
 
     fn submit_unreliable(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
         let bytes = SendError::check_size(bytes, UNRELIABLE_BYTES_MAX)?;
         match self.unreliable.try_send(UnreliableCommand { to, bytes }) {
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
-            Err(mpsc::error::TrySendError::Closed(_)) => Err(SendError::Ended),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(self.ended()),
         }
     }
 }

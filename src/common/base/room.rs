@@ -110,8 +110,8 @@ impl RoomActionExt for RoomAction {
     }
 }
 
-/// Why a call about the room has failed. After any error except [`Self::Unconfirmed`] and
-/// [`Self::Ended`], the room is unchanged.
+/// Why a call about the room has failed. After any error except [`Self::Unconfirmed`],
+/// [`Self::Ended`] and [`Self::Crashed`], the room is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RoomError {
@@ -158,6 +158,9 @@ pub enum RoomError {
          closed the room"
     )]
     Forbidden,
+    /// The node's task has panicked. The outcome of a change that was under way is unknown.
+    #[error("the node has crashed; a change that was under way may have taken effect")]
+    Crashed,
 }
 
 impl RoomError {
@@ -188,6 +191,7 @@ impl RoomError {
             Self::Unavailable => "unavailable",
             Self::Unconfirmed => "unconfirmed",
             Self::Ended => "ended",
+            Self::Crashed => "crashed",
             Self::Forbidden => "forbidden",
         }
     }

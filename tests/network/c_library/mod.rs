@@ -238,6 +238,14 @@ fn the_interface_does_what_its_header_says() {
 
 #[test]
 #[ignore = "needs g++, cmake, pkg-config"]
+fn a_crash_is_reported_as_a_crash() {
+    let project = CProject::with_debug_build();
+    project.build_test("crash", "");
+    project.run("./crash");
+}
+
+#[test]
+#[ignore = "needs g++, cmake, pkg-config"]
 fn numbers_and_fields_stay_where_compiled_programs_expect_them() {
     CProject::with_debug_build().build_test("layout", "-std=c11 -fsyntax-only");
 }

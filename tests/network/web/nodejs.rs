@@ -45,6 +45,26 @@ fn a_bot_keeps_its_identity_in_a_file_and_ends_by_itself() {
     assert_eq!(fs::read_to_string(file).unwrap(), "notes");
 }
 
+/// A panic in WebAssembly is an uncaught error in the node's thread. So is a malformed order.
+const CRASHING_BOT: &str = r#"import assert from "node:assert";
+import { once } from "node:events";
+import { join } from "emnetchain";
+const [[thread], node] = await Promise.all([once(process, "worker"), join("ws://127.0.0.1:8081")]);
+thread.postMessage(null);
+const crash = { code: "failed", message: /the node has crashed/ };
+await assert.rejects(async () => { for await (const event of node); }, crash);
+for (const call of ["broadcast", "flush", "leave"]) {
+    await assert.rejects(async () => node[call](call === "broadcast" ? "hello" : undefined), crash);
+}"#;
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, npm, clang"]
+fn a_crash_ends_the_loop_and_every_call_with_an_error() {
+    let (project, desk) = (Project::new(""), Desk::new(""));
+    project.write("bot.js", CRASHING_BOT);
+    project.start(desk.net.host(1), "node bot.js").succeed();
+}
+
 #[test]
 #[ignore = "needs root, nft, dnsmasq, npm, clang"]
 fn nodejs_passes_the_api_cases_of_a_web_page() {

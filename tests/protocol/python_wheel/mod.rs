@@ -39,6 +39,12 @@ fn forks_interruptions_timeouts_and_bad_options_end_clearly() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn a_crash_is_reported_as_a_crash() {
+    run("debug_crash");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn senders_are_verified_and_strangers_do_no_harm() {
     run("test_verified");
 }

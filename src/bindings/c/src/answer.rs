@@ -91,7 +91,7 @@ impl CallOutcome {
             | DeliveryError::NotReceived { messages, .. }
             | DeliveryError::Alone { messages, .. }
             | DeliveryError::NotConfirmed { messages, .. } => messages,
-            DeliveryError::Unconfirmed | DeliveryError::Aborted | _ => 0,
+            DeliveryError::Unconfirmed | DeliveryError::Aborted | DeliveryError::Crashed | _ => 0,
         };
         outcome
     }

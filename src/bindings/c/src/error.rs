@@ -130,6 +130,7 @@ impl From<SendError> for Failure {
         match error {
             SendError::TooLarge { .. } => Self::new(EMNET_TOO_LARGE, error.to_string()),
             SendError::Full => Self::again("the send buffer is full"),
+            SendError::Crashed => Self::crashed(),
             SendError::Ended | _ => Self::ended(),
         }
     }
@@ -142,6 +143,7 @@ impl From<DeliveryError> for Failure {
             DeliveryError::NotReceived { .. } => EMNET_NOT_RECEIVED,
             DeliveryError::Alone { .. } => EMNET_ALONE,
             DeliveryError::NotConfirmed { .. } | DeliveryError::Unconfirmed => EMNET_UNCONFIRMED,
+            DeliveryError::Crashed => return Self::crashed(),
             DeliveryError::Aborted | _ => EMNET_INTERNAL,
         };
         Self::new(code, error.to_string())
@@ -162,6 +164,7 @@ impl From<RoomError> for Failure {
             RoomError::Unavailable => EMNET_UNAVAILABLE,
             RoomError::Unconfirmed => EMNET_UNCONFIRMED,
             RoomError::Ended => EMNET_ENDED,
+            RoomError::Crashed => return Self::crashed(),
             RoomError::Forbidden => EMNET_FORBIDDEN,
             // Clippy fails here when the client gains an error.
             _ => EMNET_INTERNAL,

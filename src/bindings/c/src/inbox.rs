@@ -34,6 +34,9 @@ impl Ending {
     }
 
     pub(crate) fn refused(trouble: &Trouble) -> Self {
+        if trouble.code == Trouble::CRASHED {
+            return Self::failed(Failure::crashed());
+        }
         let failure = Failure::new(EMNET_REFUSED, trouble.text.clone());
         // The client itself gives up only on a service that lacks a feature, and then has no code.
         let code =
@@ -138,7 +141,7 @@ impl InboxState {
                     self.seen.note(&event);
                     return Poll::Ready(Some(InboxItem::Event(event)));
                 }
-                // Without a refusal or an order to leave, only a panic ends the node's task.
+                // Without a last event or an order to leave, only a panic ends the node's task.
                 None => Ending::failed(Failure::crashed()),
             });
         }

@@ -119,11 +119,15 @@ impl ChainHandle {
     fn next(&self) -> PyResult<Operation> {
         let node = self.0.get()?;
         let (events, has_read) = (Arc::clone(&node.events), Arc::clone(&node.has_read));
+        let status = node.status.clone();
         Ok(Operation::new(async move {
             let event = match events.lock().await.recv().await {
                 Ok(event) => event,
                 Err(RecvError::Lagged(count)) => Event::Missed { count },
-                Err(RecvError::Closed) => return Ok(None),
+                Err(RecvError::Closed) => {
+                    let crash = errors::crash_in(status.borrow().clone());
+                    return crash.map_or(Ok(None), |_| Err(errors::crashed()));
+                }
             };
             has_read.notify_one();
             Ok(Some(Converted(event)))
@@ -152,13 +156,13 @@ impl ChainHandle {
         if node.close.borrow().is_some() {
             return Err(errors::ended(None));
         }
-        let sender = node.sender.clone();
+        let (sender, status) = (node.sender.clone(), node.status.clone());
         let waiting = Operation::unless_ready(async move {
             let sent = match part {
                 Some(part) => sender.send_reliable(part, bytes).await,
                 None => sender.broadcast(bytes).await,
             };
-            sent.map_err(|_| errors::ended(None))
+            sent.map_err(|_| errors::ended(errors::crash_in(status.borrow().clone()).as_deref()))
         })?;
         Ok(waiting.map(|operation| node.awaiting(Awaited::Room, operation)))
     }

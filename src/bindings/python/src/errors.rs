@@ -1,9 +1,9 @@
 //! Turns the client's errors into Python exceptions.
 
-use std::error::Error as _;
+use std::{error::Error as _, sync::Arc};
 
 use emnetchain_client::client::{
-    DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Trouble,
+    DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Status, Trouble,
 };
 use emnetchain_guest::with_last_panic;
 use pyo3::{
@@ -15,6 +15,7 @@ use pyo3::{
 mod class {
     use super::import_exception;
 
+    import_exception!(emnetchain._errors, Crashed);
     import_exception!(emnetchain._errors, DeliveryError);
     import_exception!(emnetchain._errors, MembersError);
     import_exception!(emnetchain._errors, NoNeighbour);
@@ -28,15 +29,29 @@ pub(crate) fn explain(text: &str, trouble: Option<&Trouble>) -> String {
     trouble.map_or_else(|| text.to_owned(), |trouble| format!("{text}; {trouble}"))
 }
 
-pub(crate) fn ended(refusal: Option<&Trouble>) -> PyErr {
-    PyConnectionError::new_err(refusal.map_or_else(
-        || "this node has left its chain".to_owned(),
-        |refusal| format!("the service has refused this node: {refusal}"),
-    ))
+/// `cause` is the trouble of the node's last event, unless the node has left.
+pub(crate) fn ended(cause: Option<&Trouble>) -> PyErr {
+    match cause {
+        Some(trouble) if trouble.code == Trouble::CRASHED => crashed(),
+        Some(trouble) => PyConnectionError::new_err(describe_end(trouble)),
+        None => PyConnectionError::new_err("this node has left its chain"),
+    }
+}
+
+pub(crate) fn describe_end(trouble: &Trouble) -> String {
+    match trouble.code == Trouble::CRASHED {
+        true => trouble.to_string(),
+        false => format!("the service has refused this node: {trouble}"),
+    }
+}
+
+/// Returns a node's trouble if that is a crash.
+pub(crate) fn crash_in(status: Status) -> Option<Arc<Trouble>> {
+    status.trouble.filter(|trouble| trouble.code == Trouble::CRASHED)
 }
 
 pub(crate) fn crashed() -> PyErr {
-    PyConnectionError::new_err(with_last_panic("the node has crashed"))
+    class::Crashed::new_err(with_last_panic("the node has crashed"))
 }
 
 pub(crate) fn no_neighbour(part: Part) -> PyErr {
@@ -78,7 +93,9 @@ pub(crate) fn members_reason(error: MembersError) -> &'static str {
     match error {
         MembersError::Disabled => "disabled",
         MembersError::Unsupported => "unsupported",
-        MembersError::Unavailable | MembersError::Ended | _ => "unavailable",
+        MembersError::Unavailable | MembersError::Ended | MembersError::Crashed | _ => {
+            "unavailable"
+        }
     }
 }
 
@@ -101,9 +118,11 @@ pub(crate) fn delivery(error: DeliveryError, trouble: Option<&Trouble>) -> PyErr
         DeliveryError::NotConfirmed { messages, .. } => ("unconfirmed", messages),
         DeliveryError::Alone { messages, .. } => ("alone", messages),
         DeliveryError::Unconfirmed => ("unconfirmed", 0),
-        DeliveryError::Aborted | _ => ("aborted", 0),
+        DeliveryError::Aborted | DeliveryError::Crashed | _ => ("aborted", 0),
     };
-    let text = explain(&error.to_string(), trouble);
-    let text = if error == DeliveryError::Aborted { with_last_panic(&text) } else { text };
+    let text = match reason {
+        "aborted" => with_last_panic(&error.to_string()),
+        _ => explain(&error.to_string(), trouble),
+    };
     class::DeliveryError::new_err((text, count, reason, error.is_expected()))
 }

@@ -277,7 +277,7 @@ impl NodeHandle {
     /// Returns why the service has refused the node, if it has. Call it only once the node has
     /// ended or is closing, because it empties the queue whose size slows the senders.
     fn refusal(&self) -> PyResult<Option<String>> {
-        Ok(lock(&self.shared()?.reader).find_refusal().map(|refusal| refusal.to_string()))
+        Ok(lock(&self.shared()?.reader).find_refusal().as_deref().map(errors::describe_end))
     }
 
     fn status(&self) -> PyResult<Converted<Status>> {
@@ -369,12 +369,12 @@ impl SharedNode {
     }
 
     fn ended(&self) -> PyErr {
-        let refusal = lock(&self.reader).find_refusal();
-        errors::ended(refusal.as_deref())
+        let crash = errors::crash_in(self.sender.status());
+        errors::ended(crash.or_else(|| lock(&self.reader).find_refusal()).as_deref())
     }
 
     fn members_error(&self, error: MembersError) -> PyErr {
-        if error == MembersError::Ended {
+        if matches!(error, MembersError::Ended | MembersError::Crashed) {
             self.ended()
         } else {
             errors::members(error, self.sender.status().trouble.as_deref())
@@ -382,7 +382,7 @@ impl SharedNode {
     }
 
     fn room_error(&self, error: RoomError) -> PyErr {
-        if error == RoomError::Ended {
+        if matches!(error, RoomError::Ended | RoomError::Crashed) {
             self.ended()
         } else {
             errors::room(error, self.sender.status().trouble.as_deref())
@@ -390,7 +390,7 @@ impl SharedNode {
     }
 
     fn send_error(&self, error: SendError) -> PyErr {
-        if error == SendError::Ended {
+        if matches!(error, SendError::Ended | SendError::Crashed) {
             self.ended()
         } else {
             PyValueError::new_err(error.to_string())

@@ -18,6 +18,8 @@ export class WorkerConnection {
   readonly #report: (report: Report) => void;
   #lastCall = 0;
   #hasEnded = false;
+  /** What calls fail with once the node has ended. */
+  #ended = ENDED;
   /** Set while calls wait for a Blob to be read. It resolves once the last of them is posted. */
   #backlog: Promise<void> | undefined;
 
@@ -26,7 +28,10 @@ export class WorkerConnection {
     this.#report = report;
     thread.listen(
       (message) => this.#handle(message),
-      (cause) => this.end({ code: "failed", message: `the engine has failed: ${cause}` }),
+      (cause) => {
+        this.#ended = { code: "failed", message: `the node has crashed: ${cause}` };
+        this.end(this.#ended);
+      },
     );
   }
 
@@ -43,7 +48,7 @@ export class WorkerConnection {
 
   async leave(isLeaving: boolean): Promise<void> {
     if (this.#backlog) await this.#backlog;
-    if (this.#hasEnded) return;
+    if (this.#hasEnded && this.#ended === ENDED) return;
     try {
       await this.#request(undefined, (id) => this.post({ type: "end", id, isLeaving }));
     } finally {
@@ -57,7 +62,7 @@ export class WorkerConnection {
     this.#hasEnded = true;
     this.#thread.stop();
     this.#pipes.closeAll();
-    for (const settle of this.#calls.values()) settle({ error: ENDED });
+    for (const settle of this.#calls.values()) settle({ error: this.#ended });
     this.#report({ type: "ended", error });
   }
 
@@ -75,7 +80,7 @@ export class WorkerConnection {
 
   async #request(signal: AbortSignal | undefined, send: (id: number) => void): Promise<unknown> {
     signal?.throwIfAborted();
-    if (this.#hasEnded) throw new EMNetChainError(ENDED);
+    if (this.#hasEnded) throw new EMNetChainError(this.#ended);
     const id = (this.#lastCall = (this.#lastCall + 1) >>> 0);
     // The worker decides whether it is too late, so an aborted message was never sent.
     const cancel = (): void => this.post({ type: "cancel", id });

@@ -67,7 +67,7 @@ impl From<DeliveryError> for CallError {
             DeliveryError::Alone { messages, .. } => ("alone", Some(messages)),
             DeliveryError::NotConfirmed { messages, .. } => ("not_confirmed", Some(messages)),
             DeliveryError::Unconfirmed => ("unconfirmed", None),
-            DeliveryError::Aborted | _ => ("ended", None),
+            DeliveryError::Aborted | DeliveryError::Crashed | _ => ("ended", None),
         };
         Self { messages, is_expected: error.is_expected(), ..Self::new(code, error) }
     }

@@ -22,7 +22,7 @@ with `send_to`. Older nodes lack this protection; the option `strict` refuses th
 
 from . import _gate  # noqa: F401 (it must be the first to import the native module)
 from ._chain import Chain, join
-from ._errors import DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
+from ._errors import Crashed, DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
 from ._events import (
     Away,
     Back,
@@ -59,8 +59,9 @@ TAIL = "tail"
 
 __all__ = [
     "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
-    "Away", "Back", "BlockingNode", "Broadcast", "Chain", "DeliveryError", "Down", "Event", "Gap",
-    "Grants", "Host", "Joined", "Left", "Link", "LinkStats", "Member", "MembersError", "Message",
-    "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received", "Refused", "RoomError",
-    "State", "Status", "Undelivered", "Unreached", "Up", "Updated", "WatchFailed", "join", "plain",
+    "Away", "Back", "BlockingNode", "Broadcast", "Chain", "Crashed", "DeliveryError", "Down",
+    "Event", "Gap", "Grants", "Host", "Joined", "Left", "Link", "LinkStats", "Member",
+    "MembersError", "Message", "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received",
+    "Refused", "RoomError", "State", "Status", "Undelivered", "Unreached", "Up", "Updated",
+    "WatchFailed", "join", "plain",
 ]  # fmt: skip

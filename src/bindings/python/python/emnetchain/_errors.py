@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 
+class Crashed(ConnectionError):
+    """A bug in the library has ended the node. The text has the cause; please report it."""
+
+
 class NoNeighbour(ConnectionError):
     """An unreliable send found no neighbour on that side. Wait for `Up`, or send reliably."""
 

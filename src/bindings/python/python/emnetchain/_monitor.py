@@ -82,4 +82,4 @@ class Monitor:
         handle = self._handle()
         if handle and (refusal := handle.refusal()) and not self._has_logged_refusal:
             self._has_logged_refusal = True
-            LOG.warning("emnetchain: the service has refused this node: %s", refusal)
+            LOG.warning("emnetchain: %s", refusal)

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from time import monotonic
 from typing import Union
 
-from ._errors import DeliveryError
+from ._errors import Crashed, DeliveryError
 from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 from ._exit import note_closed, note_opened
 from ._monitor import LOG, Monitor
@@ -230,6 +230,8 @@ class Node(_NodeBase):
         handle = self._handle or self._joined()
         try:
             return handle.try_next() or await complete(handle.next())
+        except Crashed:
+            raise
         except ConnectionError:
             raise StopAsyncIteration from None
 
@@ -384,6 +386,8 @@ class BlockingNode(_NodeBase):
         handle = self._handle or self._joined()
         try:
             return handle.try_next() or block_on(handle.next())
+        except Crashed:
+            raise
         except ConnectionError:
             raise StopIteration from None
 
