@@ -121,6 +121,9 @@ pub(super) trait FrameLinks {
     /// Returns the link's frames, unless its peer is too old for them.
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel>;
 
+    /// Returns an uptime that the link's peer has sent outside the streams, and when it arrived.
+    fn take_clock_reading(&mut self, id: LinkId) -> Option<(u64, Instant)>;
+
     /// Returns whether the link's peer has stopped answering, so that the link may end soon.
     fn is_silent(&mut self, id: LinkId) -> bool;
 

@@ -247,8 +247,8 @@ impl Core {
     fn set_time(&mut self, now: Instant) {
         self.now = now;
         self.service.set_time(now);
-        self.links.set_time(now);
         self.messaging.set_time(now);
+        self.links.set_time(now, self.messaging.uptime());
     }
 
     fn step_messaging(&mut self, input: StepInput<'_>) {
@@ -336,6 +336,9 @@ impl Core {
                 self.links.handle_new_session();
                 let certified = certified.map(Box::new);
                 self.step_messaging(StepInput::Welcome { id, has_presence, certified });
+            }
+            ServiceEvent::Pong { time, requested_at } => {
+                self.messaging.handle_pong(time, requested_at)
             }
             ServiceEvent::Key { member, answer } => self.messaging.handle_key(member, answer),
             ServiceEvent::Peers { members, count } => self.links.handle_peers(members, count),

@@ -24,7 +24,7 @@ const UNRELIABLE_QUEUE_BYTES: usize = 1 << 20;
 /// What events that cannot wait may add to a full queue. One batch of messages fits.
 const OVERFLOW_BYTES: usize = (3 << 20) + RELIABLE_BYTES_MAX;
 
-/// The departures that are remembered. Those of the oldest ids are forgotten first.
+/// The departures that are remembered. The earliest are forgotten first.
 const DEPARTED_MAX: usize = 4096;
 
 /// What an event counts beside its payload.
@@ -34,22 +34,28 @@ const EVENT_BYTES: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct ReaderSignals {
     pub(crate) has_read: Notify,
-    /// The members whose last event that was read is `Left`.
-    departed: Mutex<Arc<BTreeSet<MemberId>>>,
+    /// The members whose last event that was read is `Left`, as a set and in the order of reading.
+    departed: Mutex<(Arc<BTreeSet<MemberId>>, VecDeque<MemberId>)>,
 }
 
 impl ReaderSignals {
     /// Returns the members that the application knows to be gone.
     pub(crate) fn departed(&self) -> Arc<BTreeSet<MemberId>> {
-        Arc::clone(&mutex::lock(&self.departed))
+        Arc::clone(&mutex::lock(&self.departed).0)
     }
 
     fn set_departed(&self, member: MemberId, has_departed: bool) {
-        let mut departed = mutex::lock(&self.departed);
-        let departed = Arc::make_mut(&mut departed);
-        _ = if has_departed { departed.insert(member) } else { departed.remove(&member) };
-        if departed.len() > DEPARTED_MAX {
-            departed.pop_first();
+        let (departed, order) = &mut *mutex::lock(&self.departed);
+        let departed = Arc::make_mut(departed);
+        if departed.remove(&member) {
+            order.retain(|it| *it != member);
+        }
+        if has_departed {
+            departed.insert(member);
+            order.push_back(member);
+        }
+        if order.len() > DEPARTED_MAX {
+            order.pop_front().map(|earliest| departed.remove(&earliest));
         }
     }
 }

@@ -57,6 +57,10 @@ pub struct LinkDescription {
     /// unused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grace: bool,
+    /// The milliseconds since this end's process started. An older node omits them, and is sent no
+    /// further readings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uptime: Option<u64>,
 }
 
 /// The addresses and credentials with which a link's end creates a TURN allocation.
@@ -85,6 +89,7 @@ impl LinkDescription {
         let mut this: Self = serde_json::from_str(text).ok()?;
         this.hosts.truncate(HOSTS_MAX);
         this.allocations.truncate(ALLOCATIONS_MAX);
+        this.uptime = this.uptime.filter(|uptime| *uptime < 1 << 48);
         this.relay = this.relay.and_then(RelayTicket::validated);
         let is_ice_text = |text: &str| is_credential(text) && !text.contains(':');
         (is_ice_text(&this.ufrag) && is_ice_text(&this.pwd)).then_some(this)
@@ -130,6 +135,8 @@ mod tests {
         let address = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let [udp, tcp] = [0, 1].map(|_| vec![address; RELAY_ADDRESSES_MAX]);
         let [user, pass] = [0, 1].map(|_| "x".repeat(CREDENTIAL_BYTES_MAX));
+        // A node allocates only IPv4 addresses at a relay.
+        let relayed = RelayedCandidate { id: u32::MAX, address: ([255; 4], 65535).into() };
         LinkDescription {
             identity: [7; 32],
             ufrag: "u".repeat(16),
@@ -138,11 +145,12 @@ mod tests {
             hosts: vec![address; HOSTS_MAX],
             opened: Some(address),
             relay: Some(RelayTicket { id: u32::MAX, udp, tcp, builtin: false, user, pass }),
-            allocations: vec![RelayedCandidate { id: u32::MAX, address }; ALLOCATIONS_MAX],
+            allocations: vec![relayed; ALLOCATIONS_MAX],
             rtt: 2000,
             round: u32::MAX,
             rtc: None,
             grace: true,
+            uptime: Some((1 << 48) - 1),
         }
     }
 

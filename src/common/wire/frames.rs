@@ -138,6 +138,18 @@ pub fn parse_unreliable(datagram: &[u8]) -> Option<&[u8]> {
     datagram.strip_prefix(b"d").filter(|bytes| bytes.len() <= LINK_MESSAGE_BYTES_MAX)
 }
 
+/// Returns the QUIC datagram that carries a process's uptime. It omits leading zeros, because an
+/// idle link sends little else.
+pub fn encode_clock(uptime: u64) -> Vec<u8> {
+    [b"t", &uptime.to_be_bytes()[uptime.leading_zeros() as usize / 8..]].concat()
+}
+
+/// Returns the uptime in a QUIC datagram, if it holds one.
+pub fn parse_clock(datagram: &[u8]) -> Option<u64> {
+    let digits = datagram.strip_prefix(b"t").filter(|digits| digits.len() <= 6)?;
+    Some(digits.iter().fold(0, |uptime, digit| uptime << 8 | u64::from(*digit)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -384,3 +384,13 @@ fn certificate_text(certificate: &MemberCertificate) -> String {
     certificate.encode(&mut bytes);
     base64(&bytes)
 }
+
+/// Returns the PONG of a session with this capability, which has the service's log time.
+pub fn encode_pong(time: u64) -> Vec<u8> {
+    format!("{{\"msg\":\"PONG\",\"time\":{time}}}\n").into_bytes()
+}
+
+/// Returns the service's log time in a PONG, if the service is recent enough to give it.
+pub fn time_in_pong(pong: &Object) -> Option<u64> {
+    pong.integer("time")
+}

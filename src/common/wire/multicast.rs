@@ -273,6 +273,9 @@ pub enum ControlFrame {
     Verdict(MessageLogId, DoubtVerdict),
     /// Acknowledgements are delayed by a slow reader on this side, which is still making progress.
     Busy,
+    /// A node on this side has been absent, and may have missed whole logs that had an entry within
+    /// this many milliseconds.
+    Absence(u64),
 }
 
 impl ControlFrame {
@@ -281,7 +284,7 @@ impl ControlFrame {
             b'p' => Some(PROGRESS_BYTES),
             b'f' | b'v' => Some(32),
             b'r' | b'd' => Some(16),
-            b'w' => Some(8),
+            b'w' | b'z' => Some(8),
             b's' | b'k' => Some(0),
             _ => None,
         }
@@ -305,6 +308,7 @@ impl ControlFrame {
                 put(b'v', &[log.0, *confirmed, missed.start, missed.end]);
             }
             Self::Busy => put(b'k', &[]),
+            Self::Absence(age) => put(b'z', &[*age]),
         }
     }
 
@@ -312,6 +316,7 @@ impl ControlFrame {
         match kind {
             b's' => return Some(Self::Synced),
             b'k' => return Some(Self::Busy),
+            b'z' => return take_counter(&mut body).map(Self::Absence),
             b'w' => return take_counter(&mut body).map(Self::Uptime),
             _ => {}
         }
@@ -450,6 +455,7 @@ mod tests {
             ControlFrame::Doubt(log, 2),
             ControlFrame::Verdict(log, DoubtVerdict { confirmed: 2, missed: 0..1 }),
             ControlFrame::Busy,
+            ControlFrame::Absence(7),
         ] {
             frame.encode(&mut control);
         }

@@ -68,7 +68,7 @@ impl Visitor {
     /// Asserts that nothing is to be heard, and that all its requests have been handled.
     #[track_caller]
     fn ping(&mut self) {
-        assert_eq!(self.ask(&json!({"msg": "PING"})), json!({"msg": "PONG"}));
+        assert_eq!(self.ask(&json!({"msg": "PING"}))["msg"], "PONG");
     }
 }
 

@@ -83,6 +83,14 @@ impl FrameLinks for Links {
         Some(self.table.ice(id)?.open_transport()?)
     }
 
+    fn take_clock_reading(&mut self, id: LinkId) -> Option<(u64, Instant)> {
+        let link = self.table.ice(id)?;
+        if let Some(uptime) = link.open_transport().and_then(|it| it.take_clock()) {
+            link.readings.receive(uptime, self.now);
+        }
+        link.readings.take()
+    }
+
     fn is_silent(&mut self, id: LinkId) -> bool {
         self.table.ice(id).is_some_and(|link| link.is_silent())
     }

@@ -143,6 +143,8 @@ pub(super) struct Links {
     leave_id: LeaveId,
     started_at: Instant,
     now: Instant,
+    /// The milliseconds since this process started, suspends included.
+    uptime: u64,
     rng: RandomSource,
     actions: Vec<Action>,
     events: VecDeque<LinkEvent>,
@@ -172,6 +174,7 @@ impl Links {
             excluded,
             leave_id: LeaveId(rng()),
             started_at: now,
+            uptime: 0,
             now,
             rng,
             actions: Vec::new(),
@@ -180,8 +183,8 @@ impl Links {
     }
 
     /// Sets the time of the calls that follow.
-    pub(super) fn set_time(&mut self, now: Instant) {
-        self.now = now;
+    pub(super) fn set_time(&mut self, now: Instant, uptime: u64) {
+        (self.now, self.uptime) = (now, uptime);
     }
 
     pub(super) fn poll_event(&mut self) -> Option<LinkEvent> {
@@ -195,7 +198,13 @@ impl Links {
 
     /// Takes the next message that a neighbour link has for the service.
     pub(super) fn poll_request(&mut self, id: LinkId) -> Option<LinkRequest> {
-        self.table.ice(id)?.poll_request(self.identity.public(), false, self.now, |it| it.encode())
+        self.table.ice(id)?.poll_request(
+            self.identity.public(),
+            self.uptime,
+            false,
+            self.now,
+            |it| it.encode(),
+        )
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {

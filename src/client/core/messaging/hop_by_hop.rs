@@ -14,9 +14,9 @@ use crate::{
         clock::Instant,
         ids::{Part, PartExt as _, Sides},
     },
-    client::core::bound::TableBound,
     client::{
         core::{
+            bound::TableBound,
             channel::LinkChannels,
             queue::{DeliveryReceipt, ReliableMessage},
         },

@@ -47,6 +47,7 @@
 //!   meant for it and not dated before its start. If it misses one, its application gets a *gap*.
 //! - An entry is *stable* once it no longer waits for acknowledgements. It then stays in the
 //!   *history* for a while, for members that are *absent*: silent, but allowed to return.
+//! - A log is *dormant* if it has no entries left, and has not been used for as long.
 //! - A sender's *window* is how many bytes of unstable entries flow control allows it. Its
 //!   *acknowledgement timeout* expires after 30 s without progress; it then *gives up* waiting.
 //! - A *receipt* says that an addressed chunk has reached its recipient. A message is *in doubt* if
@@ -90,17 +91,18 @@ use std::{
 };
 
 pub(super) use self::step::StepInput;
+use self::{
+    clock::LocalTime,
+    newcomers::{NewcomerGate, sender_of},
+    reliable::ReliableDelivery,
+    side::{NodeSide, SideLink},
+    unreliable::UnreliableState,
+};
 pub(crate) use self::{
     hop_by_hop::FlushMark,
     logs::{LossTally, RecipientLosses},
     reader::ReaderSpace,
     sending::{BudgetShare, RecipientFlush, SubmittedMessage},
-};
-use self::{
-    newcomers::{NewcomerGate, sender_of},
-    reliable::ReliableDelivery,
-    side::{NodeSide, SideLink},
-    unreliable::UnreliableState,
 };
 use super::{
     channel::LinkChannels,
@@ -233,6 +235,15 @@ impl Messaging {
             self.newcomers.end_wait(member);
         }
         self.reliable.transport.handle_key(member, answer);
+    }
+
+    pub(super) fn handle_pong(&mut self, time: Option<u64>, requested_at: Instant) {
+        self.reliable.handle_pong(time, requested_at, self.now);
+    }
+
+    /// Returns the milliseconds since this process started, suspends included.
+    pub(super) fn uptime(&self) -> u64 {
+        self.reliable.clock.local(self.now).millis_since(LocalTime::START)
     }
 
     /// Stops delivering messages and gaps from a member that was removed from the room.

@@ -11,8 +11,7 @@ use std::{collections::VecDeque, time::Duration};
 use super::clock::LocalTime;
 use crate::{
     base::{clock::Instant, departure::DepartureReason, ids::MemberId},
-    client::core::bound::TableBound,
-    client::{members::Departure, node_event::NodeEvent},
+    client::{core::bound::TableBound, members::Departure, node_event::NodeEvent},
     wire::multicast::MessageLogId,
 };
 

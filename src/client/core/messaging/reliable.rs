@@ -5,8 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    clock::{LinkClock, LocalTime, NodeClock},
-    logs::{ChainLogs, SideMode},
+    clock::{LinkClock, LocalTime, NodeClock, ServiceReading},
+    logs::{ChainLogs, ForgottenLog, SideMode},
     receiving::IncomingMessages,
     sending::{OutgoingMessages, SubmittedMessage},
     timing::RETRY_INTERVAL,
@@ -94,9 +94,18 @@ impl ReliableDelivery {
     pub(super) fn drive(&mut self, modes: Sides<SideMode>, now: Instant) {
         let now = self.clock.local(now);
         self.transport.logs.drive(modes, now);
-        if let Some(time) = self.transport.logs.take_forgotten() {
-            self.transport.keyring.forget_until(time, now);
+        for ForgottenLog { id, signed_at, used_at } in self.transport.logs.take_forgotten() {
+            if let Some(time) = signed_at.max(self.receiving.forget(id)) {
+                self.transport.keyring.forget_until(time, used_at);
+            }
         }
+    }
+
+    /// Takes the service's time from the reply to a PING that was sent at `requested_at`.
+    pub(super) fn handle_pong(&mut self, time: Option<u64>, requested_at: Instant, now: Instant) {
+        let [requested_at, replied_at] = [requested_at, now].map(|it| self.clock.local(it));
+        let reading = time.map(|time| ServiceReading { time, requested_at, replied_at });
+        self.transport.keyring.handle_pong(reading);
     }
 
     pub(super) fn set_time(&mut self, now: Instant) {
@@ -135,9 +144,16 @@ impl ReliableDelivery {
     pub(super) fn receive(&mut self, links: &mut impl FrameLinks) {
         self.transport.update_links(links);
         for id in self.transport.peers.ids() {
+            if let Some((uptime, arrived_at)) = links.take_clock_reading(id)
+                && let Some(peer) = self.transport.peers.get_mut(id)
+            {
+                LinkClock::read(&mut peer.clock, uptime, self.clock.local(arrived_at));
+            }
             let Some(channel) = links.frames(id) else { continue };
             self.transport.receive_entries(id, channel);
+            let mut has_begun = false;
             while let Some(frame) = channel.poll_control() {
+                has_begun |= self.transport.peers.get_mut(id).is_some_and(|peer| peer.begin());
                 match (frame, id) {
                     (ControlStreamFrame::Chain(frame), LinkId::Neighbour(part)) => {
                         self.transport.logs.handle_control(part, frame);
@@ -165,6 +181,9 @@ impl ReliableDelivery {
                     }
                 }
             }
+            if has_begun {
+                self.transport.receive_entries(id, channel);
+            }
         }
     }
 
@@ -191,7 +210,7 @@ impl ReliableDelivery {
                 continue;
             };
             peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
-            peer.send_report(channel, report, &self.transport.logs);
+            peer.send_report(channel, report);
             let now = self.transport.logs.now();
             let LinkId::Neighbour(part) = id else {
                 peer.send_entries(channel, now, &mut || None);
@@ -216,6 +235,7 @@ impl ReliableDelivery {
             peer.send_entries(channel, now, &mut || logs.poll_entry(part, round_trip));
         }
         self.transport.check_awaited_senders();
+        self.transport.review_idle_logs();
     }
 
     /// Notes which links have ended in this turn, and schedules another turn immediately, in which

@@ -103,6 +103,11 @@ pub(super) enum ServiceEvent {
         /// Verified. `None` if the service is too old.
         certified: Option<Certified>,
     },
+    /// The service has answered a PING. An older service does not give its log time.
+    Pong {
+        time: Option<u64>,
+        requested_at: Instant,
+    },
     /// An answer to [`ServiceClient::ask_keys`].
     Key {
         member: MemberId,

@@ -22,7 +22,7 @@ use crate::{
     },
     wire::{
         Object,
-        identity::MemberUpdate,
+        identity::{MemberUpdate, time_in_pong},
         members::ListMessage,
         presence::{PresenceReply, PresenceRequest},
         room::RoomUpdate,
@@ -42,6 +42,10 @@ const RELAY_PONG_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lower bound on the ping interval that the service sets.
 const PING_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// The first PONG shows the speed of this node's clock. Until this time, even the slowest clock
+/// signs timestamps that are within the receivers' margin.
+const FIRST_PING_DELAY: Duration = Duration::from_secs(7);
 
 /// Minimum interval between LOST requests for one side.
 const LOST_INTERVAL: Duration = Duration::from_secs(2);
@@ -202,7 +206,14 @@ impl ServiceClient {
         };
         self.session.pong_by = None;
         if matches!(object.text("msg"), Some("HELLO" | "PONG")) {
+            let requested_at = self.session.round_trip.waiting_since();
             self.session.round_trip.handle_reply(self.now);
+            if let Some(requested_at) = requested_at
+                && self.session.is_established()
+                && object.text("msg") == Some("PONG")
+            {
+                self.emit(ServiceEvent::Pong { time: time_in_pong(object), requested_at });
+            }
             // An earlier message may have waited in the socket since before the fault.
             let is_current =
                 self.session.round_trip.is_answered() && self.now < self.session.ping_at;
@@ -338,7 +349,8 @@ impl ServiceClient {
         let is_resumed = std::mem::replace(&mut self.session.was_established, true);
         // A busy instance may have delayed HELLO, which must not slow failure detection down.
         let is_slow = self.session.round_trip.timeout(RELAY_PONG_TIMEOUT) > RELAY_PONG_TIMEOUT;
-        let delay = if is_slow || is_resumed { Duration::ZERO } else { self.ping_interval() };
+        let delay = if is_slow || is_resumed { Duration::ZERO } else { FIRST_PING_DELAY };
+        let delay = delay.min(self.ping_interval());
         self.session.ping_at = self.now + delay;
         self.session.pong_by = None;
         let previous = self.session.previous.take();

@@ -56,6 +56,7 @@ use crate::{
         Object, WireError,
         decoder::WireEvent,
         extensions::{self, Capabilities, V2Request},
+        identity::encode_pong,
         v2::{ClientMessage, Code, Connect, ErrorReply, ServerMessage},
     },
 };
@@ -424,7 +425,12 @@ impl Session {
     }
 
     async fn handle_ping(&self, state: &mut V2Session) -> Next {
-        if !matches!(self.send_message(&ServerMessage::Pong).await, Next::Continue) {
+        let has_time = state.confirmed.identity && state.is_welcomed;
+        let sent = match has_time.then(|| self.server.read_replica(|_, now| Some(now))).flatten() {
+            Some(now) => self.send(&encode_pong(now.0)).await,
+            None => self.send_message(&ServerMessage::Pong).await,
+        };
+        if !matches!(sent, Next::Continue) {
             return Next::Lost;
         }
         let Some(answer) = state.prober.handle_ping(self.session()) else {

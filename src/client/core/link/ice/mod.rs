@@ -6,6 +6,7 @@
 //! - [`pipe`]: the direct path of a web page, and `native_pipe` a native node's end of that path.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
 //! - [`dormancy`]: when an unused link sends no checks at all.
+//! - [`readings`]: when the ends tell each other their clocks.
 //! - [`retry`]: when a relayed link looks for a direct path again.
 //! - [`meter`]: measures the round trip, and [`timing`] has the timeouts that follow it.
 //! - [`scope`]: the addresses that may be disclosed and tried.
@@ -20,6 +21,7 @@ mod native_pipe;
 mod pace;
 mod path;
 mod pipe;
+mod readings;
 mod relays;
 mod retry;
 mod route;
@@ -141,6 +143,7 @@ impl Links {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
+            remote.uptime.into_iter().for_each(|uptime| link.readings.receive(uptime, self.now));
             link.rouse(self.now);
             link.paths.handle_description(remote, vicinity, (self.rng)(), self.now);
         }
@@ -247,7 +250,7 @@ impl Links {
         let Some(link) = self.table.ice(id) else { return };
         // Incoming data begins a watch first, so that its packet counts as the sign of life.
         let mut load = if link.has_dormant_input() { link.poll_data(now) } else { DataLoad::None };
-        let silence = link.poll_silence(now);
+        let silence = link.poll_silence(self.uptime, now);
         let is_neighbour = matches!(id, LinkId::Neighbour(_));
         if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
             self.events.push_back(LinkEvent::RelaySilent);

@@ -142,7 +142,7 @@ impl Paths {
         now < answered_at + FRESH_FOR + pace.slack()
     }
 
-    pub(super) fn describe(&mut self, identity: [u8; 32]) -> LinkDescription {
+    pub(super) fn describe(&mut self, identity: [u8; 32], uptime: u64) -> LinkDescription {
         self.has_news = false;
         self.described = self.relays.candidates().collect();
         let description = LinkDescription {
@@ -158,6 +158,7 @@ impl Paths {
             round: self.retries.round,
             rtc: self.scope.local.page.as_ref().map(|_| self.pipe.describe(self.retries.round)),
             grace: self.has_grace,
+            uptime: Some(uptime),
         };
         #[cfg(feature = "webrtc")]
         let description = self.native_pipes.describe(description);

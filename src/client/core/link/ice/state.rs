@@ -12,6 +12,7 @@ use super::{
     meter::RoundTripMedian,
     pace::CheckPace,
     path::{Paths, SelectedPath},
+    readings::ClockReadings,
     scope::{AddressScope, LocalNetwork},
 };
 use crate::{
@@ -86,6 +87,7 @@ pub(crate) struct IceLink {
     /// QUIC's lowest estimate. The current one counts a pause of either process as a round trip.
     least_round_trip: Option<Duration>,
     meter: RoundTripMedian,
+    pub(crate) readings: ClockReadings,
 }
 
 impl IceLink {
@@ -116,6 +118,7 @@ impl IceLink {
             heard_at: None,
             least_round_trip: None,
             meter: RoundTripMedian::new(now),
+            readings: ClockReadings::new(now),
         }
     }
 
@@ -485,8 +488,9 @@ impl IceLink {
         }
     }
 
-    /// Advances the failure detector, and probes a quiet neighbour.
-    pub(super) fn poll_silence(&mut self, now: Instant) -> LinkSilence {
+    /// Advances the failure detector, probes a quiet neighbour, and tells it this process's
+    /// `uptime`.
+    pub(super) fn poll_silence(&mut self, uptime: u64, now: Instant) -> LinkSilence {
         if std::mem::take(&mut self.has_input) {
             if self.transport.as_mut().is_some_and(QuicTransport::poll_activity) {
                 self.mark_alive(now);
@@ -495,9 +499,15 @@ impl IceLink {
             self.measure_round_trip(now);
         }
         let silence = self.advance_liveness(now);
-        if let Some(transport) = self.path.and(self.transport.as_mut())
-            && silence != LinkSilence::Brief
-        {
+        let is_heartbeat = silence == LinkSilence::Heartbeat;
+        let takes_reading = self.active_until.is_none()
+            && self.paths.remote.as_ref().is_some_and(|remote| remote.uptime.is_some())
+            && (is_heartbeat || !self.is_dormant());
+        let Some(transport) = self.path.and(self.transport.as_mut()) else { return silence };
+        if takes_reading && self.readings.poll_due(is_heartbeat, now) {
+            transport.send_clock(uptime, now);
+        }
+        if silence != LinkSilence::Brief {
             transport.ping();
         }
         silence
@@ -544,11 +554,13 @@ impl IceLink {
         self.paths.relays.release(now, actions);
     }
 
-    /// Returns the next message for the service. `identity` is this node's public key. While the
-    /// caller `awaits_reply`, the description is repeated as it is for an incomplete path.
+    /// Returns the next message for the service. `identity` is this node's public key, and `uptime`
+    /// its process's. While the caller `awaits_reply`, the description is repeated as it is for an
+    /// incomplete path.
     pub(crate) fn poll_request(
         &mut self,
         identity: [u8; 32],
+        uptime: u64,
         awaits_reply: bool,
         now: Instant,
         encode: impl FnOnce(LinkDescription) -> String,
@@ -566,7 +578,7 @@ impl IceLink {
             self.resends = if self.paths.has_news { 0 } else { self.resends + 1 };
             self.resend_at = (self.resends < RESENDS_MAX).then_some(now + RESEND_INTERVAL);
             self.rouse(now);
-            return Some(LinkRequest::Signal(encode(self.paths.describe(identity))));
+            return Some(LinkRequest::Signal(encode(self.paths.describe(identity, uptime))));
         }
         // One end's report is enough, and each costs the service a write.
         let path = self.path.filter(|_| is_neighbour && self.paths.role == LinkRole::Initiator)?;

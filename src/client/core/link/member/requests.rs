@@ -71,17 +71,18 @@ impl Links {
         &mut self,
         is_included: impl Fn(MemberId) -> bool,
     ) -> Option<(MemberId, LinkRequest)> {
-        let identity = self.identity.public();
+        let (identity, uptime) = (self.identity.public(), self.uptime);
         let now = self.now;
         let mut links = self.table.members().filter(|(member, ..)| is_included(*member));
         links.find_map(|(member, state, link)| {
-            let request = link.poll_request(identity, state.shortcut.awaits_reply(), now, |link| {
-                let attempt = state.attempt;
-                let answers = state.peer_attempt;
-                let shortcut = state.shortcut.word();
-                let description = MemberDescription { attempt, answers, shortcut, link };
-                PairingSignal::Describe(Box::new(description)).encode()
-            });
+            let request =
+                link.poll_request(identity, uptime, state.shortcut.awaits_reply(), now, |link| {
+                    let attempt = state.attempt;
+                    let answers = state.peer_attempt;
+                    let shortcut = state.shortcut.word();
+                    let description = MemberDescription { attempt, answers, shortcut, link };
+                    PairingSignal::Describe(Box::new(description)).encode()
+                });
             Some((member, request?))
         })
     }

@@ -48,7 +48,7 @@ use crate::{
         channel::{LinkLoad, OutStream},
         queue::ReliableMessage,
     },
-    wire::frames::encode_unreliable,
+    wire::frames::{encode_clock, encode_unreliable, parse_clock},
 };
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
@@ -134,6 +134,12 @@ pub(crate) struct QuicTransport {
     streams: Option<LinkStreams>,
     unreliable: UnreliableQueue,
     frames_received: u64,
+    /// The datagrams with a clock reading that were queued or received.
+    clock_frames: u64,
+    data_frames: u64,
+    /// The peer's latest clock reading, and the next other datagram, until they are taken.
+    reading: Option<u64>,
+    datagram: Option<Bytes>,
     loss: LossMeter,
     end: Option<TransportEnd>,
     /// When the next transmission was due at the end of the last one.
@@ -167,6 +173,10 @@ impl QuicTransport {
             streams: None,
             unreliable: UnreliableQueue::default(),
             frames_received: 0,
+            clock_frames: 0,
+            data_frames: 0,
+            reading: None,
+            datagram: None,
             loss: LossMeter::default(),
             end: None,
             due_at: None,
@@ -204,12 +214,17 @@ impl QuicTransport {
         std::mem::replace(&mut self.frames_received, frames) < frames
     }
 
-    /// Counts the frames with data that were sent or received, which excludes pings and QUIC's
-    /// acknowledgements.
+    /// Counts the frames with data that were sent or received, which excludes pings, clock
+    /// readings and QUIC's acknowledgements.
     pub(crate) fn data_frames(&mut self) -> u64 {
+        self.read_datagrams();
         let Some((connection, _)) = self.established() else { return 0 };
         let stats = connection.inner.stats();
-        [stats.frame_tx, stats.frame_rx].iter().map(|it| it.stream + it.datagram).sum()
+        let frames = [stats.frame_tx, stats.frame_rx].map(|it| it.stream + it.datagram);
+        // QUIC counts a reading only once it has left the queue.
+        let count = frames.iter().sum::<u64>().saturating_sub(self.clock_frames);
+        self.data_frames = self.data_frames.max(count);
+        self.data_frames
     }
 
     /// Handles the timers that are due. Spurious calls are harmless.
@@ -378,7 +393,32 @@ impl QuicTransport {
     }
 
     pub(crate) fn poll_datagram(&mut self) -> Option<Bytes> {
-        self.established()?.0.inner.datagrams().recv()
+        self.read_datagrams();
+        self.datagram.take()
+    }
+
+    /// Returns the peer's uptime, if a new reading has arrived.
+    pub(crate) fn take_clock(&mut self) -> Option<u64> {
+        self.read_datagrams();
+        self.reading.take()
+    }
+
+    /// Takes the clock readings that precede the next other datagram.
+    fn read_datagrams(&mut self) {
+        while self.datagram.is_none()
+            && let Some(datagram) = self.established().and_then(|it| it.0.inner.datagrams().recv())
+        {
+            let reading = parse_clock(&datagram);
+            self.clock_frames += u64::from(reading.is_some());
+            self.reading = self.reading.max(reading);
+            self.datagram = reading.is_none().then_some(datagram);
+        }
+    }
+
+    /// Sends this process's uptime, in a datagram that does not count as data.
+    pub(crate) fn send_clock(&mut self, uptime: u64, now: Instant) {
+        self.clock_frames += 1;
+        self.send_datagram(encode_clock(uptime).into(), now);
     }
 
     /// Sends a packet that the peer will acknowledge.

@@ -48,12 +48,12 @@ use self::{
 pub(crate) use self::{
     receiver::{Delivery, LogMessage, LogPlace, ReaderState, SenderFilter},
     sender::{LossTally, Outcomes, RecipientLosses, WaitingMessage},
-    store::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
+    store::{ENTRY_OVERHEAD_BYTES, ForgottenLog, ProvenEntry},
     view::{LogLimits, PlantedFault, SideMode},
 };
 use super::{
     clock::LocalTime,
-    timing::{self, TICK_INTERVAL},
+    timing::{self, ABSENCE_MAX, HISTORY_TIME, REPAIR_TIME, TICK_INTERVAL},
     trust::{BatchProof, Keyring},
 };
 use crate::{
@@ -81,6 +81,10 @@ pub(crate) struct ChainLogs {
     now: LocalTime,
     /// When the process last ran again after it had been paused or suspended.
     resumed_at: LocalTime,
+    /// See [`NodeView::owed_since`].
+    owed_since: LocalTime,
+    /// When this node was last out of the chain, until it has been back for 40 s.
+    absence: Option<Range<LocalTime>>,
     store: MessageStore,
     sender: LogSender,
     receiver: LogReceiver,
@@ -98,6 +102,8 @@ impl ChainLogs {
             id: None,
             now: LocalTime::START,
             resumed_at: LocalTime::START,
+            owed_since: LocalTime::START,
+            absence: None,
             store: MessageStore::new(own_log),
             sender: LogSender::default(),
             receiver: LogReceiver::default(),
@@ -146,7 +152,17 @@ impl ChainLogs {
     /// Advances the time without running any timeout, and detects a pause of this process.
     pub(crate) fn set_time(&mut self, now: LocalTime) {
         let was_paused = now >= self.now + 2 * TICK_INTERVAL;
+        if was_paused || !self.view().has_neighbour() {
+            self.absence = Some(self.absence.as_ref().map_or(self.now, |it| it.start)..now);
+        }
+        self.absence.take_if(|it| it.end + HISTORY_TIME <= now);
         self.now = now;
+        // A node that has yet to join has seen no logs of earlier visitors to report false gaps
+        // for.
+        self.owed_since = self.owed_since.min(match self.id {
+            Some(_) => LocalTime::START.minus_bounded_drift(now),
+            None => LocalTime::START.minus_drift(now),
+        });
         if was_paused {
             self.resumed_at = now;
             // A paused process cannot hear its peers, so their silence proves nothing. The
@@ -170,6 +186,7 @@ impl ChainLogs {
     fn view(&self) -> NodeView {
         NodeView {
             now: self.now,
+            owed_since: self.owed_since,
             own_log: self.own_log,
             id: self.id,
             modes: self.exchanges.map(NeighbourExchange::mode),
@@ -218,6 +235,7 @@ impl ChainLogs {
                 self.store.reset_side(part, modes[part]);
             }
         }
+        self.receiver.handle_new_neighbour();
         // A flush waits for a returning member only until the sender's 30 s acknowledgement timeout
         // expires. Restart that timeout, so that the new neighbour has time to catch up from the
         // history. If this node has unstable entries, the timeout is already running for those
@@ -279,7 +297,27 @@ impl ChainLogs {
         self.store.get(id).and_then(|log| log.sent_at).unwrap_or(self.now)
     }
 
-    pub(crate) fn take_forgotten(&mut self) -> Option<u64> {
+    pub(crate) fn owed_since(&self) -> LocalTime {
+        self.owed_since
+    }
+}
+
+/// The calls that keep the number of logs bounded.
+impl ChainLogs {
+    /// Notes that a log's sender is active, so that the log is not forgotten.
+    pub(crate) fn touch(&mut self, id: MessageLogId) {
+        self.apply(|logs, view| _ = logs.store.wake(id, view));
+    }
+
+    pub(crate) fn begin_review(&mut self, signed_before: u64) -> Vec<MemberId> {
+        self.apply(|logs, view| logs.store.begin_review(signed_before, view))
+    }
+
+    pub(crate) fn end_review(&mut self, member: MemberId, runs: impl Fn(MessageLogId) -> bool) {
+        self.apply(|logs, view| logs.store.end_review(member, runs, view));
+    }
+
+    pub(crate) fn take_forgotten(&mut self) -> Vec<ForgottenLog> {
         self.store.take_forgotten()
     }
 }
@@ -398,7 +436,7 @@ impl ChainLogs {
 
     /// Returns how many logs have been active since a time.
     pub(crate) fn senders_since(&self, time: LocalTime) -> usize {
-        self.store.iter().filter(|(_, log)| log.sent_at >= Some(time)).count()
+        self.store.all().filter(|(_, log)| log.sent_at >= Some(time)).count()
     }
 
     pub(crate) fn abandon(&mut self) {
@@ -533,7 +571,15 @@ impl ChainLogs {
     }
 
     pub(crate) fn poll_control(&mut self, part: Part, is_urgent: bool) -> Option<ControlFrame> {
-        self.apply(|logs, view| logs.exchanges[part].poll_control(is_urgent, &mut logs.store, view))
+        // A node notices only after some time that it has been cut off. A newcomer that has got its
+        // first link in the usual time has missed nothing.
+        let absence = self.absence.as_ref().filter(|it| LocalTime::START + REPAIR_TIME < it.end);
+        let own = absence.map(|it| (it.start - ABSENCE_MAX).max(LocalTime::START));
+        let absent_since =
+            own.into_iter().chain(self.exchanges[part.opposite()].absent_since()).min();
+        self.apply(|logs, view| {
+            logs.exchanges[part].poll_control(is_urgent, absent_since, &mut logs.store, view)
+        })
     }
 
     pub(crate) fn poll_entry(&mut self, part: Part, round_trip: Duration) -> Option<ProvenEntry> {

@@ -118,6 +118,9 @@ impl SideMode {
 #[derive(Debug)]
 pub(super) struct NodeView {
     pub(super) now: LocalTime,
+    /// The earliest date that a message can have if it was sent after this process started. It is
+    /// before the start, because another clock has measured the message's age.
+    pub(super) owed_since: LocalTime,
     pub(super) own_log: MessageLogId,
     /// This node's member id, or `None` until the service has assigned it.
     pub(super) id: Option<MemberId>,

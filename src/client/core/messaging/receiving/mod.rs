@@ -21,11 +21,10 @@ use super::{
     sending::OVERTAKING_SHARED_BYTES,
     timing::{self, ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     transport::{InboundMessage, MessageTransport},
-    trust::{OpenedEnvelope, SealPurpose},
+    trust::{BatchProof, OpenedEnvelope, SealPurpose},
 };
 use crate::{
     base::{limits::LINK_DELIVERY_TIMEOUT, log},
-    client::core::bound::TableBound,
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
@@ -36,8 +35,6 @@ use crate::{
         multicast::{MessageKind, MessageLogId},
     },
 };
-
-const SENDERS_MAX: TableBound = TableBound::new(4096, 24);
 
 /// The most bytes of messages that are held back behind barriers. Above it, a sender's barriers are
 /// given up and become gaps. It is twice what the senders share, because barriers count too.
@@ -117,6 +114,26 @@ impl IncomingMessages {
         sender.bridged = sender.bridged.max(count);
     }
 
+    /// Returns whether the proof of an owed message rules out a replay from before this process
+    /// started. The log is read in order, so after one such message all later messages are fresh
+    /// too, however slow their sender's clock is.
+    fn is_fresh(
+        &mut self,
+        transport: &mut MessageTransport,
+        log: MessageLogId,
+        proof: &BatchProof,
+    ) -> bool {
+        let sender = self.sender_order(transport, log);
+        sender.is_fresh |= !proof.may_be_replayed();
+        sender.is_fresh
+    }
+
+    /// Returns whether this node may have delivered a message before it forgot the message's log.
+    fn may_be_repeated(&self, transport: &MessageTransport, log: MessageLogId, time: u64) -> bool {
+        transport.keyring.may_be_forgotten(time)
+            && !self.senders.get(&log).is_some_and(|sender| sender.is_fresh)
+    }
+
     /// Takes an unsealed message from a log: a barrier, a withdrawal or an application's message.
     fn handle_logged(
         &mut self,
@@ -124,8 +141,12 @@ impl IncomingMessages {
         (log, count): LogPlace,
         mut it: LogMessage,
     ) {
-        let proof = it.proof.take().filter(|proof| transport.keyring.is_fresh(proof.batch.time));
-        let LogMessage { from, kind, bytes, is_broadcast, part, is_early, .. } = it;
+        let proof = it.proof.take();
+        if proof.as_ref().is_some_and(|it| self.may_be_repeated(transport, log, it.batch.time)) {
+            return transport.logs.refuse(log, count);
+        }
+        let proof = proof.filter(|proof| self.is_fresh(transport, log, proof));
+        let LogMessage { from, kind, bytes, is_broadcast, part, is_early, may_be_older, .. } = it;
         let own_key = (log == transport.logs.own_log()).then(|| transport.keyring.own_key());
         let key = own_key.or(proof.as_ref().map(|proof| proof.signer.keys.signing));
         if transport.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
@@ -140,7 +161,7 @@ impl IncomingMessages {
             let Some(number) = number.filter(|number| sender.next <= *number) else { return };
             let signer = proof.map(|proof| Arc::clone(&proof.signer));
             if !is_withdrawal(&bytes) {
-                self.pass(log, count, Parked::Barrier { number, signer, since });
+                self.pass(log, count, Parked::Barrier { number, signer, since, may_be_older });
             } else if signer.is_some() {
                 self.withdraw(log, number);
             }
@@ -166,9 +187,16 @@ impl IncomingMessages {
         it: LogMessage,
         reader: ReaderState,
     ) {
-        let is_fresh =
-            it.proof.as_ref().is_some_and(|it| transport.keyring.is_fresh(it.batch.time));
         let (log, count) = at;
+        let time = it.proof.as_ref().map(|proof| proof.batch.time);
+        if it.is_owed && time.is_some_and(|time| self.may_be_repeated(transport, log, time)) {
+            self.release(log, count);
+            return transport.logs.refuse(log, count);
+        }
+        let is_fresh = it.proof.as_ref().is_some_and(|proof| match it.is_owed {
+            true => self.is_fresh(transport, log, proof),
+            false => !proof.may_be_replayed(),
+        });
         let LogMessage { mut bytes, part, is_owed, .. } = it;
         self.sender_order(transport, log).expected_until = transport.now() + ABSENCE_MAX;
         if is_envelope_start(&bytes) {
@@ -207,8 +235,9 @@ impl IncomingMessages {
         // The envelope has a timestamp, and so has the signature of its log entry. The message is
         // verified if either is recent enough to rule out a replay. An envelope that waited for a
         // neighbour may have been sealed before this process started, but signed afterwards.
-        let key =
-            (is_fresh || transport.keyring.is_fresh(header.time)).then_some(sender.keys.signing);
+        let is_recent = !transport.keyring.predates_start(header.time)
+            && !self.may_be_repeated(transport, log, header.time);
+        let key = (is_fresh || is_recent).then_some(sender.keys.signing);
         let order = self.sender_order(transport, log);
         order.signed_at = order.signed_at.max(Some(header.time));
         let is_refused =
@@ -253,7 +282,7 @@ impl IncomingMessages {
         let passed = passed.max(sender.bridged).max(sender.overtaken);
         if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
-        } else if sent_at < LocalTime::START {
+        } else if sent_at < transport.logs.owed_since() {
             // The preceding log entries predate this process, so it is not owed them and may never
             // be sent them. The message goes ahead without a gap.
             sender.overtaken = after;
@@ -316,9 +345,19 @@ impl IncomingMessages {
         let now = transport.now();
         for log in Vec::from_iter(self.parking.iter().copied()) {
             while let sender = &self.senders[&log]
-                && let Some(&(count, Parked::Barrier { since, ref signer, .. })) =
+                && let Some(&(count, Parked::Barrier { since, ref signer, may_be_older, .. })) =
                     sender.parked.front()
             {
+                // The member's previous process may have had the message, which then never comes. The
+                // wait outlasts the detection of a failed link, which could be holding it up.
+                let sign_at = since.max(sender.heard_at).max(self.resumed_at);
+                if may_be_older
+                    && sign_at + 2 * DETOUR_WAIT <= now
+                    && transport.logs.has_all_of(log)
+                {
+                    self.skip_barrier(log);
+                    continue;
+                }
                 // A sender with a backlog logs a probe every second. A node that is catching up has
                 // missed no probe until it has reached entries of that date, or the log is quiet.
                 let is_quiet = transport.logs.appended_at(log) + DETOUR_WAIT <= now;
@@ -371,26 +410,26 @@ impl IncomingMessages {
             || transport.peers.iter().any(|peer| peer.inbound.message.is_some())
     }
 
-    /// Returns the state of a sender, which is created if it is unknown.
+    /// Returns the state of a sender, which is created if it is unknown. It is kept for as long as
+    /// the store keeps the sender's log.
     fn sender_order(
         &mut self,
         transport: &mut MessageTransport,
         log: MessageLogId,
     ) -> &mut SenderOrder {
         let now = transport.now();
-        if self.senders.len() >= SENDERS_MAX.get()
-            && !self.senders.contains_key(&log)
-            && let Some((&idlest, _)) = self.senders.iter().min_by_key(|(_, it)| it.active_at)
-        {
-            self.release(idlest, LogLength::MAX);
-            self.gaps.remove(&idlest);
-            let signed_at = self.senders.remove(&idlest).and_then(|sender| sender.signed_at);
-            if let Some(time) = signed_at {
-                transport.keyring.forget_until(time, now);
-            }
-        }
         let sender = self.senders.entry(log).or_default();
-        sender.active_at = now;
+        if sender.next_touch_at <= now {
+            sender.next_touch_at = now + TRANSIT_TIME;
+            transport.logs.touch(log);
+        }
         sender
+    }
+
+    /// Drops the state of a sender whose log was forgotten, after releasing its parked messages.
+    /// Returns the latest timestamp in its envelopes.
+    pub(super) fn forget(&mut self, log: MessageLogId) -> Option<u64> {
+        self.release(log, LogLength::MAX);
+        self.senders.remove(&log)?.signed_at
     }
 }

@@ -60,7 +60,12 @@ pub(crate) enum ReaderEvent {
 
 #[derive(Debug)]
 pub(super) enum Parked {
-    Barrier { number: MessageNumber, signer: Option<Arc<MemberCertificate>>, since: LocalTime },
+    Barrier {
+        number: MessageNumber,
+        signer: Option<Arc<MemberCertificate>>,
+        since: LocalTime,
+        may_be_older: bool,
+    },
     Event(ReaderEvent),
 }
 
@@ -95,6 +100,8 @@ pub(super) struct SenderOrder {
     /// Where in the sender's log the latest gap ends that the application has been given, as a
     /// number of messages.
     gap_at: LogLength,
+    /// Where the latest barrier ends that was skipped, because it may predate this process.
+    skipped_at: LogLength,
     /// The size of a gap that was reported ahead of the last addressed message, although its
     /// messages were sent later. It is reported again where it belongs.
     early_gap: u64,
@@ -109,7 +116,10 @@ pub(super) struct SenderOrder {
     /// The first part of an envelope that was split over two log messages, with the log length at
     /// which the second part is expected.
     pub(super) envelope: Option<(LogLength, Vec<u8>)>,
-    pub(super) active_at: LocalTime,
+    /// When to tell the store again that this sender's log is in use.
+    pub(super) next_touch_at: LocalTime,
+    /// Whether a message of the log has been shown to be no replay.
+    pub(super) is_fresh: bool,
     /// When an addressed message from this sender was last arriving, or waiting, on a link.
     pub(super) heard_at: LocalTime,
     /// When a piece of such a message last showed that the sender was running.
@@ -271,6 +281,19 @@ impl IncomingMessages {
         }
     }
 
+    /// Stops waiting at a sender's first barrier, without a gap. If the message comes after all, it
+    /// is delivered if that keeps the order, and causes the gap otherwise.
+    pub(super) fn skip_barrier(&mut self, log: MessageLogId) {
+        let Some(sender) = self.senders.get_mut(&log) else { return };
+        let Some((count, barrier)) = sender.parked.pop_front() else { return };
+        sender.skipped_at = count;
+        self.parked_bytes -= barrier.cost();
+        if sender.parked.is_empty() {
+            self.parking.remove(&log);
+        }
+        self.release(log, LogLength::ZERO);
+    }
+
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
         let parking = self.senders.iter().filter(|(_, sender)| !sender.parked.is_empty());
@@ -291,7 +314,7 @@ impl SenderOrder {
     /// Returns whether a message is too late although no gap can have hidden its barrier. The
     /// barrier must then predate this process, so the message is not owed and causes no gap.
     pub(super) fn has_skipped(&self, order: MessageOrder) -> bool {
-        self.has_passed(order) && self.gap_at <= order.follows
+        self.has_passed(order) && self.gap_at.max(self.skipped_at) <= order.follows
     }
 
     /// Returns an upper bound on the unsettled messages up to and including a number. The sender's

@@ -44,7 +44,7 @@ impl RecipientQueue {
         let Some(current) = transport.keyring.certificate_of(member) else { return 0 };
         let clocks =
             transport.peers.links_to(member).filter_map(|it| transport.peers.get(it.id)?.clock);
-        let started_by = clocks.map(|clock| clock.started_by).min();
+        let started_by = clocks.map(|clock| clock.started_by.minus_drift(transport.now())).min();
         let is_outdated = |queued: &&AddressedMessage| {
             let heard_at = self.heard.filter(|it| Some(it.0) == queued.process).map(|it| it.1);
             queued.process.is_some_and(|process| process != current.log)

@@ -32,8 +32,10 @@ use super::{
 };
 use crate::{
     base::{clock::Instant, ids::MemberId},
-    client::core::bound::TableBound,
-    client::{compact::BoxMap, core::channel::FrameLinks},
+    client::{
+        compact::BoxMap,
+        core::{bound::TableBound, channel::FrameLinks},
+    },
     wire::{
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
         multicast::{ADDRESSEE_MAX, MessageKind},

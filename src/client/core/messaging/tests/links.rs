@@ -127,6 +127,11 @@ impl FrameLinks for SimLinks {
         Some(self.ends.get_mut(&id)?)
     }
 
+    /// Simulated links have only their streams.
+    fn take_clock_reading(&mut self, _: LinkId) -> Option<(u64, Instant)> {
+        None
+    }
+
     /// Simulated links end without a warning.
     fn is_silent(&mut self, _: LinkId) -> bool {
         false

@@ -8,13 +8,16 @@ use super::{
     super::logs::SideMode,
     LocalTime, MessageTransport,
     timing::{
-        ABSENCE_MAX, DETOUR_WAIT, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL, TRANSIT_TIME,
+        ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL,
+        TRANSIT_TIME,
     },
 };
 use crate::{
     base::{ids::MemberId, limits::LINK_DELIVERY_TIMEOUT},
-    client::core::bound::TableBound,
-    client::{compact::BoxMap, core::keys::KeyAnswer},
+    client::{
+        compact::BoxMap,
+        core::{bound::TableBound, keys::KeyAnswer},
+    },
     wire::certificate::MemberCertificate,
 };
 
@@ -72,7 +75,8 @@ impl KeyLookups {
     fn ask(&mut self, member: MemberId, interval: Duration, now: LocalTime) -> &mut KeyLookup {
         let Self { members, due, .. } = self;
         if members.len() >= LOOKUPS_MAX.get() && !members.contains_key(&member) {
-            members.pop_first();
+            let idlest = members.iter().min_by_key(|(_, it)| it.used_at).map(|(id, _)| *id);
+            idlest.into_iter().for_each(|id| _ = members.remove(&id));
         }
         let lookup = members.entry(member).or_default();
         // A result that has not been used for a while is discarded. A member that had no key may
@@ -105,6 +109,11 @@ impl MessageTransport {
             return Keying::Plain;
         }
         let is_known = self.keyring.certificate_of(member).is_some();
+        // A certificate that the keyring has forgotten gets a new lookup, with the full time.
+        let was_certified = |it: &KeyLookup| it.is_answered && it.outcome.is_none();
+        if !is_known && self.lookups.members.get(&member).is_some_and(|it| was_certified(it)) {
+            self.lookups.members.remove(&member);
+        }
         let is_open = self.lookups.members.get(&member).is_none_or(|it| it.outcome.is_none());
         let interval = if is_open && !is_known { RETRY_INTERVAL } else { REFRESH_INTERVAL };
         let lookup = self.lookups.ask(member, interval, now);
@@ -145,6 +154,18 @@ impl MessageTransport {
         }
     }
 
+    /// Asks the service about the senders of the idlest logs, if the store is getting full.
+    pub(crate) fn review_idle_logs(&mut self) {
+        let now = self.now();
+        if self.keyring.own().is_some() {
+            // Messages with later timestamps than those of a forgotten log must stay trusted.
+            let signed_before = self.keyring.service_time(now - HISTORY_TIME);
+            for member in self.logs.begin_review(signed_before) {
+                self.lookups.ask(member, Duration::ZERO, now);
+            }
+        }
+    }
+
     /// Returns whether a member is a neighbour whose link shows that it runs a release without
     /// keys. Messages to such a neighbour need not wait for the service.
     fn is_older_neighbour(&self, member: MemberId) -> bool {
@@ -164,6 +185,11 @@ impl MessageTransport {
     }
 
     pub(crate) fn handle_key(&mut self, member: MemberId, answer: KeyAnswer) {
+        self.logs.end_review(member, |log| match &answer {
+            KeyAnswer::Certified(certificate) => certificate.log == log,
+            KeyAnswer::Keyless => true,
+            KeyAnswer::Unassigned | KeyAnswer::Gone => false,
+        });
         let Some(lookup) = self.lookups.members.get_mut(&member) else { return };
         let outcome = match answer {
             // An answer that the id was never assigned is ignored for the first half second. The

@@ -12,7 +12,7 @@
 //! gets them. A report that is stale or false cannot lose a reliable message, because the chain
 //! still brings each entry to every member that does not say that it has the entry.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use super::{
     super::{
@@ -331,12 +331,12 @@ impl MessageTransport {
         let Some(signer) = signer else { return };
         let written_at = LinkClock::read(&mut peer.clock, frame.uptime, now);
         let (batch, entries) = frame.unpack(signer.log);
-        if peer.may_misdate(self.logs.resumed_at(), now) || !self.keyring.is_fresh(batch.time) {
-            return;
-        }
         // The link proves who sent the batch, so its signature is not verified here. It is kept for
         // any member that later gets the entries from this node, and that member verifies it.
-        let proof = Arc::new(BatchProof { signer, batch });
+        let proof = self.keyring.prove(signer, batch, true);
+        if !self.takes_early(id, &proof) {
+            return;
+        }
         let sides = self.served_sides(&frame.unserved);
         for mut entry in entries {
             entry.age = self.logs.age_of(written_at.minus_millis(entry.age));

@@ -75,7 +75,7 @@ pub(super) struct MessageTransport {
 impl MessageTransport {
     /// Follows the links that are open, and returns whether any has changed.
     pub(super) fn update_links(&mut self, links: &impl FrameLinks) -> bool {
-        let has_changed = self.peers.update(links.open_links(), &mut self.logs);
+        let has_changed = self.peers.update(links.open_links(), &mut self.logs, &mut self.keyring);
         if has_changed {
             self.repair_trees();
         }
@@ -123,18 +123,11 @@ impl MessageTransport {
             let checked = peer.reader.read(frame, peer.certificate.as_deref(), &mut self.keyring);
             let Some(CheckedFrame { mut frame, proof, served }) = checked else { continue };
             // The age counts from when the peer wrote the frame, not from now. Otherwise a node
-            // that reads it after a pause would pass an old message to a newcomer as new. If the
-            // signed timestamp proves an earlier date, that date is used.
-            let date = peer.written_at.unwrap_or(now).minus_millis(frame.age);
-            let signed = proof.as_ref().and_then(|it| self.keyring.proven_date(it.batch.time));
-            frame.age = self.logs.age_of(signed.map_or(date, |signed| signed.min(date)));
+            // that reads it after a pause would pass an old message to a newcomer as new.
+            frame.age = self.logs.age_of(peer.written_at.unwrap_or(now).minus_millis(frame.age));
             match (proof, served, id) {
                 (Some(proof), Some(served), _) => {
-                    // An early copy is ignored if it may be a replay, or if its date is unreliable
-                    // after a pause. Nothing is lost, because the chain brings the entry too.
-                    let is_fresh = self.keyring.is_fresh(proof.batch.time)
-                        && !peer.may_misdate(self.logs.resumed_at(), now);
-                    if is_fresh && is_urgent(&frame) {
+                    if self.takes_early(id, &proof) && is_urgent(&frame) {
                         self.handle_early(id, &frame, &proof, served);
                     }
                 }
@@ -163,6 +156,16 @@ impl MessageTransport {
         frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none())
             && self.count_chain().is_some()
             && !self.is_mesh_peer(frame.log)
+    }
+
+    /// Returns whether to take a batch that has bypassed the chain. It is ignored if it may be a
+    /// replay, or may have waited through a pause on a member link, whose clock is not read
+    /// regularly. Nothing is lost, because the chain brings its entries too.
+    fn takes_early(&self, id: LinkId, proof: &BatchProof) -> bool {
+        let resumed_at = self.logs.resumed_at();
+        let is_waking = resumed_at > LocalTime::START && self.now() < resumed_at + TRANSIT_TIME;
+        let may_be_misdated = is_waking && matches!(id, LinkId::Member(_));
+        !proof.may_be_replayed() && !may_be_misdated
     }
 
     /// Takes a verified entry that has bypassed the chain, and passes it on if it is new.

@@ -21,10 +21,12 @@ use crate::{
         ids::{MemberId, Part},
         limits::ALONE_LINGER,
     },
-    client::core::bound::TableBound,
     client::{
         compact::{collect_map, sort_short},
-        core::channel::{FrameChannel, LinkId, OpenLink, OutStream},
+        core::{
+            bound::TableBound,
+            channel::{FrameChannel, LinkId, OpenLink, OutStream},
+        },
         event::{LinkPath, MemberPath},
     },
     wire::{
@@ -116,6 +118,7 @@ pub(crate) struct PeerState {
     /// The certificate that the peer has presented. It is kept even if it cannot be verified,
     /// because this node may learn the issuer's key later.
     presented: Option<MemberCertificate>,
+    has_begun: bool,
     /// The peer's certificate, once it has been verified.
     pub(crate) certificate: Option<Arc<MemberCertificate>>,
     /// The certificate that this node has last sent to the peer.
@@ -168,6 +171,7 @@ impl PeerState {
             tree_frames: Vec::new(),
             has_backlog: false,
             presented: None,
+            has_begun: false,
             certificate: None,
             own: None,
             report: None,
@@ -197,10 +201,19 @@ impl PeerState {
         self.certificate = presented.and_then(|certificate| keyring.accept(certificate));
     }
 
+    /// Notes a frame of the control stream, and returns whether it is the first.
+    pub(crate) fn begin(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_begun, true)
+    }
+
     /// Returns whether another frame may be read from the link. Any member can open a member link,
-    /// so those are rate-limited to bound the CPU time spent on verification. Neighbours are not.
+    /// so those are rate-limited to bound the CPU time spent on verification. A neighbour's frames
+    /// wait only for the start of its control stream, whose certificate shows which are its own.
     pub(crate) fn may_be_read(&mut self, now: LocalTime) -> bool {
-        matches!(self.link.id, LinkId::Neighbour(_)) || self.read_budget.has_room(now)
+        match self.link.id {
+            LinkId::Neighbour(_) => self.has_begun,
+            LinkId::Member(_) => self.read_budget.has_room(now),
+        }
     }
 
     pub(crate) fn count_read(&mut self) {
@@ -212,11 +225,6 @@ impl PeerState {
         (self.has_trees || copy.length <= OLDER_SMALL_MESSAGE_BYTES_MAX)
             && (!copy.is_reliable || self.early.len() < EARLY_BYTES_MAX)
             && self.send_budget.has_room(now)
-    }
-
-    /// Returns whether the peer's entries may look far newer than they are, after a pause.
-    pub(super) fn may_misdate(&self, resumed_at: LocalTime, now: LocalTime) -> bool {
-        self.clock.is_some_and(|clock| clock.may_lag(resumed_at, now))
     }
 
     /// Counts frames that the peer will count against its limit for reading.
@@ -296,16 +304,10 @@ impl PeerState {
     }
 
     /// Sends this node's neighbours to the peer, if they have changed. The first report invites the
-    /// peer to fan out, so it waits until this node can attribute and date the peer's entries.
-    pub(crate) fn send_report(
-        &mut self,
-        channel: &mut dyn FrameChannel,
-        report: NeighbourReport,
-        logs: &ChainLogs,
-    ) {
-        let is_ready =
-            self.certificate.is_some() && !self.may_misdate(logs.resumed_at(), logs.now());
-        if report != self.sent_report && (is_ready || self.sent_report.is_some()) {
+    /// peer to fan out, so it waits until this node can attribute the peer's entries.
+    pub(crate) fn send_report(&mut self, channel: &mut dyn FrameChannel, report: NeighbourReport) {
+        if report != self.sent_report && (self.certificate.is_some() || self.sent_report.is_some())
+        {
             channel.send(OutStream::Control, &mut |out| {
                 ControlStreamFrame::Neighbours(report).encode(out);
                 self.sent_report = report;
@@ -411,7 +413,12 @@ pub(crate) struct PeerStates {
 
 impl PeerStates {
     /// Creates and drops state to match the links that are open, and returns whether any changed.
-    pub(crate) fn update(&mut self, open: Vec<OpenLink>, logs: &mut ChainLogs) -> bool {
+    pub(crate) fn update(
+        &mut self,
+        open: Vec<OpenLink>,
+        logs: &mut ChainLogs,
+        keyring: &mut Keyring,
+    ) -> bool {
         if self.links.values().map(|peer| &peer.link).eq(&open) {
             return false;
         }
@@ -420,6 +427,12 @@ impl PeerStates {
         self.iter()
             .flat_map(|peer| &peer.certificate)
             .for_each(|it| logs.note_member(it, ALONE_LINGER));
+        // The messages of a link that has ended are sealed for the chain, so the keyring needs that
+        // certificate, even if newcomers have pushed it out.
+        let ended = self.iter().filter(|peer| open.iter().all(|it| it.serial != peer.link.serial));
+        for certificate in ended.flat_map(|peer| &peer.certificate) {
+            keyring.accept((**certificate).clone());
+        }
         let mut old = std::mem::take(&mut self.links);
         for link in open {
             let known = old.remove(&link.id).filter(|peer| peer.link.serial == link.serial);

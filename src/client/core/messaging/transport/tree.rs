@@ -22,8 +22,11 @@ use super::{
 };
 use crate::{
     base::ids::{MemberId, Part, PartExt as _, Sides},
-    client::core::bound::TableBound,
-    client::{compact::BoxMap, core::channel::LinkId, event::LinkPath},
+    client::{
+        compact::BoxMap,
+        core::{bound::TableBound, channel::LinkId},
+        event::LinkPath,
+    },
     wire::{mesh::SMALL_ROOM_MAX, multicast::MessageLogId, tree::TreeFrame},
 };
 

@@ -6,8 +6,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::ids::MemberId,
-    client::compact::BoxMap,
-    client::core::bound::TableBound,
+    client::{compact::BoxMap, core::bound::TableBound},
     wire::{
         certificate::MemberCertificate,
         entry_stream::EntryStreamFrame,
@@ -26,6 +25,17 @@ const LOGS_MAX: TableBound = TableBound::new(1024, 3);
 pub(crate) struct BatchProof {
     pub(crate) signer: Arc<MemberCertificate>,
     pub(crate) batch: SignedBatch,
+    /// Whether the batch has come straight from its signer, so that it is no replay.
+    is_direct: bool,
+    /// Whether the timestamp is from before this process started.
+    pub(crate) predates_start: bool,
+}
+
+impl BatchProof {
+    /// Returns whether a forwarder may be replaying a batch from before this process started.
+    pub(crate) fn may_be_replayed(&self) -> bool {
+        self.predates_start && !self.is_direct
+    }
 }
 
 impl Keyring {
@@ -41,7 +51,18 @@ impl Keyring {
         let log = signer.log;
         let mut batch = SignedBatch { log, span, time, digests, signature: [0; 64] };
         batch.signature = self.keys.sign(&batch.signed_bytes(&self.chain, signer.member));
-        Some(Arc::new(BatchProof { signer, batch }))
+        Some(self.prove(signer, batch, true))
+    }
+
+    /// Makes the proof of a batch that the caller has verified.
+    pub(crate) fn prove(
+        &self,
+        signer: Arc<MemberCertificate>,
+        batch: SignedBatch,
+        is_direct: bool,
+    ) -> Arc<BatchProof> {
+        let predates_start = self.predates_start(batch.time);
+        Arc::new(BatchProof { signer, batch, is_direct, predates_start })
     }
 }
 
@@ -134,12 +155,13 @@ impl ProofReader {
                 let proofs = self.0.get_mut(&batch.log)?;
                 let signer = proofs.signer.clone()?;
                 let span = batch.span.clone();
-                let is_valid = is_peer(&signer) || {
+                let is_direct = is_peer(&signer);
+                let is_valid = is_direct || {
                     let signed = batch.signed_bytes(&keyring.chain, signer.member);
                     keyring.verify(&signer, &signed, &batch.signature)
                 };
                 proofs.batch =
-                    Some((span, is_valid.then(|| Arc::new(BatchProof { signer, batch }))));
+                    Some((span, is_valid.then(|| keyring.prove(signer, batch, is_direct))));
                 return None;
             }
         };

@@ -4,14 +4,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    super::clock::LocalTime,
+    super::{clock::LocalTime, timing::SIGNED_TIME_MARGIN},
     Keyring,
     seal::{OpenedEnvelope, SealPurpose},
 };
 use crate::{
     base::ids::MemberId,
-    client::compact::BoxMap,
-    client::core::bound::TableBound,
+    client::{compact::BoxMap, core::bound::TableBound},
     wire::{
         certificate::MemberCertificate,
         direct::{MessageNumber, MessageOrder},
@@ -47,6 +46,8 @@ impl DatagramSender {
 pub(super) struct DatagramSenders {
     senders: BoxMap<MessageLogId, DatagramSender>,
     sent: u64,
+    /// Messages with a signed timestamp below this may be replays of a sender that was forgotten.
+    pub(super) forgotten_until: u64,
 }
 
 /// The result of verifying an unreliable broadcast.
@@ -77,7 +78,7 @@ impl Keyring {
     ) -> bool {
         let is_new = self.datagrams.senders.get(&sender.log).is_none_or(|it| !it.is_replay(number));
         if is_new {
-            self.pass(sender, number, self.clock.latest(now), now);
+            self.pass(sender, number, self.clock.latest_of(sender.issued_at, now), now);
         }
         is_new
     }
@@ -104,8 +105,8 @@ impl Keyring {
     }
 
     /// Verifies an unreliable broadcast, and records its sequence number. `peer` is the certificate
-    /// of the link's other end. If that peer is the sender, the signature is not checked, because
-    /// the link has already authenticated it.
+    /// of the link's other end. If that peer is the sender, neither the signature nor its time is
+    /// checked, because the link has authenticated the peer, and carries no replays.
     pub(crate) fn check_datagram(
         &mut self,
         from: MemberId,
@@ -128,11 +129,16 @@ impl Keyring {
         if peer.is_none() && !self.verify(&signer, &signed, &datagram.signature) {
             return DatagramVerdict::Forged;
         }
-        if !self.is_fresh(datagram.time) {
+        if peer.is_none() && !self.is_fresh_datagram(datagram.time) {
             return DatagramVerdict::Unverified;
         }
         self.pass(&signer, datagram.number, datagram.time, now);
         DatagramVerdict::Verified(signer)
+    }
+
+    /// Returns whether a timestamp rules out a replay that the windows would not detect.
+    pub(crate) fn is_fresh_datagram(&self, time: u64) -> bool {
+        time >= self.datagrams.forgotten_until && !self.predates_start(time)
     }
 
     pub(crate) fn seal_datagram(
@@ -163,7 +169,9 @@ impl Keyring {
     }
 
     /// Records a sequence number in its sender's replay window. If there are too many senders, the
-    /// window of the sender that has been idle longest is discarded.
+    /// window of the sender that has been idle longest is discarded. A sender whose timestamps are
+    /// ahead of the service, as after an outage, is spared, because only its window detects
+    /// replays.
     fn pass(
         &mut self,
         certificate: &Arc<MemberCertificate>,
@@ -182,13 +190,15 @@ impl Keyring {
             sender.passed.pop_first();
         }
         sender.certificate = Arc::clone(certificate);
-        (sender.signed_at, sender.active_at) = (time, now);
+        (sender.signed_at, sender.active_at) = (time.max(sender.signed_at), now);
+        let present = self.clock.estimate(now + SIGNED_TIME_MARGIN);
         if senders.len() > SENDERS_MAX.get()
-            && let Some((&idlest, sender)) = senders.iter().min_by_key(|(_, it)| it.active_at)
+            && let Some((&idlest, _)) =
+                senders.iter().min_by_key(|(_, it)| (it.signed_at > present, it.active_at))
+            && let Some(sender) = senders.remove(&idlest)
         {
-            let signed_at = sender.signed_at;
-            senders.remove(&idlest);
-            self.forget_until(signed_at, now);
+            let bound = self.forgetting_bound(sender.signed_at, now);
+            self.datagrams.forgotten_until = self.datagrams.forgotten_until.max(bound);
         }
     }
 }

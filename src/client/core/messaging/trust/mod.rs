@@ -19,7 +19,7 @@ mod seal;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -30,13 +30,13 @@ pub(super) use self::{
 };
 use self::{datagram::DatagramSenders, seal::SealKeys};
 use super::{
-    clock::{LocalTime, ServiceClock},
+    clock::{LocalTime, ServiceClock, ServiceReading},
     timing::ABSENCE_MAX,
 };
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
-    client::core::bound::TableBound,
     client::core::{
+        bound::TableBound,
         keys::{Certified, NodeKeys},
         random::RandomSource,
     },
@@ -66,16 +66,18 @@ pub(crate) struct Keyring {
     chain: String,
     issuers: Vec<IssuerKey>,
     own: Option<Arc<MemberCertificate>>,
-    members: BTreeMap<MemberId, Arc<MemberCertificate>>,
+    /// Each member's certificate, and the value of `accepted` when it was last seen.
+    members: BTreeMap<MemberId, (Arc<MemberCertificate>, u64)>,
+    accepted: u64,
     /// The members that the host or an operator has removed. They must be listed in order to drop
-    /// their messages, because their certificates are still valid.
-    removed: BTreeSet<MemberId>,
+    /// their messages, because their certificates are still valid. The latest is last.
+    removed: VecDeque<MemberId>,
     /// The cache of verified signatures, as two generations of digests. When the first set is full,
     /// it replaces the second.
     remembered: [BTreeSet<[u8; 32]>; 2],
     clock: ServiceClock,
-    /// Messages with a signed timestamp below this are treated as possible replays, because the
-    /// node has discarded the state by which it would recognise some of them as duplicates.
+    /// Reliable messages with a signed timestamp below this may be duplicates, because the node has
+    /// forgotten a log that had such timestamps.
     forgotten_until: u64,
     seals: SealKeys,
     datagrams: DatagramSenders,
@@ -94,7 +96,8 @@ impl Keyring {
             issuers: Vec::new(),
             own: None,
             members: BTreeMap::new(),
-            removed: BTreeSet::new(),
+            accepted: 0,
+            removed: VecDeque::new(),
             remembered: Default::default(),
             clock: ServiceClock::default(),
             forgotten_until: 0,
@@ -114,7 +117,14 @@ impl Keyring {
         now: LocalTime,
     ) {
         let Certified { issuer, chain, certificate, is_strict, .. } = certified;
-        self.clock.set(certificate.issued_at, requested_at, now);
+        let reading = ServiceReading { time: certificate.issued_at, requested_at, replied_at: now };
+        if self.clock.handle_welcome(reading) {
+            // Newcomers would be distrusted until the restored service had caught up.
+            let unseen = ABSENCE_MAX.as_millis() as u64;
+            for until in [&mut self.forgotten_until, &mut self.datagrams.forgotten_until] {
+                *until = reading.time.saturating_sub(unseen).min(*until);
+            }
+        }
         let is_new_issuer = self.issuers.first() != Some(&issuer);
         if is_new_issuer {
             self.issuers.insert(0, issuer);
@@ -148,14 +158,14 @@ impl Keyring {
 
     /// Returns the latest certificate of a member.
     pub(super) fn certificate_of(&self, member: MemberId) -> Option<&Arc<MemberCertificate>> {
-        self.members.get(&member)
+        self.members.get(&member).map(|(certificate, _)| certificate)
     }
 
     pub(super) fn mark_removed(&mut self, member: MemberId) {
         if self.removed.len() >= MEMBERS_MAX.get() {
-            self.removed.pop_first();
+            self.removed.pop_front();
         }
-        self.removed.insert(member);
+        self.removed.push_back(member);
     }
 
     pub(super) fn is_removed(&self, member: MemberId) -> bool {
@@ -172,8 +182,10 @@ impl Keyring {
         &mut self,
         certificate: MemberCertificate,
     ) -> Option<Arc<MemberCertificate>> {
-        let known = self.members.get(&certificate.member).cloned();
-        if let Some(known) = known.as_ref().filter(|known| ***known == certificate) {
+        self.accepted += 1;
+        let known = self.members.get_mut(&certificate.member);
+        if let Some((known, seen)) = known.filter(|known| *known.0 == certificate) {
+            *seen = self.accepted;
             return Some(Arc::clone(known));
         }
         let mut bytes = Vec::new();
@@ -186,11 +198,14 @@ impl Keyring {
             self.remember(digest);
         }
         let certificate = Arc::new(certificate);
+        let known = self.certificate_of(certificate.member);
         if known.is_none_or(|known| known.issued_at < certificate.issued_at) {
-            if self.members.len() >= MEMBERS_MAX.get() {
-                self.members.pop_first();
+            self.members.insert(certificate.member, (Arc::clone(&certificate), self.accepted));
+            if self.members.len() > MEMBERS_MAX.get()
+                && let Some((&idlest, _)) = self.members.iter().min_by_key(|(_, (_, seen))| *seen)
+            {
+                self.members.remove(&idlest);
             }
-            self.members.insert(certificate.member, Arc::clone(&certificate));
         }
         Some(certificate)
     }
@@ -239,24 +254,34 @@ impl Keyring {
         self.rejected
     }
 
-    /// Returns whether a signed timestamp is recent enough to rule out an undetected replay. It is
-    /// not if it predates this process, or the deduplication state that the node still has.
-    pub(super) fn is_fresh(&self, time: u64) -> bool {
-        time >= self.forgotten_until && self.clock.date_before_start(time).is_none()
+    pub(super) fn handle_pong(&mut self, reading: Option<ServiceReading>) {
+        self.clock.handle_pong(reading);
     }
 
-    /// Returns the local date of a signed timestamp, if it is up to 30 s before this process
-    /// started. A message with such a date is skipped silently. An even older timestamp gives
-    /// `None`: it means a replay or a wrong clock, so the message is treated as unverified instead
-    /// of vanishing.
-    pub(super) fn proven_date(&self, time: u64) -> Option<LocalTime> {
-        self.clock.date_before_start(time).filter(|date| *date + ABSENCE_MAX >= LocalTime::START)
+    /// Returns an upper bound on the service's time at a local time.
+    pub(super) fn service_time(&self, time: LocalTime) -> u64 {
+        self.clock.estimate(time)
     }
 
-    /// Records that the node has discarded its deduplication state for a sender whose last signed
-    /// timestamp was `time`. Messages signed up to then no longer count as verified. The time is
-    /// capped at the present, so that a false timestamp cannot disqualify future messages.
-    pub(super) fn forget_until(&mut self, time: u64, now: LocalTime) {
-        self.forgotten_until = self.forgotten_until.max(time.min(self.clock.latest(now)) + 1);
+    /// Returns whether a signed timestamp is from before this process started, so that a forwarder
+    /// may be replaying a message which the member's previous process has had.
+    pub(super) fn predates_start(&self, time: u64) -> bool {
+        self.clock.predates_start(time)
+    }
+
+    /// Returns whether a reliable message with this timestamp may be from a forgotten log.
+    pub(super) fn may_be_forgotten(&self, time: u64) -> bool {
+        time < self.forgotten_until
+    }
+
+    /// Records that the node has forgotten a log whose last timestamp was `time`.
+    pub(super) fn forget_until(&mut self, time: u64, used_at: LocalTime) {
+        self.forgotten_until = self.forgotten_until.max(self.forgetting_bound(time, used_at));
+    }
+
+    /// Returns the lowest timestamp that stays trusted when a sender is forgotten. It never lies in
+    /// the service's future, where a false timestamp or an outage would disqualify newcomers.
+    fn forgetting_bound(&self, time: u64, used_at: LocalTime) -> u64 {
+        time.min(self.clock.estimate(used_at)).saturating_add(1)
     }
 }

@@ -18,9 +18,10 @@ use ring::{
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
-    client::compact::BoxMap,
-    client::core::bound::TableBound,
-    client::core::random::CoreRandom,
+    client::{
+        compact::BoxMap,
+        core::{bound::TableBound, random::CoreRandom},
+    },
     wire::{
         certificate::{MemberCertificate, signing_context},
         direct::{
@@ -86,7 +87,7 @@ impl Keyring {
         message: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        let recipient = self.members.get(&to)?.keys.signing;
+        let recipient = self.certificate_of(to)?.keys.signing;
         let time = self.clock.latest(now);
         if self.seals.sending.get(&to).is_none_or(|known| known.recipient != recipient) {
             let key = self.encapsulate(to, recipient)?;

@@ -18,7 +18,7 @@ use crate::{
         },
         entry_stream::EntryStreamFrame,
         frames::FrameDecoder,
-        multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind},
+        multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind, MessageLogId},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
         signed::{SignedBatch, chunk_digest},
     },
@@ -99,7 +99,7 @@ fn only_its_addressee_opens_an_envelope_and_only_for_its_purpose() {
 
     let mut restarted = process("a", 2, 5000);
     let time = restarted.open_datagram(envelope, NOW).unwrap().header.time;
-    assert!(addressee.is_fresh(time) && !restarted.is_fresh(time));
+    assert!(addressee.is_fresh_datagram(time) && !restarted.is_fresh_datagram(time));
 }
 
 #[test]
@@ -136,19 +136,83 @@ fn a_signed_datagram_passes_once_and_only_in_its_chain_and_time() {
 fn a_sender_that_was_forgotten_cannot_be_replayed() {
     let mut receiver = process("a", 2, 0);
     receiver.forget_until(400, NOW + Duration::from_secs(1));
-    assert!(!receiver.is_fresh(400) && receiver.is_fresh(401));
+    assert!(receiver.may_be_forgotten(400) && !receiver.may_be_forgotten(401));
     // A sender that signs with a time in the future blocks nobody.
     receiver.forget_until(u64::MAX, NOW + Duration::from_secs(1));
-    assert!(receiver.is_fresh(1001));
+    assert!(!receiver.may_be_forgotten(1001));
+}
+
+fn at(millis: u64) -> LocalTime {
+    NOW + Duration::from_millis(millis)
+}
+
+/// Returns a reading of the service's clock that has taken no time.
+fn reading(time: u64, local: u64) -> ServiceReading {
+    ServiceReading { time, requested_at: at(local), replied_at: at(local) }
+}
+
+/// Returns whether a process that starts at a log time takes a timestamp for a replay.
+fn is_too_old(time: u64, start: u64) -> bool {
+    process("a", 2, start).predates_start(time)
 }
 
 #[test]
 fn a_sender_does_not_stay_ahead_of_a_service_that_has_lost_time() {
-    let (mut sender, at) = (process("a", 1, 0), |seconds| NOW + Duration::from_secs(seconds));
-    sender.clock.set(100_000, at(130), at(130));
-    assert!(sender.clock.latest(at(131)) >= 130_000, "its time has gone back");
-    let time = sender.sign_datagram(1, TEXT, at(200)).unwrap().time;
-    assert!(process("a", 2, 170_000).is_fresh(time) && !process("a", 2, 171_100).is_fresh(time));
+    let mut sender = process("a", 1, 0);
+    sender.handle_pong(Some(reading(7000, 7000)));
+    sender.clock.handle_welcome(reading(100_000, 130_000));
+    assert!(sender.clock.latest(at(131_000)) >= 130_000, "its time has gone back");
+    let time = sender.sign_datagram(1, TEXT, at(200_000)).unwrap().time;
+    assert!(!is_too_old(time, 170_000) && is_too_old(time, 171_100));
+}
+
+/// The service's clock counts `speed` thousandths of the sender's milliseconds.
+#[test]
+fn a_timestamp_is_fresh_for_a_newcomer_and_old_a_second_later_at_any_speed() {
+    for speed in [1000, 1026, 1105] {
+        let mut sender = process("a", 1, 100_000);
+        for local in (0..3_600_000).step_by(1000) {
+            let now = 100_000 + local * speed / 1000;
+            let time = sender.clock.latest(at(local));
+            assert!((now - 1000..now + 10).contains(&time), "{speed}: {time} at {now}");
+            if local % 20_000 == 7000 {
+                sender.handle_pong(Some(reading(now, local)));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_sender_stays_level_with_a_service_that_does_not_give_its_time() {
+    let mut sender = process("a", 1, 0);
+    sender.handle_pong(None);
+    assert!(is_too_old(sender.clock.latest(at(3_600_000)), 3_602_000));
+}
+
+/// The service is down for an hour. Then more visitors come than the table of windows holds.
+#[test]
+fn forgetting_visitors_after_an_outage_distrusts_no_newcomer_and_admits_no_replay() {
+    const HOUR: u64 = 3_600_000;
+    let (mut resident, mut receiver) = pair();
+    receiver.handle_pong(Some(reading(7000, 7000)));
+    let certificate = Some((**resident.own().unwrap()).clone());
+    let number = resident.next_datagram_number();
+    let early = resident.sign_datagram(number, TEXT, at(HOUR)).unwrap();
+    let early = SignedDatagram { certificate, ..early };
+    let from = MemberId::from_raw(1);
+    let verdict = receiver.check_datagram(from, &early, None, at(HOUR));
+    assert!(matches!(verdict, DatagramVerdict::Verified(_)));
+    receiver.clock.handle_welcome(reading(10_000, HOUR));
+    let visitor = MemberCertificate::clone(process("a", 3, 11_000).own().unwrap());
+    for log in 1..1100 {
+        let mut visitor = visitor.clone();
+        visitor.log = MessageLogId(log);
+        assert!(receiver.accept_direct_datagram(&Arc::new(visitor), 1, at(HOUR + 100 * log)));
+    }
+    assert!(receiver.is_fresh_datagram(120_000) && !receiver.is_fresh_datagram(11_000));
+    assert!(!receiver.may_be_forgotten(11_000), "reliable messages have their own state");
+    let verdict = receiver.check_datagram(from, &early, None, at(HOUR + 110_000));
+    assert!(matches!(verdict, DatagramVerdict::Repeated(_)));
 }
 
 #[test]

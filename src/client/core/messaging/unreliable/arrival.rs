@@ -177,8 +177,9 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                 let envelope = self.state.inbox.join(id, datagram);
                 if let Some(opened) = envelope.and_then(|it| keyring.open_datagram(it.into(), now))
                 {
-                    let key =
-                        keyring.is_fresh(opened.header.time).then_some(opened.sender.keys.signing);
+                    let key = keyring
+                        .is_fresh_datagram(opened.header.time)
+                        .then_some(opened.sender.keys.signing);
                     self.deliver(opened.sender.member, key, &opened.bytes, false, Some(part));
                 }
             }

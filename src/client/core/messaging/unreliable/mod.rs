@@ -25,9 +25,11 @@ use crate::{
         clock::Instant,
         ids::{MemberId, Part, PartExt as _, Sides},
     },
-    client::core::bound::TableBound,
     client::{
-        core::channel::{LinkChannels, LinkId},
+        core::{
+            bound::TableBound,
+            channel::{LinkChannels, LinkId},
+        },
         node_event::NodeEvent,
     },
     wire::{

@@ -30,6 +30,8 @@ pub(super) struct NeighbourCursor {
     /// Whether the next report is to be sent even if it acknowledges nothing new, because the
     /// neighbour would otherwise send this node its own copies of entries that bypassed the chain.
     pub(super) is_report_owed: bool,
+    /// Whether the neighbour has reported a doubt. From then on only its verdicts confirm messages.
+    pub(super) has_doubt: bool,
     /// The last progress report sent, so that only changes are sent. Its `have` is left at zero,
     /// because a longer log alone is usually no reason for a new report.
     reported: LogProgress,

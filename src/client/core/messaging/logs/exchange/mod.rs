@@ -41,8 +41,7 @@ use crate::{
         ids::Part,
         limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     },
-    client::compact::BoxMap,
-    client::core::bound::TableBound,
+    client::{compact::BoxMap, core::bound::TableBound},
     wire::{
         link::BroadcastId,
         multicast::{
@@ -82,6 +81,10 @@ pub(super) struct NeighbourExchange {
     /// The earliest time at which the neighbour can have started; it needs no older entries.
     /// `None` until its uptime arrives. Older releases send no uptime, and are sent all entries.
     wants_since: Option<LocalTime>,
+    /// Since when a node on this side may have missed whole logs, because it was absent.
+    absent_since: Option<LocalTime>,
+    /// The same for this node and its other side, as the neighbour was last told it.
+    told_absence: Option<LocalTime>,
     cursors: BoxMap<MessageLogId, NeighbourCursor>,
     /// The logs that may have entries which the neighbour has not been sent.
     sendable: Rotation,
@@ -119,6 +122,8 @@ impl NeighbourExchange {
             summary: None,
             is_synced: false,
             wants_since: None,
+            absent_since: None,
+            told_absence: None,
             cursors: BTreeMap::new(),
             sendable: Rotation::default(),
             asked: Rotation::default(),
@@ -138,6 +143,10 @@ impl NeighbourExchange {
 
     pub(super) fn mode(&self) -> SideMode {
         self.mode
+    }
+
+    pub(super) fn absent_since(&self) -> Option<LocalTime> {
+        self.absent_since
     }
 
     pub(super) fn deadlines(&self) -> [Option<LocalTime>; 3] {
@@ -201,7 +210,12 @@ impl NeighbourExchange {
             LogChange::ReceiptEvicted(position) => {
                 self.cursor(id).receipts.remove(&position);
             }
-            LogChange::Forgotten => {
+            LogChange::Woken if self.mode.is_linked() => {}
+            // As in `restart`, which skips dormant logs.
+            LogChange::Woken => {
+                self.cursor(id).sent = store.get(id).map_or(LogOffset::default(), |log| log.stable);
+            }
+            LogChange::Forgotten { .. } => {
                 self.cursors.remove(&id);
                 self.fetches.forget(id);
                 self.sendable.remove(id);
@@ -309,7 +323,10 @@ impl NeighbourExchange {
                     cursor.served_until = view.now + LINK_DELIVERY_TIMEOUT;
                 }
                 cursor.sent = cursor.sent.max(have);
-                store.handle_progress(id, self.part, acked, loss, view);
+                // A node sends its doubt before any acknowledgement that the doubt concerns. The
+                // oldest releases know no doubts, and send no uptime either.
+                let is_confirmed = !cursor.has_doubt && self.wants_since.is_some();
+                store.handle_progress(id, self.part, acked, loss, is_confirmed, view);
             }
             ControlFrame::Receipt(id, position) => {
                 store.handle_receipt(id, position, self.part, view)
@@ -317,7 +334,7 @@ impl NeighbourExchange {
             ControlFrame::Synced if self.is_synced => {}
             ControlFrame::Synced => {
                 self.is_synced = true;
-                store.refresh_all(view);
+                self.introduce_logs(store, view);
             }
             ControlFrame::Uptime(age) => self.wants_since = Some(self.time_of(age)),
             ControlFrame::Fetch { log: id, span, age } => {
@@ -325,12 +342,39 @@ impl NeighbourExchange {
                 self.cursor(id).asked = Some(Wanted { span, since: self.time_of(age) });
                 store.refresh(id, view);
             }
-            ControlFrame::Doubt(id, end) => store.handle_doubt(id, end, view),
+            ControlFrame::Doubt(id, end) => {
+                self.cursor(id).has_doubt = true;
+                store.handle_doubt(id, end, view);
+            }
+            ControlFrame::Absence(age) => {
+                let since = view.now.minus_millis(age);
+                // Each frame makes this node look at all its logs, so only news counts.
+                if self.absent_since.is_none_or(|known| since + TRANSIT_TIME < known) {
+                    self.absent_since = Some(since);
+                    if self.is_synced && Some(since) < self.wants_since {
+                        self.introduce_logs(store, view);
+                    }
+                }
+            }
             ControlFrame::Verdict(id, verdict) => {
                 store.handle_verdict(id, self.part, verdict, view)
             }
             ControlFrame::Busy => opposite.is_busy = true,
         }
+    }
+
+    /// Returns the earliest date of a message that a node on this side may have missed.
+    fn missed_since(&self, now: LocalTime) -> Option<LocalTime> {
+        let since = self.wants_since?;
+        Some(self.absent_since.map_or(since, |it| it.minus_bounded_drift(now).min(since)))
+    }
+
+    /// Schedules every log that this side may lack. A member that was away for long may have missed
+    /// the whole log of a visitor, and needs its hole in order to report a gap.
+    fn introduce_logs(&mut self, store: &mut MessageStore, view: &NodeView) {
+        store.refresh_all(view);
+        let since = self.missed_since(view.now).unwrap_or(LocalTime::MAX);
+        store.latest_dormant(since).into_iter().for_each(|(_, id)| self.sendable.insert(id));
     }
 
     /// Takes an entry from the neighbour, and appends it to its log unless it is a duplicate or the
@@ -384,16 +428,24 @@ impl NeighbourExchange {
     }
 
     /// Returns the next control frame for a linked neighbour. Acknowledgements are sent in batches,
-    /// at least [`ACK_INTERVAL`] apart unless `is_urgent` is set.
+    /// at least [`ACK_INTERVAL`] apart unless `is_urgent` is set. `absent_since` is since when this
+    /// node, or a node on its other side, may have missed whole logs.
     pub(super) fn poll_control(
         &mut self,
         is_urgent: bool,
+        absent_since: Option<LocalTime>,
         store: &mut MessageStore,
         view: &NodeView,
     ) -> Option<ControlFrame> {
         if !self.has_sent_uptime {
             self.has_sent_uptime = true;
-            return Some(ControlFrame::Uptime(self.age_of(LocalTime::START)));
+            return Some(ControlFrame::Uptime(self.age_of(view.owed_since)));
+        }
+        if let Some(since) = absent_since
+            && self.told_absence.is_none_or(|told| since < told)
+        {
+            self.told_absence = Some(since);
+            return Some(ControlFrame::Absence(view.now.millis_since(since).min(AGE_MAX)));
         }
         if self.is_busy && self.next_busy_at <= view.now {
             self.is_busy = false;
@@ -526,11 +578,8 @@ impl NeighbourExchange {
         while let Some(id) = self.sendable.next_turn() {
             let sent = self.sent(id);
             if let Some(log) = store.get(id).filter(|log| sent < log.end) {
-                // A neighbour that was away for long may have missed a whole log whose entries are
-                // all evicted. It needs the hole in order to report a gap. But if there are more
-                // logs than a summary lists, it may have had the log and forgotten it.
-                let is_missed = store.iter().len() <= SUMMARY_LOGS_MAX.get()
-                    && self.wants_since.is_some_and(|since| Some(since) <= log.sent_at);
+                let is_missed =
+                    self.missed_since(view.now).is_some_and(|it| Some(it) <= log.sent_at);
                 if sent > LogOffset::default() || is_missed || log.is_alive(view.now) {
                     return Some((id, log));
                 }
@@ -652,14 +701,16 @@ impl NeighbourExchange {
         let stored = log.entry_at(start);
         let is_known = stored.is_some();
         let mut entry = stored.unwrap_or_else(|| StoredEntry::hole(start..end, view.now, false));
-        if entry.sent_at >= wanted.since {
+        // A faster clock may have measured the entry's age while it was held up on its way here.
+        let since = wanted.since.minus_bounded_drift(view.now);
+        if entry.sent_at >= since {
             entry = store.notices().first_of(id, entry, view.now);
         }
         // One hole replaces all entries that predate the node that wants them, so that a newcomer
         // on a slow line need not download the history before it gets its first message.
-        if entry.sent_at < wanted.since {
+        if entry.sent_at < since {
             let later = log.entries.range(log.index_of(start)..);
-            let old = later.take_while(|it| it.sent_at < wanted.since && it.span.start < end);
+            let old = later.take_while(|it| it.sent_at < since && it.span.start < end);
             let newest = old.last().unwrap_or(&entry);
             let hole = StoredEntry::hole(start..newest.span.end.min(end), newest.sent_at, false);
             return Some(StoredEntry { cause: HoleCause::Omitted, ..hole });
@@ -745,7 +796,8 @@ fn ack_interval(store: &MessageStore, view: &NodeView) -> Duration {
     ACK_INTERVAL * store.active_logs().clamp(1, ACK_INTERVALS_MAX) as u32
 }
 
-/// Returns the logs to list in a summary: the logs that had an entry most recently.
+/// Returns the logs to list in a summary: the logs that had an entry most recently. A newcomer has
+/// no use for dormant logs, and any other neighbour drops their holes as duplicates.
 fn most_recent_logs(store: &MessageStore) -> Vec<MessageLogId> {
     let used = store.iter().filter(|(_, log)| log.end > LogOffset::default());
     let mut logs = Vec::from_iter(used.map(|(id, log)| (log.active_at, id)));

@@ -22,7 +22,7 @@ use self::early::EarlyEntries;
 use super::{
     BatchProof, LocalTime,
     rotation::Rotation,
-    store::{ENTRY_OVERHEAD_BYTES, LogChange, MessageStore, StoredEntry},
+    store::{ENTRY_OVERHEAD_BYTES, INTRODUCED_LOGS_MAX, LogChange, MessageStore, StoredEntry},
     timing::{ACK_INTERVAL, TRANSFER_TIME_MAX},
     view::{NodeView, PlantedFault},
 };
@@ -40,6 +40,9 @@ use crate::{
 
 /// The tracing target. It is the module path of release 0.4.0, so that users' filters still match.
 const LOG_TARGET: &str = "emnetchain::client::core::messaging::logs::inbox";
+
+/// Stands for the logs of senders that are not known.
+const NO_LOG: MessageLogId = MessageLogId(0);
 
 /// Whether the application's event queue can take another message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +82,8 @@ pub(crate) struct LogMessage {
     /// `false` for an envelope that predates this process. The application does not get such a
     /// message; it is opened only to release a barrier that waits for its number.
     pub(crate) is_owed: bool,
+    /// Whether the date is so close to this process's start that wrong clocks may have moved it.
+    pub(crate) may_be_older: bool,
 }
 
 /// Identifies a message by its log, and by the length of the log up to and including the message.
@@ -136,6 +141,8 @@ pub(super) struct LogReceiver {
     partial_bytes: usize,
     /// For each log, the number of missed messages that have yet to be returned as a gap.
     gaps: BTreeMap<MessageLogId, u64>,
+    /// How many logs this node has missed from their start, since its neighbours last changed.
+    missed_logs: usize,
     /// The messages that this node has addressed to itself. They bypass the log.
     loopback: VecDeque<Vec<u8>>,
     loopback_bytes: usize,
@@ -163,7 +170,8 @@ impl LogReceiver {
         self.positions.get(&id).map(|it| **it).unwrap_or_default()
     }
 
-    /// Schedules a log that has new entries, or drops the state of a log that was forgotten.
+    /// Schedules a log that has new entries, or drops the state of a log that was forgotten. Its
+    /// gap stays, and then names no sender.
     pub(super) fn handle_change(
         &mut self,
         id: MessageLogId,
@@ -174,14 +182,19 @@ impl LogReceiver {
             LogChange::Updated if store.get(id).is_some_and(|log| log.delivered < log.end) => {
                 self.pending.insert(id);
             }
-            LogChange::Forgotten => {
+            LogChange::Forgotten { has_unread } => {
+                if has_unread {
+                    *self.gaps.entry(id).or_default() += 1;
+                }
                 self.positions.remove(&id);
                 self.pending.remove(id);
                 self.blocked.remove(&id);
-                self.gaps.remove(&id);
                 self.take_partial(id);
             }
-            LogChange::Updated | LogChange::Receipt { .. } | LogChange::ReceiptEvicted(_) => {}
+            LogChange::Updated
+            | LogChange::Woken
+            | LogChange::Receipt { .. }
+            | LogChange::ReceiptEvicted(_) => {}
         }
     }
 
@@ -366,9 +379,10 @@ impl LogReceiver {
             (entry.is_owed || is_sealed) && id != view.own_log && (to.is_none() || to == view.id);
         let is_wanted = is_meant && view.is_receiving;
         let sender = store.get(id).and_then(|log| log.sender);
-        if is_wanted
-            && reader.must_wait(|| sender.is_none_or(|sender| admits(sender, id, entry.date)))
-        {
+        // The application gets no message that is not owed, so the sender need not be admitted. It
+        // may be the member's former process.
+        let is_admitted = || !entry.is_owed || sender.is_none_or(|it| admits(it, id, entry.date));
+        if is_wanted && reader.must_wait(is_admitted) {
             self.pending.remove(id);
             self.blocked.insert(id);
             return None;
@@ -422,6 +436,9 @@ impl LogReceiver {
         partial.proof = partial.proof.filter(|_| entry.proof.is_some());
         if entry.chunk.is_none() {
             self.positions.entry(id).or_default().hole_end = messages.end;
+            if entry.is_owed && number == 0 {
+                self.count_missed_log();
+            }
         }
         let Some(chunk) = entry.chunk.filter(|chunk| {
             let span = entry.span.start.span(chunk.length);
@@ -467,7 +484,22 @@ impl LogReceiver {
             proof: partial.proof,
             is_early: false,
             is_owed: entry.is_owed,
+            may_be_older: entry.date.minus_drift(view.now) < LocalTime::START,
         })
+    }
+
+    /// Counts a log that this node has missed from its start. A neighbour introduces only the
+    /// latest dormant logs. If many of those are news, earlier senders may have been missed too,
+    /// and a gap without a sender stands for them.
+    fn count_missed_log(&mut self) {
+        self.missed_logs += 1;
+        if self.missed_logs == INTRODUCED_LOGS_MAX.get().div_ceil(2) {
+            *self.gaps.entry(NO_LOG).or_default() += 1;
+        }
+    }
+
+    pub(super) fn handle_new_neighbour(&mut self) {
+        self.missed_logs = 0;
     }
 
     fn take_partial(&mut self, id: MessageLogId) -> Option<PartialMessage> {

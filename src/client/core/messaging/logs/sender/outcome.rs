@@ -73,23 +73,32 @@ impl LossTally {
 
 /// The failures of addressed messages, by recipient.
 #[derive(Debug, Default)]
-pub(crate) struct RecipientLosses(BTreeMap<MemberId, LossTally>);
+pub(crate) struct RecipientLosses {
+    /// Each tally, with the value of `changes` at its last change.
+    tallies: BTreeMap<MemberId, (LossTally, u64)>,
+    changes: u64,
+}
 
 impl RecipientLosses {
-    /// Most programs never ask for these tallies, so the oldest members are forgotten.
+    /// Most programs never ask for these tallies. To make room, a recipient that has left is
+    /// forgotten, or else the recipient whose last failure is the oldest.
     fn of(&mut self, to: MemberId) -> &mut LossTally {
-        if self.0.len() >= 4 * RECIPIENTS_MAX && !self.0.contains_key(&to) {
-            self.0.pop_first();
+        if self.tallies.len() >= 4 * RECIPIENTS_MAX && !self.tallies.contains_key(&to) {
+            let oldest = self.tallies.iter().min_by_key(|(_, (it, at))| (it.not_received == 0, at));
+            oldest.map(|(id, _)| *id).and_then(|id| self.tallies.remove(&id));
         }
-        self.0.entry(to).or_default()
+        self.changes += 1;
+        let (tally, changed_at) = self.tallies.entry(to).or_default();
+        *changed_at = self.changes;
+        tally
     }
 
     pub(crate) fn add(&mut self, other: Self) {
-        other.0.into_iter().for_each(|(to, tally)| self.of(to).add(tally));
+        other.tallies.into_iter().for_each(|(to, (tally, _))| self.of(to).add(tally));
     }
 
     pub(crate) fn take(&mut self, to: MemberId) -> LossTally {
-        self.0.remove(&to.min(ADDRESSEE_MAX)).unwrap_or_default()
+        self.tallies.remove(&to.min(ADDRESSEE_MAX)).unwrap_or_default().0
     }
 }
 

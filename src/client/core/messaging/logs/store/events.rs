@@ -19,8 +19,11 @@ pub(crate) enum LogChange {
     Receipt { position: LogOffset, from: Option<Part> },
     /// The entry at this position was evicted, so its receipt need no longer be passed on.
     ReceiptEvicted(LogOffset),
+    /// The log was dormant, and is in use again.
+    Woken,
     /// The whole log was removed from the store. Every part must drop its state for the log.
-    Forgotten,
+    /// `has_unread` if the receiver had not processed all its entries.
+    Forgotten { has_unread: bool },
 }
 
 /// A change that concerns the flow control or the outcomes of this node's own messages.

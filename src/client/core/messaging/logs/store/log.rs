@@ -141,6 +141,11 @@ pub(in super::super) struct SenderLog {
     pub(crate) arrived_on: Option<Part>,
     /// When the newest entry was appended, or else when the log was created.
     pub(crate) active_at: LocalTime,
+    /// When the log last got an entry, or its sender showed that it runs.
+    pub(super) used_at: LocalTime,
+    pub(super) is_dormant: bool,
+    /// How often each side had changed when it last reported its progress.
+    pub(super) acked_after: Sides<u64>,
     /// Until this time the node may assume that the log's sender is still a member, because a link
     /// or the service has recently shown that it is.
     pub(super) expected_until: LocalTime,
@@ -148,13 +153,14 @@ pub(in super::super) struct SenderLog {
 
 impl SenderLog {
     pub(super) fn new(now: LocalTime) -> Self {
-        Self { active_at: now, ..Self::default() }
+        Self { active_at: now, used_at: now, ..Self::default() }
     }
 
-    /// Returns how far a side has acknowledged the log. An end of the chain acknowledges it all.
+    /// Returns how far a side has acknowledged the log. An end of the chain acknowledges it all,
+    /// and nobody is waited for in a dormant log.
     pub(crate) fn acked_by(&self, part: Part, view: &NodeView) -> LogOffset {
         let is_planted = view.is_planted(PlantedFault::HopByHopAck) && self.sender != view.id;
-        if view.is_end(part) || is_planted { self.end } else { self.acked[part] }
+        if view.is_end(part) || self.is_dormant || is_planted { self.end } else { self.acked[part] }
     }
 
     /// Returns the message number below which the nodes on a side have processed the messages
@@ -230,8 +236,8 @@ impl SenderLog {
     }
 
     /// Adds an unstable entry at the end of the log, and returns its cost.
-    pub(super) fn push(&mut self, mut entry: StoredEntry, is_own: bool, now: LocalTime) -> usize {
-        entry.is_owed = if is_own { true } else { self.judge(&entry) };
+    pub(super) fn push(&mut self, mut entry: StoredEntry, is_own: bool, view: &NodeView) -> usize {
+        entry.is_owed = if is_own { true } else { self.judge(&entry, view) };
         if let Some(proof) = &entry.proof {
             let last = self.entries.back().and_then(|last| last.proof.as_ref());
             let is_shared = last.is_some_and(|last| Arc::ptr_eq(last, proof));
@@ -248,7 +254,7 @@ impl SenderLog {
         let cost = entry.cost();
         self.end = entry.span.end;
         self.sent_at = Some(entry.sent_at);
-        self.active_at = now;
+        self.active_at = view.now;
         self.unstable_bytes += cost;
         self.entries.push_back(entry);
         cost
@@ -256,12 +262,18 @@ impl SenderLog {
 
     /// Decides whether this process is owed the entry that is about to be appended. A process is
     /// owed every message except those that were provably sent before it started.
-    fn judge(&mut self, entry: &StoredEntry) -> bool {
-        let is_new = entry.date >= LocalTime::START;
+    fn judge(&mut self, entry: &StoredEntry, view: &NodeView) -> bool {
+        // A date shortly before the start may be due to a fast clock, unless the neighbour has
+        // allowed for that already, or the signed timestamp agrees with the date.
+        let is_confirmed_old = entry.cause == HoleCause::Omitted
+            || entry.proof.as_ref().is_some_and(|proof| proof.predates_start);
+        let is_new =
+            entry.date >= if is_confirmed_old { LocalTime::START } else { view.owed_since };
         let is_start = entry.chunk.is_none() || entry.span.start.chunk() == 0;
         // Broadcasts are logged in the order of sending. So once a message is new enough to be
         // owed, all later broadcasts are owed too, whatever their estimated dates say.
-        self.is_current |= is_new && is_start;
+        let is_broadcast = entry.recipient().is_none();
+        self.is_current |= is_start && (entry.date >= LocalTime::START || is_new && is_broadcast);
         match &entry.chunk {
             // A message is owed whole or not at all, so later chunks follow the first chunk.
             Some(_) if !is_start => self.entries.back().map_or(self.evicted.1, |it| it.is_owed),

@@ -11,34 +11,41 @@
 //! again. The byte counters equal the costs of the entries in memory, and eviction keeps them
 //! within their limits. This node's own log always exists.
 
+mod dormant;
 mod events;
 mod log;
 mod notices;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
     sync::Arc,
 };
 
-pub(crate) use self::log::{ENTRY_OVERHEAD_BYTES, ProvenEntry};
-use self::notices::EvictedNotices;
+pub(crate) use self::{
+    dormant::ForgottenLog,
+    log::{ENTRY_OVERHEAD_BYTES, ProvenEntry},
+};
 pub(super) use self::{
+    dormant::INTRODUCED_LOGS_MAX,
     events::{LogChange, LossSnapshot, SenderFeedback, UnmetMessage},
     log::{SenderLog, StoredEntry},
 };
+use self::{
+    dormant::{LOGS_MAX, LogReview},
+    notices::EvictedNotices,
+};
 use super::{
     BatchProof, LocalTime,
-    timing::HISTORY_TIME,
+    timing::{HISTORY_TIME, TICK_INTERVAL},
     view::{NodeView, SideMode},
 };
 use crate::{
     base::{
-        ids::{MemberId, Part, PartExt as _},
+        ids::{MemberId, Part, PartExt as _, Sides},
         limits::ALONE_LINGER,
     },
     client::compact::collect_map,
-    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         multicast::{
@@ -46,9 +53,6 @@ use crate::{
         },
     },
 };
-
-/// The most logs that are kept. To make room, the log that has been idle longest is forgotten.
-const LOGS_MAX: TableBound = TableBound::new(4096, 24);
 
 /// The most receipts kept for one log. It exceeds the number of chunks that fit in memory.
 const RECEIPTS_MAX: usize = 1 << 18;
@@ -65,6 +69,13 @@ const LOG_TARGET: &str = "emnetchain::client::core::messaging::logs::retention";
 pub(super) struct MessageStore {
     own: MessageLogId,
     logs: BTreeMap<MessageLogId, SenderLog>,
+    /// The logs that are not dormant.
+    awake: BTreeSet<MessageLogId>,
+    next_search_at: LocalTime,
+    review: LogReview,
+    forgotten: Vec<ForgottenLog>,
+    /// How often the mode of each side has changed.
+    side_changes: Sides<u64>,
     /// The eviction queue. For each stable entry, oldest first: its log, and when it became stable.
     history: VecDeque<(MessageLogId, LocalTime)>,
     history_bytes: usize,
@@ -72,8 +83,6 @@ pub(super) struct MessageStore {
     unstable_bytes: usize,
     /// The number of logs that have unstable entries.
     active_logs: usize,
-    /// The latest signature timestamp of the logs forgotten since [`Self::take_forgotten`].
-    forgotten_at: Option<u64>,
     changes: VecDeque<(MessageLogId, LogChange)>,
     feedback: VecDeque<SenderFeedback>,
 }
@@ -83,12 +92,16 @@ impl MessageStore {
         Self {
             own,
             logs: collect_map([(own, SenderLog::default())]),
+            awake: BTreeSet::from([own]),
+            next_search_at: LocalTime::START,
+            review: LogReview::default(),
+            forgotten: Vec::new(),
+            side_changes: Sides::default(),
             history: VecDeque::new(),
             history_bytes: 0,
             notices: EvictedNotices::default(),
             unstable_bytes: 0,
             active_logs: 0,
-            forgotten_at: None,
             changes: VecDeque::new(),
             feedback: VecDeque::new(),
         }
@@ -102,12 +115,6 @@ impl MessageStore {
         self.feedback.pop_front()
     }
 
-    /// Returns the latest signature timestamp of the logs forgotten since the last call. The store
-    /// can no longer recognise duplicates of their entries, so the keyring must distrust them.
-    pub(super) fn take_forgotten(&mut self) -> Option<u64> {
-        self.forgotten_at.take()
-    }
-
     pub(super) fn get(&self, id: MessageLogId) -> Option<&SenderLog> {
         self.logs.get(&id)
     }
@@ -116,7 +123,12 @@ impl MessageStore {
         &self.logs[&self.own]
     }
 
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = (MessageLogId, &SenderLog)> {
+    /// Returns the logs that are not dormant. Their number does not grow with the node's age.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (MessageLogId, &SenderLog)> {
+        self.awake.iter().map(|id| (*id, &self.logs[id]))
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (MessageLogId, &SenderLog)> {
         self.logs.iter().map(|(id, log)| (*id, log))
     }
 
@@ -158,7 +170,7 @@ impl MessageStore {
 
     /// Returns whether a member that is joining or returning may still need chunks from this store.
     pub(super) fn has_chunks_to_hand_over(&self, view: &NodeView) -> bool {
-        self.logs.values().filter(|log| log.has_chunks()).any(|log| {
+        self.iter().filter(|(_, log)| log.has_chunks()).any(|(_, log)| {
             Part::BOTH.into_iter().any(|part| match view.modes[part] {
                 SideMode::Linked(_) => log.acked[part] < log.stable,
                 SideMode::Waiting => true,
@@ -176,7 +188,11 @@ impl MessageStore {
         if self.logs.len() >= LOGS_MAX.get() && !self.logs.contains_key(&id) {
             self.forget_idlest_log(view);
         }
-        self.logs.entry(id).or_insert_with(|| SenderLog::new(view.now))
+        self.logs.entry(id).or_insert_with(|| {
+            self.awake.insert(id);
+            self.review.has_new_log = true;
+            SenderLog::new(view.now)
+        })
     }
 
     /// Labels this node's own log with the member id that the service has assigned.
@@ -191,7 +207,7 @@ impl MessageStore {
         until: LocalTime,
         view: &NodeView,
     ) {
-        let log = self.open_mut(member.log, view);
+        let log = self.wake(member.log, view);
         log.sender = Some(member.member);
         log.expected_until = log.expected_until.max(until);
     }
@@ -211,7 +227,7 @@ impl MessageStore {
 
     /// Records the signer and the timestamp of an entry that came by a shortcut, outside its log.
     pub(super) fn note_signature(&mut self, id: MessageLogId, proof: &BatchProof, view: &NodeView) {
-        let log = self.open_mut(id, view);
+        let log = self.wake(id, view);
         log.sender = Some(proof.signer.member);
         log.signed_at = log.signed_at.max(Some(proof.batch.time));
     }
@@ -234,7 +250,7 @@ impl MessageStore {
             Some(_) | None => SenderFeedback::NoLargeInProgress(id),
         });
         let is_own = id == self.own;
-        let log = self.open_mut(id, view);
+        let log = self.wake(id, view);
         if is_own {
             // A node does not deliver its own log to itself.
             log.delivered = entry.span.end;
@@ -245,7 +261,7 @@ impl MessageStore {
         let receipt = (is_received && log.receipts.insert(position))
             .then_some((id, LogChange::Receipt { position, from: log.arrived_on }));
         let was_idle = log.unstable_bytes == 0;
-        let cost = log.push(entry, is_own, view.now);
+        let cost = log.push(entry, is_own, view);
         if let Some(receipt) = receipt {
             self.changes.push_back(receipt);
         }
@@ -327,12 +343,15 @@ impl MessageStore {
     }
 
     /// Takes a neighbour's acknowledgement of a log, and merges its loss report into this node's.
+    /// `is_confirmed` if no node on that side has stopped waiting, so that the acknowledgement
+    /// clears a doubt too.
     pub(super) fn handle_progress(
         &mut self,
         id: MessageLogId,
         part: Part,
         acked: LogOffset,
         loss: LossReport,
+        is_confirmed: bool,
         view: &NodeView,
     ) {
         // Whenever a neighbour acknowledges more of this node's log, the acknowledgement timeout
@@ -341,8 +360,12 @@ impl MessageStore {
         if id == self.own && self.own().acked[part] < acked {
             self.feedback.push_back(SenderFeedback::Acked(acked));
         }
+        let side_changes = self.side_changes[part];
         let log = self.open_mut(id, view);
-        log.acked[part] = acked;
+        (log.acked[part], log.acked_after[part]) = (acked, side_changes);
+        if is_confirmed {
+            log.confirmed[part] = acked.message();
+        }
         add_run(&mut log.loss.lost, loss.lost);
         log.loss.unconfirmed = log.loss.unconfirmed.max(loss.unconfirmed);
         self.refresh(id, view);
@@ -430,7 +453,9 @@ impl MessageStore {
     /// Discards the acknowledgements of a side whose mode has changed, because different nodes may
     /// be on that side now.
     pub(super) fn reset_side(&mut self, part: Part, mode: SideMode) {
-        for log in self.logs.values_mut() {
+        self.side_changes[part] += 1;
+        for id in &self.awake {
+            let Some(log) = self.logs.get_mut(id) else { continue };
             // A new neighbour has to acknowledge the history too. It may be returning from an
             // absence and lack stable entries, and a flush waits until it has them.
             let starts_over = mode.is_linked() && !log.entries.is_empty();
@@ -464,7 +489,7 @@ impl MessageStore {
     }
 
     pub(super) fn refresh_all(&mut self, view: &NodeView) {
-        for id in Vec::from_iter(self.logs.keys().copied()) {
+        for id in Vec::from_iter(self.awake.iter().copied()) {
             self.refresh(id, view);
         }
     }
@@ -547,23 +572,94 @@ impl MessageStore {
             }
             self.notices.keep(id, entry, view.now);
         }
+        self.find_dormant_logs(view);
     }
 
-    /// Removes the log that has been idle longest, preferring logs without entries. This keeps a
-    /// neighbour that invents log ids from filling the memory.
+    fn find_dormant_logs(&mut self, view: &NodeView) {
+        if view.now < self.next_search_at {
+            return;
+        }
+        self.next_search_at = view.now + TICK_INTERVAL;
+        self.awake.retain(|id| {
+            let Some(log) = self.logs.get_mut(id) else { return false };
+            log.is_dormant = *id != self.own
+                && log.entries.is_empty()
+                && log.delivered == log.end
+                && log.used_at + HISTORY_TIME <= view.now;
+            !log.is_dormant
+        });
+    }
+
+    /// Returns a log that is in use again, after creating it if it is unknown.
+    pub(super) fn wake(&mut self, id: MessageLogId, view: &NodeView) -> &mut SenderLog {
+        if self.logs.get(&id).is_some_and(|log| log.is_dormant) {
+            self.awake.insert(id);
+            self.changes.push_back((id, LogChange::Woken));
+        }
+        let side_changes = self.side_changes;
+        let log = self.open_mut(id, view);
+        if std::mem::take(&mut log.is_dormant) {
+            // A change of neighbour skips the dormant logs, so its effect is made up for here.
+            for part in Part::BOTH {
+                if log.acked_after[part] < side_changes[part] {
+                    (log.acked[part], log.confirmed[part]) = (log.stable, 0);
+                }
+            }
+        }
+        log.used_at = view.now;
+        log
+    }
+
+    /// See [`dormant::latest_dormant`].
+    pub(super) fn latest_dormant(&self, since: LocalTime) -> Vec<(LocalTime, MessageLogId)> {
+        dormant::latest_dormant(&self.logs, since)
+    }
+
+    /// See [`LogReview::begin`].
+    pub(super) fn begin_review(&mut self, signed_before: u64, view: &NodeView) -> Vec<MemberId> {
+        let (members, unknown) = self.review.begin(&self.logs, signed_before, view.now);
+        unknown.into_iter().for_each(|id| self.forget(id, view));
+        members
+    }
+
+    /// See [`LogReview::end`].
+    pub(super) fn end_review(
+        &mut self,
+        member: MemberId,
+        runs: impl Fn(MessageLogId) -> bool,
+        view: &NodeView,
+    ) {
+        for id in self.review.end(&mut self.logs, member, runs, view.now) {
+            self.forget(id, view);
+        }
+    }
+
+    /// Removes the log that has been idle longest, preferring logs without entries.
     fn forget_idlest_log(&mut self, view: &NodeView) {
-        let others = self.logs.iter().filter(|(id, _)| **id != self.own);
-        let idlest = others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.active_at));
-        let Some((&id, log)) = idlest else { return };
-        self.forgotten_at = self.forgotten_at.max(log.signed_at);
-        if !log.entries.is_empty() {
+        let others = self.all().filter(|(id, _)| *id != self.own);
+        if let Some((id, _)) = others.min_by_key(|(_, log)| (!log.entries.is_empty(), log.used_at))
+        {
+            self.forget(id, view);
+        }
+    }
+
+    fn forget(&mut self, id: MessageLogId, view: &NodeView) {
+        if let Some(log) = self.logs.get(&id).filter(|log| !log.entries.is_empty()) {
             self.stabilise(id, log.end, view);
             self.history.retain(|(log, _)| *log != id);
         }
-        let kept = self.logs.remove(&id).into_iter().flat_map(|log| log.entries);
-        self.history_bytes -= kept.map(|entry| entry.cost()).sum::<usize>();
-        self.changes.push_back((id, LogChange::Forgotten));
+        let Some(log) = self.logs.remove(&id) else { return };
+        self.awake.remove(&id);
+        self.history_bytes -= log.entries.iter().map(|entry| entry.cost()).sum::<usize>();
+        self.changes.push_back((id, LogChange::Forgotten { has_unread: log.delivered < log.end }));
         self.feedback.push_back(SenderFeedback::NoLargeInProgress(id));
+        let SenderLog { signed_at, used_at, .. } = log;
+        self.forgotten.push(ForgottenLog { id, signed_at, used_at });
+    }
+
+    /// Returns the logs that were forgotten since the last call.
+    pub(super) fn take_forgotten(&mut self) -> Vec<ForgottenLog> {
+        std::mem::take(&mut self.forgotten)
     }
 
     pub(super) fn history_bytes(&self) -> usize {
@@ -583,7 +679,9 @@ impl MessageStore {
         let entry_max = crate::wire::multicast::CHUNK_BYTES + ENTRY_OVERHEAD_BYTES;
         let kept_max = view.limits.unstable + view.limits.history + entry_max;
         assert!(unstable + self.history_bytes <= kept_max);
-        for log in self.logs.values() {
+        for (id, log) in &self.logs {
+            assert_eq!(log.is_dormant, !self.awake.contains(id));
+            assert!(!log.is_dormant || log.entries.is_empty());
             assert!(log.stable <= log.end && log.delivered <= log.end);
             let newest = log.entries.back();
             assert!(newest.is_none_or(|it| it.span.end == log.end && it.date <= view.now));
