@@ -250,6 +250,11 @@ impl Oracle<'_> {
 
     fn may_be_gone(&self, id: u64, reader: usize, at: Millis) -> bool {
         let delays = self.delays_between(reader, reader);
+        // A restore empties the list, so every member is absent from it until it has reconnected.
+        let is_restored = |it: &Millis| *it <= at && delays.longest_break(*it..at) < DETECTION;
+        if self.accepts(Excuse::AbsentIsLeft) && self.record.restores.iter().any(is_restored) {
+            return true;
+        }
         // A process that ends before it learns its id has been a member all the same.
         self.everyone().filter(|it| self.lives[*it].id.is_none_or(|it| it == id)).any(|life| {
             let is_recent =

@@ -379,3 +379,15 @@ fn a_departed_senders_message_may_be_missed_silently_only_if_its_readers_are_gon
         assert_eq!(has_breach(&record, Breach::SilentLoss), is_silent);
     }
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_running_member_may_be_reported_as_left_only_just_after_a_restore() {
+    let script = "0 a start; 0.1 b start; 5 * backup; 10 * restore 5; 60 a send all 20";
+    let sound = expect_kept(&Script::parse(script)).record;
+    assert!(has_breach(&Record { restores: Vec::new(), ..sound.clone() }, Breach::FalseLeft));
+    let mut record = sound;
+    let left = Seen::Left(record.lives[1].id.unwrap());
+    record.lives[0].seen.push((40 * SECOND, left));
+    assert!(has_breach(&record, Breach::FalseLeft));
+}
