@@ -109,7 +109,11 @@ impl Oracle<'_> {
     /// Returns whether a reader had a `Gap` for a message, and the time to tell its sender.
     fn is_known_missed(&self, id: MessageId, at: Millis) -> bool {
         self.audience(id, at).filter(|it| self.arrival(id, *it).is_none()).any(|reader| {
-            let since = self.gap_for(id, reader).unwrap_or(NEVER);
+            // A reader that does not know whose message it has missed cannot tell the sender.
+            let is_named = |at: &Millis| {
+                self.lives[reader].seen.contains(&(*at, Seen::Gap(self.lives[id.0].id)))
+            };
+            let since = self.gap_for(id, reader).filter(is_named).unwrap_or(NEVER);
             self.delays_between(id.0, reader).longest_break(since..at) > REPAIR + self.record.lag
         })
     }

@@ -71,6 +71,8 @@ excuses! {
     FalseAlarm: "After an absence of more than 30 s, or if no member has kept a message, nobody \
         knows whom the message was for or whether it arrived. A `Gap` or `Lost` may then be a \
         false alarm.",
+    FullTable: "Beyond that, a `Gap` may name no sender, or be a false alarm about the old \
+        messages of a node that has ended.",
     RecipientAbsent: "The recipient of a `send_to` is absent, is just joining, or has restarted.",
     LeftUnheard: "Without the service, a member that has left counts as absent.",
     BrokenChain: "The chain has been broken for 15 s, and still is.",

@@ -6,7 +6,7 @@ use super::{
     Millis, NEVER, SECOND,
     excuses::Excuse,
     oracle::{ABSENCE, Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR},
-    record::{MessageId, Outcome, Seen},
+    record::{Life, MessageId, Outcome, Seen},
     script::Act,
     seconds,
     spans::Span,
@@ -43,9 +43,11 @@ impl Oracle<'_> {
                 Seen::Gap(from) => {
                     let is_explained = self.messages().any(|id| {
                         let is_passed = latest.get(&id.0) >= Some(&id.1);
-                        self.lives[id.0].id == from && self.explains_gap(id, reader, at, is_passed)
+                        (self.lives[id.0].id == from || self.is_gap_of_full_table(seen))
+                            && self.explains_gap(id, reader, at, is_passed)
                     });
-                    (!is_explained).then_some(Breach::FalseGap)
+                    (!is_explained && !self.may_have_forgotten(from, at))
+                        .then_some(Breach::FalseGap)
                 }
                 Seen::Left(id) => (!self.may_be_gone(id, reader, at)).then_some(Breach::FalseLeft),
                 Seen::Garbage => Some(Breach::Wrong),
@@ -56,6 +58,19 @@ impl Oracle<'_> {
                 .into_iter()
                 .for_each(|it| report(it, format!("reads {seen:?} at {}", seconds(at))));
         }
+    }
+
+    /// Returns whether small tables may have lost track of a sender, whose log then seems missed.
+    fn may_have_forgotten(&self, sender: Option<u64>, at: Millis) -> bool {
+        let is_long_gone = |life: &Life| {
+            let is_named = sender.is_none_or(|_| life.id == sender);
+            is_named
+                && life.end.end <= at
+                && life.sent.first().is_some_and(|it| it.at + ABSENCE <= at)
+        };
+        self.record.has_small_tables
+            && self.accepts(Excuse::FullTable)
+            && self.lives.iter().any(is_long_gone)
     }
 
     /// Returns whether a message justifies a `Gap` at some time. It `is_passed` if the reader has

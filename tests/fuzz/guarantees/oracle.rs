@@ -343,11 +343,16 @@ impl<'a> Oracle<'a> {
                     break;
                 }
                 found = None;
-            } else if *seen == gap && *at >= self.sent(id).at {
+            } else if (*seen == gap || self.is_gap_of_full_table(seen)) && *at >= self.sent(id).at {
                 found = found.or(Some(*at));
             }
         }
         found
+    }
+
+    /// Returns whether an event is a `Gap` that may stand for any sender.
+    pub(super) fn is_gap_of_full_table(&self, seen: &Seen) -> bool {
+        *seen == Seen::Gap(None) && self.record.has_small_tables && self.accepts(Excuse::FullTable)
     }
 
     fn faults_of(&self, life: usize, kinds: &[Fault]) -> impl Iterator<Item = Span> {

@@ -391,3 +391,17 @@ fn a_running_member_may_be_reported_as_left_only_just_after_a_restore() {
     record.lives[0].seen.push((40 * SECOND, left));
     assert!(has_breach(&record, Breach::FalseLeft));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_gap_may_lack_its_sender_only_with_small_tables_and_long_after_a_departure() {
+    let script = "0 a start; 0 b start; 2 b suspend 60; 10 c start; 11 c send all 9; 12 c leave";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    let gap = record.lives[1].seen.iter_mut().find(|it| matches!(it.1, Seen::Gap(_)));
+    gap.unwrap().1 = Seen::Gap(None);
+    assert!(has_breach(&record, Breach::SilentLoss) && has_breach(&record, Breach::FalseGap));
+    record.has_small_tables = true;
+    assert_eq!(Oracle::new(&record).judge(), []);
+    record.lives[0].seen.push((30 * SECOND, Seen::Gap(None)));
+    assert!(has_breach(&record, Breach::FalseGap));
+}
