@@ -205,7 +205,11 @@ impl Oracle<'_> {
         let link_ends = ups().count() - events().filter(|it| it.1 == Seen::Down).count();
         let whole_at = ups().max().unwrap_or(0);
         let is_own_link = |it: &(Millis, Seen)| it.0 == whole_at && matches!(it.1, Seen::Up(_));
+        // The service still lists a member whose failure nobody has seen, so it expects a link.
         self.everyone().all(is_steady)
+            // A receipt is kept no longer than its message.
+            && !self.addressees(id).any(|it| self.is_out_of_reach(id, it))
+            && !self.unnoticed_failures().any(|it| it.contains(&done))
             && link_ends + 2 == 2 * running().count()
             && self.audience(id, done).all(|it| self.arrival(id, it).is_some_and(|at| at <= done))
             && (self.record.lag == 0 && self.lives[id.0].seen.iter().any(is_own_link)
