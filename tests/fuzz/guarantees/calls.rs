@@ -126,7 +126,8 @@ impl Oracle<'_> {
             let was_kept = self.is_for(id, it) && !self.is_too_old(id, it);
             self.arrival(id, it).is_none()
                 && (self.is_owed(id, it) && (had_gap || may_lapse)
-                    || was_kept && (had_gap || is_ending) && may_lapse)
+                    || was_kept && (had_gap || is_ending) && may_lapse
+                    || had_gap && self.is_in_dispute(id, it))
                 || self.accepts(Excuse::FalseAlarm) && had_gap && self.is_out_of_reach(id, it)
         };
         self.everyone().any(has_missed)

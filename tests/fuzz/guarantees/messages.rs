@@ -28,7 +28,7 @@ impl Oracle<'_> {
                         (Breach::Wrong, !is_right),
                         (Breach::Twice, !had.insert(id) || self.had_before_restart(id, reader)),
                         (Breach::Reordered, latest.insert(id.0, id.1) > Some(id.1)),
-                        (Breach::Unverified, !is_verified),
+                        (Breach::Unverified, !is_verified && !self.is_in_dispute(id, reader)),
                         (Breach::Unowed, self.is_too_old(id, reader)),
                     ];
                     for (breach, _) in checks.into_iter().filter(|it| it.1) {
@@ -86,9 +86,14 @@ impl Oracle<'_> {
             let is_undatable = self.accepts(Excuse::FalseAlarm)
                 && self.lives[reader].start.start <= self.sent(id).at + CLOCK_ERROR
                 && (self.came_too_late(id, reader) || self.is_forgotten(id, reader, at));
-            is_lacked
-                && !self.is_too_old(id, reader)
-                && (self.may_lapse(id, reader) || is_undatable)
+            // After a long absence, the reader gets only a hole, which names no recipient.
+            let away = self.outages.with(self.absences(reader)).bridged(REPAIR);
+            let mut since_start = away.touching(self.lives[reader].start.start..at);
+            let was_away = since_start.any(|it| it.start + ABSENCE <= it.end);
+            let may_miss =
+                self.may_lapse(id, reader) || is_undatable || self.is_in_dispute(id, reader);
+            !self.is_too_old(id, reader)
+                && (is_lacked && may_miss || was_away && self.accepts(Excuse::FalseAlarm))
         } else {
             is_lacked
                 || self.accepts(Excuse::FalseAlarm)
@@ -172,14 +177,31 @@ impl Oracle<'_> {
     }
 
     /// Returns whether slow lines can make a broadcast from before a reader's start seem later,
-    /// because each hop adds its delay to the date. Ordinary lines excuse nothing.
+    /// because each hop adds its delay to the date. On ordinary lines only a long delay does so.
     fn may_seem_new(&self, id: MessageId, reader: usize) -> bool {
         let sent = self.sent(id);
         let hops = BTreeSet::from_iter(self.lives.iter().map(|it| it.member)).len() as u64 - 1;
         let age = self.lives[reader].start.start.saturating_sub(sent.at);
-        sent.to.is_none()
-            && age < hops * self.record.slow_trip
-            && age <= self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR)
+        let error = self.date_error(id, reader);
+        let drift = error.saturating_sub(CLOCK_ERROR);
+        age < drift
+            || sent.to.is_none() && age < hops * self.record.slow_trip + drift && age <= error
+    }
+
+    /// Returns by how much a message may predate a reader that takes it for owed. The reader must
+    /// allow a ninth of the message's delay for wrong clocks, and their real error adds to that.
+    fn date_error(&self, id: MessageId, reader: usize) -> Millis {
+        let at = self.sent(id).at;
+        let delay = self.arrival(id, reader).or(self.gap_for(id, reader)).map_or(0, |it| it - at);
+        let error = CLOCK_ERROR + (delay / 9).min(ABSENCE) + delay * self.record.drift / 1000;
+        self.allowance(Excuse::SlightlyOlder, error)
+    }
+
+    /// Returns whether a message's signature shows it to be older than a reader, although its date
+    /// leaves that open.
+    pub(super) fn is_in_dispute(&self, id: MessageId, reader: usize) -> bool {
+        let age = self.lives[reader].start.start.saturating_sub(self.sent(id).at);
+        CLOCK_ERROR < age && age <= self.date_error(id, reader)
     }
 
     /// Returns whether a message predates a reader by more than the manual allows.
@@ -188,7 +210,7 @@ impl Oracle<'_> {
         let age = self.lives[reader].start.start.saturating_sub(sent.at + self.record.lag);
         let around = sent.at.saturating_sub(self.record.lag)..sent.at + self.record.lag;
         let had_neighbour = || self.lives[id.0].had_neighbour(around);
-        let margin = self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR);
+        let margin = self.date_error(id, reader);
         let kept = self.allowance(Excuse::KeptForNewcomer, KEPT);
         age > margin && (age > kept + margin || had_neighbour())
     }

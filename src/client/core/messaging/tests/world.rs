@@ -587,8 +587,9 @@ impl World {
         let has_both_neighbours = self.nodes[sender].modes().iter().all(is_neighbour);
         let node = self.nodes[sender].links.ends[&id].peer;
         let age = u64::from(frame.age) / TICK.as_millis() as u64;
-        // Each link that a request crosses adds half a second.
-        let margin = self.nodes.len() as u64 * SECOND / 2;
+        // Each link that a request crosses adds half a second. The node and its neighbour each
+        // allow a ninth of the age for wrong clocks.
+        let margin = self.nodes.len() as u64 * SECOND / 2 + 2 * age / 9;
         // An addressed message keeps its date, although it may enter the log behind newer messages.
         let is_judged =
             !self.ledger.is_under_attack && frame.chunk.as_ref().is_some_and(|it| it.to.is_none());

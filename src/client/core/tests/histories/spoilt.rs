@@ -69,10 +69,11 @@ fn a_message_is_a_duplicate_if_the_last_run_saw_it_before_it_began_to_detach() {
     }
 }
 
-/// `b` restarts 0.6 s after the message. A date errs by at most the delay of the one hop.
+/// `b` restarts 0.6 s after the message. A date errs by at most the delay of the one hop, and a
+/// ninth of the second for which the message is under way.
 #[test]
 fn a_restarted_member_may_get_a_broadcast_again_only_within_the_error_of_its_date() {
-    for (to, trip, is_duplicate) in [("all", 601, false), ("all", 600, true), ("b", 601, true)] {
+    for (to, trip, is_duplicate) in [("all", 490, false), ("all", 489, true), ("b", 490, true)] {
         let steps = format!("0 a start; 0 b start; 2 a send {to} 9; 2.2 b kill; 2.6 b start");
         let mut record = expect_kept(&Script::parse(&steps)).record;
         let (id, from) = ((0, 0), record.lives[0].id);
@@ -125,7 +126,7 @@ fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() 
         3.35 e pause 19.7",
     ))
     .record;
-    record.lives[1].start = 4100..4100;
+    record.lives[1].start = 7000..7000;
     assert!(has_breach(&record, Breach::FalseGap));
 }
 
@@ -403,5 +404,33 @@ fn a_gap_may_lack_its_sender_only_with_small_tables_and_long_after_a_departure()
     record.has_small_tables = true;
     assert_eq!(Oracle::new(&record).judge(), []);
     record.lives[0].seen.push((30 * SECOND, Seen::Gap(None)));
+    assert!(has_breach(&record, Breach::FalseGap));
+}
+
+/// The broadcast is 2 s older than `b`, so it takes a delay of 9 s to leave its age in doubt.
+#[test]
+fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
+    let script = "0 a start; 0.1 c start; 2 a send all 9; 4 b start";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    let message = first_message(record.lives[0].id, false);
+    record.lives[2].seen.insert(0, (0, message));
+    for (at, drift, is_too_old) in [(11_000, 0, false), (10_900, 0, true), (7000, 100, false)] {
+        (record.lives[2].seen[0].0, record.drift) = (at, drift);
+        for breach in [Breach::Unowed, Breach::Unverified] {
+            assert_eq!(has_breach(&record, breach), is_too_old, "{breach:?} at {at}");
+        }
+    }
+}
+
+/// The message for `c` is 0.3 s older than `g`, which then sleeps for over a minute.
+#[test]
+#[ignore = "slow"]
+fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_long_absence() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 969; 0.16 c start; 0.77 f no-udp; 0.77 f trip 0.15; 0.77 f start; 0.77 f send c 20; \
+        1.07 g trip 0.15; 1.07 g start; 3.45 g pause 65; 12.27 A start",
+    ))
+    .record;
+    record.faults[0].2.end = 30 * SECOND;
     assert!(has_breach(&record, Breach::FalseGap));
 }
