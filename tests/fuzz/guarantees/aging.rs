@@ -153,7 +153,8 @@ impl Past {
         }
     }
 
-    /// The service is down for minutes. A visitor may start meanwhile, and is owed all that follows.
+    /// The service is down for minutes. A visitor may start meanwhile, and is owed all that
+    /// follows.
     fn lose_service(&mut self) {
         let end = self.now + self.chance.between(60, 180) * SECOND;
         self.add(SERVICE, Act::Suffer(Fault::Outage, end - self.now));

@@ -222,6 +222,8 @@ impl Oracle<'_> {
         let limit = if is_calm { self.transit_time() } else { self.repair_time() };
         let waits = self.holders(id).filter(|it| it.1 + limit < until).map(|(holder, since)| {
             let delays = self.delays_between(holder, reader).with(self.order_waits(id, reader));
+            let delays = delays
+                .with([holder, reader].into_iter().flat_map(|it| self.waits_for_first_link(it)));
             let since = since.max(self.lives[reader].start.end);
             let gone_at = self.held_until(id, holder, since..until);
             let held_until = if self.accepts(Excuse::NoHolder) { gone_at } else { NEVER };

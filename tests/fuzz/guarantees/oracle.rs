@@ -399,15 +399,29 @@ impl<'a> Oracle<'a> {
         self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
             let end = self.lives[index].end.end;
             let outage = self.outages.touching(end..end).map(|it| it.end).max();
-            // The service gives a member that vanishes just after its return the time to come back.
-            let has_just_returned =
-                self.absences(index).any(|it| it.end < end && end < it.end + RESUME);
             let death = outage.map(|until| end..until + ABSENCE - RETURN);
-            let death = death.or_else(|| has_just_returned.then(|| end..end + RETURN));
+            let death = death.or_else(|| self.crash_after_return(index));
             let as_member =
                 self.absences(index).filter(move |it| self.lives[index].joined_at <= it.start);
             as_member.chain(death).filter(move |span| self.is_unseen(index, span.start))
         })
+    }
+
+    /// Returns for how long the service waits for a process that has vanished just after its
+    /// return.
+    fn crash_after_return(&self, life: usize) -> Option<Span> {
+        let end = self.lives[life].end.end;
+        let has_just_returned = self.absences(life).any(|it| it.end < end && end < it.end + RESUME);
+        has_just_returned.then(|| end..end + RETURN)
+    }
+
+    /// Returns when a newcomer cannot get a link, because it is placed behind such a process.
+    pub(super) fn waits_for_first_link(&self, newcomer: usize) -> impl Iterator<Item = Span> {
+        let crashes = self.everyone().filter_map(move |it| {
+            self.crash_after_return(it).filter(|span| self.is_unseen(it, span.start))
+        });
+        let joined_at = self.lives[newcomer].joined_at;
+        crashes.filter(move |it| it.contains(&joined_at) && self.accepts(Excuse::UnseenFailure))
     }
 
     /// Returns whether no neighbour has seen a process fail, for a reason that lies in the faults.

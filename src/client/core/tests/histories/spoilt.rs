@@ -422,6 +422,20 @@ fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
     }
 }
 
+/// `b` resumes its session while it is paused, and is killed before it has a link. `d` joins behind
+/// it.
+#[test]
+#[ignore = "slow"]
+fn a_newcomer_may_wait_for_an_unseen_crash_only_just_after_a_return() {
+    let mut record = expect_kept(&Script::parse(
+        "seed 597; 0 b clock 0.974; 0 a start; 0.28 b start; 84.65 b cut 8.58; \
+        92.67 b pause 26.45; 94.97 b kill; 98.9 d start",
+    ))
+    .record;
+    record.faults[0].2.end = 91 * SECOND;
+    assert!(has_breach(&record, Breach::Stall));
+}
+
 /// The message for `c` is 0.3 s older than `g`, which then sleeps for over a minute.
 #[test]
 #[ignore = "slow"]
