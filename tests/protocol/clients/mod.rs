@@ -3,8 +3,11 @@
 
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
+mod crash;
 mod delivery;
 mod log;
+#[cfg(target_os = "linux")]
+mod long;
 mod members;
 mod messaging;
 #[cfg(target_os = "linux")]

@@ -9,6 +9,7 @@
 
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
+mod aged;
 mod backlog;
 mod coincidences;
 pub(super) mod internet;
