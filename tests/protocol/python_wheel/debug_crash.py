@@ -16,12 +16,12 @@ class Crash(WheelCase):
             with self.assert_crashes():
                 async for _ in node:
                     pass
-        for call in (node.joined, node.members, lambda: node.broadcast("hello")):
-            with self.assert_crashes():
-                await call()
-        for call in (node.flush, node.leave):
-            with self.assert_crashes(emnetchain.DeliveryError):
-                await call()
+            for call in (node.joined, node.members, lambda: node.broadcast(b"hello")):
+                with self.assert_crashes():
+                    await call()
+            for call in (node.flush, node.leave):
+                with self.assert_crashes(emnetchain.DeliveryError):
+                    await call()
 
     def test_a_blocking_loop_raises(self):
         node = emnetchain.BlockingNode(URL)
