@@ -40,7 +40,7 @@ use std::{
     collections::BTreeSet,
     fmt::Debug,
     io::{BufRead, BufReader, ErrorKind, Read, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{SocketAddr, TcpStream},
     os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -88,7 +88,12 @@ pub fn free_address() -> SocketAddr {
     let tried = || {
         let number = NEXT.fetch_add(1, Ordering::Relaxed) + std::process::id() * 37;
         let port = u16::try_from(10_000 + number % 20_000).expect("in range");
-        TcpListener::bind(("127.0.0.1", port)).ok()?.local_addr().ok()
+        // The probe must not listen. A child process that another thread is starting holds a copy
+        // of the socket for a moment, and a listening copy would block the port.
+        let probe = tokio::net::TcpSocket::new_v4().ok()?;
+        probe.set_reuseaddr(true).ok()?;
+        probe.bind(([127, 0, 0, 1], port).into()).ok()?;
+        probe.local_addr().ok()
     };
     std::iter::repeat_with(tried).take(20_000).flatten().next().expect("a port is free")
 }
