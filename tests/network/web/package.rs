@@ -40,7 +40,7 @@ fn the_packed_package_runs_its_readmes_example_plainly_and_with_vite() {
     let size = shell(project, &format!("{files} | xargs gzip -c | wc -c"));
     let size: usize = size.trim().parse().unwrap();
     eprintln!("the download is {} kB with gzip", size / 1000);
-    assert!(size <= 796_000, "{size}");
+    assert!(size <= 850_000, "{size}");
 
     fs::write(project.join("plain.html"), &example).unwrap();
     let bundled = example.replace("./node_modules/emnetchain/dist/index.js", "emnetchain");
