@@ -23,7 +23,6 @@ use crate::{
     now,
     pipe::{End, Impairment, Pipe},
     planted::Planted,
-    strangers::STRANGERS_HOST,
 };
 
 /// The timeout for opening a connection.
@@ -76,8 +75,8 @@ struct State {
     addresses: BTreeMap<InstanceId, String>,
     planted: Planted,
     connections: Vec<(Route, Weak<Pipe>, Weak<Pipe>)>,
-    /// How many connections were opened, apart from probes and those of a stranger.
-    dials: u64,
+    /// How many connections each host has opened, apart from probes.
+    dials: BTreeMap<InstanceId, u64>,
 }
 
 impl State {
@@ -139,7 +138,7 @@ impl Network {
             addresses,
             planted,
             connections,
-            dials: 0,
+            dials: BTreeMap::new(),
         })))
     }
 
@@ -210,9 +209,9 @@ impl Network {
         self.lock().lines.get(&route).map_or(0, |line| line.carried())
     }
 
-    /// Returns how many connections the members have opened to each other, apart from probes.
-    pub(crate) fn dials_between_members(&self) -> u64 {
-        self.lock().dials
+    /// Returns how many connections these instances have opened, apart from probes.
+    pub(crate) fn dials_of(&self, instances: &BTreeSet<InstanceId>) -> u64 {
+        self.lock().dials.iter().filter(|(id, _)| instances.contains(id)).map(|(_, it)| it).sum()
     }
 
     /// Puts a firewall on a route, or removes it with `None`.
@@ -290,7 +289,7 @@ impl Network {
         listener.send(incoming).map_err(|_| io::ErrorKind::ConnectionRefused)?;
         state.connections.push(((from, to), Arc::downgrade(&there), Arc::downgrade(&back)));
         state.update_pipes((from, to));
-        state.dials += u64::from(lane != Lane::Probe && from != STRANGERS_HOST);
+        *state.dials.entry(from).or_default() += u64::from(lane != Lane::Probe);
         Ok(near)
     }
 }

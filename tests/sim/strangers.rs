@@ -105,7 +105,9 @@ pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_
     let Some((leader, follower)) = world.leader_and_follower() else { return };
     let original = if of_leader { leader } else { follower };
     world.oracle.note(format!("a {kind:?} of {original:?} starts, and {leader:?} leads"));
-    let (before, dials) = (world.condition(), world.network.dials_between_members());
+    // An instance that was removed and has not been stopped keeps dialling.
+    let members = world.oracle.members().all();
+    let (before, dials) = (world.condition(), world.network.dials_of(&members));
     let mut stranger = world.start_stranger(kind, original);
     let name = format!("{kind:?}").to_lowercase();
     let changed = |what| format!("{name}: a stranger changes nothing: of {original:?}: {what}");
@@ -130,7 +132,7 @@ pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_
         }
     }
     let (accepted, exit) = (world.oracle.count(|_| {}).strangers_accepted, stranger.exit_message());
-    let redials = world.network.dials_between_members() - dials;
+    let redials = world.network.dials_of(&members) - dials;
     stranger.crash();
     if accepted > 0 || !exit.as_ref().is_some_and(|it| it.starts_with("the data directory is")) {
         let what = format!("of {original:?}: {accepted} handshakes succeed, and it says {exit:?}");
