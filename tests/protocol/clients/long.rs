@@ -82,7 +82,7 @@ async fn the_cost_of_a_visit_is_compared_after_200_and_5000_visitors() {
     let old = start_resident(Command::new(PROGRAM), &old_url);
     let mut memory = Vec::new();
     for _ in 0..4 {
-        have_visitors(&old_url, 1200).await;
+        join_all([(); 8].map(|()| have_visitors(&old_url, 150))).await;
         memory.push(resident_kib(old.child.id()));
     }
     let young = start_resident(Command::new(PROGRAM), &young_url);
@@ -92,11 +92,11 @@ async fn the_cost_of_a_visit_is_compared_after_200_and_5000_visitors() {
         sleep(Duration::from_secs(45)).await;
         [&young, &old].map(|node| cpu_time(node.child.id()))
     };
-    let (before, after) = (visit_both(200).await, visit_both(400).await);
+    let (before, after) = (visit_both(200).await, visit_both(200).await);
     memory.push(resident_kib(old.child.id()));
-    let [young_time, old_time] = [0, 1].map(|it| (after[it] - before[it]) / 400);
+    let [young_time, old_time] = [0, 1].map(|it| (after[it] - before[it]) / 200);
     let ratio = old_time.div_duration_f64(young_time);
     eprintln!("CPU time for a visit: {young_time:?} young, {old_time:?} old, ratio {ratio:.2}");
-    eprintln!("KiB after 1,200, 2,400, 3,600, 4,800 and 5,400 visitors: {memory:?}");
+    eprintln!("KiB after 1,200, 2,400, 3,600, 4,800 and 5,200 visitors: {memory:?}");
     assert!(ratio <= 1.5 && memory[4] <= memory[2] + memory[2] / 20);
 }

@@ -348,8 +348,8 @@ impl IncomingMessages {
                 && let Some(&(count, Parked::Barrier { since, ref signer, may_be_older, .. })) =
                     sender.parked.front()
             {
-                // The member's previous process may have had the message, which then never comes. The
-                // wait outlasts the detection of a failed link, which could be holding it up.
+                // The member's previous process may have had the message, which then never comes.
+                // The wait outlasts the detection of a failed link, which could be holding it up.
                 let sign_at = since.max(sender.heard_at).max(self.resumed_at);
                 if may_be_older
                     && sign_at + 2 * DETOUR_WAIT <= now
