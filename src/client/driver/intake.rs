@@ -83,12 +83,17 @@ impl CommandIntake {
         }
     }
 
-    /// Accepts no more commands, and queues the messages that have been accepted.
-    pub(super) fn drain(&mut self, core: &mut Core, shared: &NodeShared) {
+    /// Accepts no more commands.
+    pub(crate) fn close(&mut self, shared: &NodeShared) {
         shared.send_budget.close();
         self.hop_by_hop.close();
         self.reliable.close();
         self.unreliable.close();
+    }
+
+    /// Accepts no more commands, and queues the messages that have been accepted.
+    pub(super) fn drain(&mut self, core: &mut Core, shared: &NodeShared) {
+        self.close(shared);
         while let Some(command) = self.try_next(core, true) {
             self.handle(command, core);
         }

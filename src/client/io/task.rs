@@ -119,6 +119,8 @@ impl NodeTask {
         let trouble = Arc::new(Trouble { code: Trouble::CRASHED.into(), ..Trouble::new(text) });
         let driver = &mut self.driver;
         driver.shared.has_crashed.store(true, Ordering::Release);
+        // Close first: another thread may send as soon as it has read the event.
+        driver.commands.close(&driver.shared);
         driver.status.send_modify(|status| status.trouble = Some(Arc::clone(&trouble)));
         driver.events.emit(NodeEvent::Refused(trouble));
     }
