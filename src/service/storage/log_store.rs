@@ -252,7 +252,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.guard.check_purge(log_id).map_err(|fault| self.refuse(fault))?;
-        self.execute(|done| LogJob::Purge(log_id, done)).await
+        self.execute(|done| LogJob::Purge(log_id, done)).await?;
+        log::debug!(entry = log_id.index, "log purged");
+        Ok(())
     }
 }
 

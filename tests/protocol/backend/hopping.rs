@@ -154,7 +154,8 @@ fn running(cluster: &Cluster) -> Vec<&Service> {
 fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() {
     let dir = TempDir::new().unwrap();
     let flags = ["--access-keys-file", &keys_file(dir.path())];
-    let mut cluster = Cluster::start(&flags);
+    let purges = ["--log-level", "info,emnetchain::storage::log_store=debug"];
+    let mut cluster = Cluster::start(&[flags, purges].concat());
     let (mut reader, mut churn) =
         (Reader::default(), Churn { chance: TestRng::new(), players: Vec::new(), count: 0 });
     assert_eq!(reader.settle(&running(&cluster)), ["new"]);
@@ -202,6 +203,7 @@ fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() 
     }
     // A leader keeps the entries that it is trying to send, so the third instance must lead.
     cluster.kill(cluster.leader());
+    cluster.at(cluster.running()[0]).expect_log("log purged");
     cluster.start_these(&[behind]);
     churn.run(&running(&cluster), 15);
     cluster.at(behind).expect_log("snapshot installed");
