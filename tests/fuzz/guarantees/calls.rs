@@ -206,8 +206,12 @@ impl Oracle<'_> {
         let link_ends = ups().count() - events().filter(|it| it.1 == Seen::Down).count();
         let whole_at = ups().max().unwrap_or(0);
         let is_own_link = |it: &(Millis, Seen)| it.0 == whole_at && matches!(it.1, Seen::Up(_));
-        // The service still lists a member whose failure nobody has seen, so it expects a link.
+        // The service still lists a member whose failure nobody has seen, or that has ended during
+        // an outage and may yet return. So the chain lacks the link to that member.
+        let is_awaited =
+            |it: &Span| self.lives.iter().any(|life| (it.start..=done).contains(&life.end.end));
         self.everyone().all(is_steady)
+            && !self.outages.touching(done..done).any(is_awaited)
             // A receipt is kept no longer than its message.
             && !self.addressees(id).any(|it| self.is_out_of_reach(id, it))
             && !self.unnoticed_failures().any(|it| it.contains(&done))
