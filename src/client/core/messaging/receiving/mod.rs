@@ -355,7 +355,7 @@ impl IncomingMessages {
                     && sign_at + 2 * DETOUR_WAIT <= now
                     && transport.logs.has_all_of(log)
                 {
-                    self.skip_barrier(log);
+                    self.release(log, count);
                     continue;
                 }
                 // A sender with a backlog logs a probe every second. A node that is catching up has

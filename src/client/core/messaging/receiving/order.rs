@@ -248,7 +248,7 @@ impl IncomingMessages {
 
     /// Releases a sender's parked events, up to the first barrier whose message is still missing.
     /// Barriers among the log's first `forced` messages stop waiting, and become gaps if their
-    /// message is missing.
+    /// message is missing and was certainly sent to this process.
     pub(super) fn release(&mut self, log: MessageLogId, forced: LogLength) {
         while let Some(sender) = self.senders.get_mut(&log).filter(|_| self.parking.contains(&log))
         {
@@ -265,6 +265,11 @@ impl IncomingMessages {
             self.parked_bytes -= item.cost();
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
+                // The member's previous process may have had the message. If it comes after all, it
+                // is delivered if that keeps the order, and causes the gap otherwise.
+                Parked::Barrier { number, may_be_older: true, .. } if next <= number => {
+                    sender.skipped_at = count;
+                }
                 Parked::Barrier { number, signer, .. } if next <= number => {
                     let messages = sender.unsettled_up_to(number);
                     // Only a signed barrier marks message numbers as lost. Otherwise a forged
@@ -279,19 +284,6 @@ impl IncomingMessages {
                 Parked::Barrier { .. } => {}
             }
         }
-    }
-
-    /// Stops waiting at a sender's first barrier, without a gap. If the message comes after all, it
-    /// is delivered if that keeps the order, and causes the gap otherwise.
-    pub(super) fn skip_barrier(&mut self, log: MessageLogId) {
-        let Some(sender) = self.senders.get_mut(&log) else { return };
-        let Some((count, barrier)) = sender.parked.pop_front() else { return };
-        sender.skipped_at = count;
-        self.parked_bytes -= barrier.cost();
-        if sender.parked.is_empty() {
-            self.parking.remove(&log);
-        }
-        self.release(log, LogLength::ZERO);
     }
 
     #[cfg(test)]
