@@ -3,7 +3,7 @@
 
 use crate::{
     Version::{Current, Earlier},
-    chat, counter, game, grace, rolling, transfer,
+    aged, chat, counter, game, grace, rolling, transfer,
 };
 
 #[test]
@@ -55,4 +55,10 @@ fn since_rules_11_nodes_keep_their_grace() {
     for server in [Current, Earlier] {
         grace::freeze_both_ends(server, Earlier);
     }
+}
+
+#[test]
+#[ignore = "needs faketime and an earlier binary: tests/releases/run --earlier"]
+fn since_rules_11_nodes_share_an_old_room_in_any_position() {
+    aged::share_an_old_room(Earlier);
 }

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod aged;
 mod c_library;
 mod chat;
 mod counter;

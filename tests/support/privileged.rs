@@ -11,3 +11,11 @@ pub fn require(tools: &[&str]) {
     let missing: Vec<_> = tools.iter().filter(|tool| !installed(tool)).collect();
     assert!(missing.is_empty(), "this test needs {missing:?}; `.ci/install` installs every tool");
 }
+
+/// Makes the clocks of a program run 5 % slow.
+#[track_caller]
+pub fn slow_clock(command: &mut std::process::Command) {
+    require(&["faketime"]);
+    // The program `faketime` would stay as the parent of the child, and outlive a signal.
+    command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1").env("FAKETIME", "+0 x0.95");
+}

@@ -10,7 +10,7 @@ use super::{
     messaging::{Stage, receive, wait_for_link},
     *,
 };
-use crate::support::{PATIENCE, cpu_time, resident_kib};
+use crate::support::{PATIENCE, cpu_time, privileged::slow_clock, resident_kib};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
 
@@ -37,12 +37,10 @@ async fn have_visitors(url: &str, count: usize) {
 #[tokio::test]
 #[ignore = "needs faketime"]
 async fn a_newcomer_gets_the_broadcast_of_a_member_whose_clock_has_lost_12_s() {
-    require(&["faketime"]);
     let rooms = [false, true].map(async |is_strict| {
         let stage = Stage::new();
-        // The program `faketime` would stay as the parent of the node, and outlive a signal.
         let mut slow = Command::new(PROGRAM);
-        slow.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1").env("FAKETIME", "+0 x0.95");
+        slow_clock(&mut slow);
         let mut resident = start_resident(slow, &stage.url);
         let maps = std::fs::read_to_string(format!("/proc/{}/maps", resident.child.id())).unwrap();
         assert!(maps.contains("libfaketime"));
