@@ -102,7 +102,6 @@
 pub mod browser;
 mod builder;
 mod chain;
-mod compact;
 mod core;
 #[cfg(feature = "tools")]
 pub(crate) mod doctor;

@@ -10,7 +10,6 @@ use std::{
 use crate::{
     base::web_url::WebSocketUrl,
     client::{
-        compact::sort_short,
         core::{network::PageNetwork, service::ADDRESSES_MAX},
         url::{HostPort, Scheme, ServiceUrl},
     },
@@ -107,7 +106,7 @@ impl InstanceDirectory {
             let last_tried = tried.iter().position(|at| *at == address_of(&url));
             ((last_tried, !self.given.contains(&url), getrandom::u32().ok()), url)
         }));
-        sort_short(&mut urls, |(rank, _)| *rank);
+        urls.sort_by_key(|(rank, _)| *rank);
         urls.into_iter().map(|(_, url)| url).collect()
     }
 

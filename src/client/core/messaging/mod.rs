@@ -117,7 +117,6 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::{
-        compact::collect_map,
         event::{MemberPath, Trouble},
         link_stats::LinkStats,
         members::Departure,
@@ -268,7 +267,7 @@ impl Messaging {
             let (round_trip, loss) = links.measure(peers.links_to(member).next()?.id)?;
             Some((member, LinkStats { path, round_trip, loss, queued_bytes: 0 }))
         });
-        Some(collect_map(stats))
+        Some(stats.collect())
     }
 
     /// Returns the number of frames that were dropped for a wrong signature or seal.

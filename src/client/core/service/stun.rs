@@ -13,7 +13,6 @@ use std::{
 
 use crate::{
     base::{clock::Instant, log},
-    client::compact::sort_short,
     wire::{
         reflector,
         stun::client::{binding_request, parse_response},
@@ -148,9 +147,8 @@ impl StunClient {
             fallback_at: Some(now + STUN_TIMEOUT),
         }));
         let mut reflectors = route.reflectors.clone();
-        sort_short(&mut reflectors, |at| {
-            (pending.reflectors.contains(at), self.last_reflector != Some(*at))
-        });
+        reflectors
+            .sort_by_key(|at| (pending.reflectors.contains(at), self.last_reflector != Some(*at)));
         if !pending.reflectors.contains(&reflectors[0]) {
             pending.reflectors = reflectors;
             pending.sent = 0;

@@ -11,6 +11,8 @@ use super::{
 };
 
 /// Every packet wakes its sender and its recipient, so their number decides a player's CPU time.
+/// A delivery takes one packet, and would take two if each acknowledgement had its own. The
+/// reliable game takes 1.53 packets, and the simulation is deterministic, so the bound is close.
 #[test]
 #[ignore = "slow"]
 fn most_acknowledgements_of_a_game_need_no_packet_of_their_own() {
@@ -20,7 +22,7 @@ fn most_acknowledgements_of_a_game_need_no_packet_of_their_own() {
         let game = Workload::new(&all, is_reliable).play(&mut area);
         let sends = area.direct_sends.iter().filter(|it| (began..began + SECOND).contains(&it.0));
         let packets = sends.count() as f64 / game.arrivals.len() as f64;
-        assert!(packets < 1.7, "{packets} packets for each delivery, reliable: {is_reliable}");
+        assert!(packets < 1.55, "{packets} packets for each delivery, reliable: {is_reliable}");
     }
 }
 

@@ -17,12 +17,9 @@ use crate::{
         log::{debug, info},
         sanitise::plain,
     },
-    client::{
-        compact::sort_short,
-        core::{
-            action::Action,
-            link::turn::{Allocation, RelayTransport},
-        },
+    client::core::{
+        action::Action,
+        link::turn::{Allocation, RelayTransport},
     },
     wire::description::{RELAY_ADDRESSES_MAX, RelayTicket, RelayedCandidate},
 };
@@ -305,7 +302,7 @@ fn servers(ticket: &RelayTicket, scope: &AddressScope) -> Vec<(SocketAddr, Relay
     let local = &scope.local;
     let usable = |listed: &[SocketAddr], own: Option<SocketAddr>| {
         let mut usable = Vec::from_iter(listed.iter().copied().filter(|it| scope.is_relay(*it)));
-        sort_short(&mut usable, |it| it.ip() != local.instance.ip());
+        usable.sort_by_key(|it| it.ip() != local.instance.ip());
         // The relay may be this node's own instance, under an address that only this node knows.
         usable.extend(own.filter(|own| ticket.builtin && !usable.contains(own)));
         usable
@@ -316,7 +313,7 @@ fn servers(ticket: &RelayTicket, scope: &AddressScope) -> Vec<(SocketAddr, Relay
     // instance by addresses, which need not be theirs, so the page tries all.
     if let Some(page) = &local.page {
         let mut instances = if ticket.builtin { page.instances.clone() } else { Vec::new() };
-        sort_short(&mut instances, |it| (!ticket.tcp.contains(it), *it != local.instance));
+        instances.sort_by_key(|it| (!ticket.tcp.contains(it), *it != local.instance));
         return instances.into_iter().map(|instance| (instance, stream)).collect();
     }
     let own_udp = ticket.udp.first().map(|it| SocketAddr::new(local.instance.ip(), it.port()));

@@ -24,7 +24,7 @@ use crate::{
         ids::{MemberId, Part},
         keys::MemberKey,
     },
-    client::{compact::BoxMap, core::channel::LinkId},
+    client::core::channel::LinkId,
     wire::{
         certificate::MemberCertificate,
         direct::{LogLength, MessageNumber, MessageOrder},
@@ -130,7 +130,7 @@ pub(super) struct SenderOrder {
 /// The messages that have reached this node and have not been given to the application yet.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingMessages {
-    pub(super) senders: BoxMap<MessageLogId, SenderOrder>,
+    pub(super) senders: BTreeMap<MessageLogId, SenderOrder>,
     /// The senders that have a barrier or messages parked.
     pub(super) parking: BTreeSet<MessageLogId>,
     pub(super) parked_bytes: usize,

@@ -18,7 +18,7 @@ mod recipient;
 mod transfer;
 
 use std::{
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
 };
 
@@ -32,10 +32,7 @@ use super::{
 };
 use crate::{
     base::{clock::Instant, ids::MemberId},
-    client::{
-        compact::BoxMap,
-        core::{bound::TableBound, channel::FrameLinks},
-    },
+    client::core::{bound::TableBound, channel::FrameLinks},
     wire::{
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
         multicast::{ADDRESSEE_MAX, MessageKind},
@@ -96,7 +93,7 @@ pub(super) struct OutgoingMessages {
     waiting: VecDeque<(WaitingMessage, QueuePermit)>,
     /// How many messages have left `waiting`, which is also the number that the next message gets.
     dispatched: MessageNumber,
-    recipients: BoxMap<MemberId, RecipientQueue>,
+    recipients: BTreeMap<MemberId, RecipientQueue>,
     /// The recipients whose queues are not empty.
     active: BTreeSet<MemberId>,
     /// The length of this node's log up to and including the latest broadcast.
@@ -117,7 +114,7 @@ pub(super) struct OutgoingMessages {
 
 impl OutgoingMessages {
     fn active_queues(&self) -> impl Iterator<Item = &RecipientQueue> {
-        self.active.iter().filter_map(|member| self.recipients.get(member).map(Box::as_ref))
+        self.active.iter().filter_map(|member| self.recipients.get(member))
     }
 
     fn queue(

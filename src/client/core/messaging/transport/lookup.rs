@@ -2,7 +2,7 @@
 //! certificate. Certificates also arrive with a member's messages and links, so a message has to
 //! wait for the service only at first contact. That wait is always bounded.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     super::logs::SideMode,
@@ -14,10 +14,7 @@ use super::{
 };
 use crate::{
     base::{ids::MemberId, limits::LINK_DELIVERY_TIMEOUT},
-    client::{
-        compact::BoxMap,
-        core::{bound::TableBound, keys::KeyAnswer},
-    },
+    client::core::{bound::TableBound, keys::KeyAnswer},
     wire::certificate::MemberCertificate,
 };
 
@@ -52,7 +49,7 @@ struct KeyLookup {
 /// The pending and the recently answered requests to the service for members' certificates.
 #[derive(Debug, Default)]
 pub(crate) struct KeyLookups {
-    members: BoxMap<MemberId, KeyLookup>,
+    members: BTreeMap<MemberId, KeyLookup>,
     due: Vec<MemberId>,
     next_request_at: LocalTime,
     welcomed_at: Option<LocalTime>,
@@ -83,7 +80,7 @@ impl KeyLookups {
         // have restarted with one, and the old result would have its messages sent unsealed.
         let lifetime = if lookup.is_answered { 2 * ABSENCE_MAX } else { DETOUR_WAIT };
         if lookup.asked_at.is_none() || lookup.used_at + lifetime <= now {
-            **lookup = KeyLookup { since: now, ..KeyLookup::default() };
+            *lookup = KeyLookup { since: now, ..KeyLookup::default() };
         }
         lookup.used_at = now;
         if lookup.asked_at.is_none_or(|at| at + interval <= now) {

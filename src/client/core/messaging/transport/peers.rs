@@ -22,7 +22,6 @@ use crate::{
         limits::ALONE_LINGER,
     },
     client::{
-        compact::{collect_map, sort_short},
         core::{
             bound::TableBound,
             channel::{FrameChannel, LinkId, OpenLink, OutStream},
@@ -495,7 +494,7 @@ impl PeerStates {
             let peer = self.links.get(&id).filter(|peer| peer.member() == Some(member));
             peer.map(|peer| peer.link).filter(|link| link.has_direct_stream)
         });
-        sort_short(&mut links, |link| link.is_none_or(|link| link.path != LinkPath::Direct));
+        links.sort_by_key(|link| link.is_none_or(|link| link.path != LinkPath::Direct));
         links.into_iter().flatten()
     }
 
@@ -512,6 +511,6 @@ impl PeerStates {
             let is_direct = self.links_to(member).next()?.path == LinkPath::Direct;
             Some((member, if is_direct { MemberPath::Direct } else { MemberPath::Relayed }))
         });
-        Some(collect_map(paths))
+        Some(paths.collect())
     }
 }

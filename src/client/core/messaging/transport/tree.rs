@@ -13,7 +13,7 @@
 //! the reliable broadcasts after a short wait, and announces the unreliable broadcasts. Either
 //! makes the node graft. So no state here can lose a reliable message, or cut a node off for long.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     super::{clock::LocalTime, logs::SideMode, timing::TRANSIT_TIME},
@@ -23,7 +23,6 @@ use super::{
 use crate::{
     base::ids::{MemberId, Part, PartExt as _, Sides},
     client::{
-        compact::BoxMap,
         core::{bound::TableBound, channel::LinkId},
         event::LinkPath,
     },
@@ -105,7 +104,7 @@ impl SenderTree {
 
 /// The trees of all senders, by their logs.
 #[derive(Debug, Default)]
-pub(crate) struct BroadcastTrees(BoxMap<MessageLogId, SenderTree>);
+pub(crate) struct BroadcastTrees(BTreeMap<MessageLogId, SenderTree>);
 
 impl BroadcastTrees {
     fn open(

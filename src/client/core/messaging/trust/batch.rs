@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::ids::MemberId,
-    client::{compact::BoxMap, core::bound::TableBound},
+    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         entry_stream::EntryStreamFrame,
@@ -120,7 +120,7 @@ pub(crate) struct CheckedFrame {
 
 /// Verifies the entries that arrive on a link.
 #[derive(Debug, Default)]
-pub(crate) struct ProofReader(BoxMap<MessageLogId, LogProofs>);
+pub(crate) struct ProofReader(BTreeMap<MessageLogId, LogProofs>);
 
 impl ProofReader {
     /// Takes a frame of the entry stream. Certificates and signatures are stored for the entries
@@ -148,7 +148,7 @@ impl ProofReader {
             EntryStreamFrame::Certificate(certificate) => {
                 let log = certificate.log;
                 let proofs = LogProofs { signer: keyring.accept(certificate), batch: None };
-                introduce(&mut self.0, log, Box::new(proofs));
+                introduce(&mut self.0, log, proofs);
                 return None;
             }
             EntryStreamFrame::Batch(batch) => {

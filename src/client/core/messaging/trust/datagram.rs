@@ -1,7 +1,10 @@
 //! Signs, seals and verifies unreliable messages. Each has a sequence number, and a sliding window
 //! for each sender rejects duplicates and replays.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
     super::{clock::LocalTime, timing::SIGNED_TIME_MARGIN},
@@ -10,7 +13,7 @@ use super::{
 };
 use crate::{
     base::ids::MemberId,
-    client::{compact::BoxMap, core::bound::TableBound},
+    client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
         direct::{MessageNumber, MessageOrder},
@@ -44,7 +47,7 @@ impl DatagramSender {
 /// The replay window of each sender, and the sequence number of this node's own last datagram.
 #[derive(Debug, Default)]
 pub(super) struct DatagramSenders {
-    senders: BoxMap<MessageLogId, DatagramSender>,
+    senders: BTreeMap<MessageLogId, DatagramSender>,
     sent: u64,
     /// Messages with a signed timestamp below this may be replays of a sender that was forgotten.
     pub(super) forgotten_until: u64,
@@ -183,7 +186,7 @@ impl Keyring {
         let log = certificate.log;
         let sender = senders.entry(log).or_insert_with(|| {
             let (certificate, passed) = (Arc::clone(certificate), BTreeSet::new());
-            Box::new(DatagramSender { certificate, passed, signed_at: time, active_at: now })
+            DatagramSender { certificate, passed, signed_at: time, active_at: now }
         });
         sender.passed.insert(number);
         if sender.passed.len() > WINDOW_MESSAGES {

@@ -3,7 +3,7 @@
 //! exported and used with an explicit counter as the nonce, because HPKE's own encryption contexts
 //! allow neither loss nor reordering. A counter is never used twice with the same key.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use curve25519_dalek::edwards::CompressedEdwardsY;
 use hpke::{
@@ -18,10 +18,7 @@ use ring::{
 use super::{super::clock::LocalTime, Keyring};
 use crate::{
     base::{ids::MemberId, keys::MemberKey},
-    client::{
-        compact::BoxMap,
-        core::{bound::TableBound, random::CoreRandom},
-    },
+    client::core::{bound::TableBound, random::CoreRandom},
     wire::{
         certificate::{MemberCertificate, signing_context},
         direct::{
@@ -64,8 +61,8 @@ struct ReceivingKey {
 /// The cached symmetric keys for the envelopes that this node sends and receives.
 #[derive(Debug, Default)]
 pub(super) struct SealKeys {
-    sending: BoxMap<MemberId, SendingKey>,
-    receiving: BoxMap<MessageLogId, ReceivingKey>,
+    sending: BTreeMap<MemberId, SendingKey>,
+    receiving: BTreeMap<MessageLogId, ReceivingKey>,
 }
 
 /// A message that provably comes from `sender`.
@@ -94,11 +91,10 @@ impl Keyring {
             if self.seals.sending.len() >= PAIRS_MAX.get() {
                 self.seals.sending.clear();
             }
-            self.seals.sending.insert(to, Box::new(key));
+            self.seals.sending.insert(to, key);
         }
         let sender = (**self.own.as_ref()?).clone();
-        let SendingKey { encapsulated, key, counter, .. } =
-            &mut **self.seals.sending.get_mut(&to)?;
+        let SendingKey { encapsulated, key, counter, .. } = self.seals.sending.get_mut(&to)?;
         *counter += 1;
         let mut out = Vec::with_capacity(ENVELOPE_BYTES + message.len());
         EnvelopeHead { sender, encapsulated: *encapsulated, counter: *counter }.encode(&mut out);
@@ -125,8 +121,7 @@ impl Keyring {
         let is_known =
             known.is_some_and(|it| *it.sender == sender && it.encapsulated == encapsulated);
         let new = if is_known { None } else { self.decapsulate(sender, encapsulated) };
-        let key =
-            if is_known { self.seals.receiving.get(&log).map(Box::as_ref) } else { new.as_ref() };
+        let key = if is_known { self.seals.receiving.get(&log) } else { new.as_ref() };
         let opened = key.and_then(|ReceivingKey { sender, key, .. }| {
             let aad = Aad::from([purpose as u8]);
             let ciphertext = &mut bytes[ENVELOPE_HEAD_BYTES..];
@@ -141,7 +136,7 @@ impl Keyring {
             if self.seals.receiving.len() >= PAIRS_MAX.get() {
                 self.seals.receiving.clear();
             }
-            self.seals.receiving.insert(log, Box::new(new));
+            self.seals.receiving.insert(log, new);
         }
         bytes.truncate(ENVELOPE_HEAD_BYTES + length);
         bytes.drain(..ENVELOPE_HEAD_BYTES + SEALED_HEADER_BYTES);

@@ -9,13 +9,13 @@
 //! Each log has at most one fetch in progress on a link. Answers carry no request id, so the
 //! answers to two fetches could be confused.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use super::super::{LocalTime, store::StoredEntry, view::LogLimits};
-use crate::{
-    client::compact::BoxMap,
-    wire::multicast::{HoleCause, LogOffset, MessageLogId},
-};
+use crate::wire::multicast::{HoleCause, LogOffset, MessageLogId};
 
 /// A range of a log that a node wants, without the entries that were sent before `since`.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ struct Fetch {
 /// The fetches that this node has in progress with one neighbour.
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    by_log: BoxMap<MessageLogId, Fetch>,
+    by_log: BTreeMap<MessageLogId, Fetch>,
     /// The total cost of the fetched entries that wait to be forwarded.
     bytes: usize,
 }
@@ -51,7 +51,7 @@ impl Fetches {
 
     pub(super) fn start(&mut self, id: MessageLogId, missing: Wanted, sent_at: LocalTime) {
         let arrived = Some(VecDeque::new());
-        self.by_log.insert(id, Box::new(Fetch { missing, sent_at, is_requested: false, arrived }));
+        self.by_log.insert(id, Fetch { missing, sent_at, is_requested: false, arrived });
     }
 
     /// Returns the request to send for a log's fetch, unless it has been sent already.
@@ -63,9 +63,7 @@ impl Fetches {
 
     /// Returns whether a log's fetch has brought, or will bring, the first entry of `wanted`.
     pub(super) fn serves(&self, id: MessageLogId, wanted: &Wanted) -> bool {
-        let Some(Fetch { missing, arrived: Some(arrived), .. }) =
-            self.by_log.get(&id).map(Box::as_ref)
-        else {
+        let Some(Fetch { missing, arrived: Some(arrived), .. }) = self.by_log.get(&id) else {
             return false;
         };
         let start = arrived.front().map_or(missing.span.start, |entry| entry.span.start);

@@ -41,7 +41,7 @@ use crate::{
         ids::Part,
         limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
     },
-    client::{compact::BoxMap, core::bound::TableBound},
+    client::core::bound::TableBound,
     wire::{
         link::BroadcastId,
         multicast::{
@@ -85,7 +85,7 @@ pub(super) struct NeighbourExchange {
     absent_since: Option<LocalTime>,
     /// The same for this node and its other side, as the neighbour was last told it.
     told_absence: Option<LocalTime>,
-    cursors: BoxMap<MessageLogId, NeighbourCursor>,
+    cursors: BTreeMap<MessageLogId, NeighbourCursor>,
     /// The logs that may have entries which the neighbour has not been sent.
     sendable: Rotation,
     /// The logs for which the neighbour awaits answers to a fetch.

@@ -31,7 +31,6 @@ use crate::{
         ids::{MemberId, Part, Sides},
         limits::ALONE_LINGER,
     },
-    client::compact::BoxMap,
     wire::{
         direct::LogLength,
         multicast::{EntryFrame, LogOffset, MessageKind, MessageLogId},
@@ -131,13 +130,13 @@ struct ReadPositions {
 /// The state of delivery from the logs to this node.
 #[derive(Debug, Default)]
 pub(super) struct LogReceiver {
-    positions: BoxMap<MessageLogId, ReadPositions>,
+    positions: BTreeMap<MessageLogId, ReadPositions>,
     /// The logs that may have entries to process.
     pending: Rotation,
     /// The logs whose next message waits for room in the application's event queue.
     blocked: BTreeSet<MessageLogId>,
     early: EarlyEntries,
-    partial: BoxMap<MessageLogId, PartialMessage>,
+    partial: BTreeMap<MessageLogId, PartialMessage>,
     partial_bytes: usize,
     /// For each log, the number of missed messages that have yet to be returned as a gap.
     gaps: BTreeMap<MessageLogId, u64>,
@@ -167,7 +166,7 @@ impl LogReceiver {
     }
 
     fn positions_in(&self, id: MessageLogId) -> ReadPositions {
-        self.positions.get(&id).map(|it| **it).unwrap_or_default()
+        self.positions.get(&id).copied().unwrap_or_default()
     }
 
     /// Schedules a log that has new entries, or drops the state of a log that was forgotten. Its
@@ -465,7 +464,7 @@ impl LogReceiver {
         if !is_last {
             partial.chunks.push(chunk.bytes);
             self.partial_bytes += partial.bytes;
-            self.partial.insert(id, Box::new(partial));
+            self.partial.insert(id, partial);
             self.expire_partial_messages(store, view);
             return None;
         }
@@ -505,7 +504,7 @@ impl LogReceiver {
     fn take_partial(&mut self, id: MessageLogId) -> Option<PartialMessage> {
         let partial = self.partial.remove(&id)?;
         self.partial_bytes -= partial.bytes;
-        Some(*partial)
+        Some(partial)
     }
 
     /// Reports messages as missed: to the application as a gap, and to their sender as a loss.

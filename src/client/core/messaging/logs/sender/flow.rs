@@ -2,11 +2,10 @@
 //! reassembles their messages, so the senders have to share those buffers. They need no extra
 //! frames for that: each sender sees the other senders' entries in its own store.
 
+use std::collections::BTreeMap;
+
 use super::super::{LocalTime, store::MessageStore, timing::REPAIR_TIME, view::NodeView};
-use crate::{
-    client::compact::BoxMap,
-    wire::multicast::{LogOffset, MessageLogId},
-};
+use crate::wire::multicast::{LogOffset, MessageLogId};
 
 /// A large message of which some chunks, but not all, are in its log.
 #[derive(Debug)]
@@ -25,7 +24,7 @@ pub(super) struct FlowControl {
     /// The bytes that have become stable since this sender was last idle. They are added to the
     /// initial window, which therefore doubles with each round trip, as in TCP's slow start.
     growth: usize,
-    large: BoxMap<MessageLogId, LargeMessage>,
+    large: BTreeMap<MessageLogId, LargeMessage>,
     highest_stamp: u64,
 }
 
@@ -86,8 +85,7 @@ impl FlowControl {
     ) {
         // The cap keeps this node's next stamp valid on the wire, whatever stamp a peer has sent.
         self.highest_stamp = self.highest_stamp.max(stamp).min(u64::MAX >> 3);
-        self.large
-            .insert(log, Box::new(LargeMessage { stamp, length, expires_at: now + REPAIR_TIME }));
+        self.large.insert(log, LargeMessage { stamp, length, expires_at: now + REPAIR_TIME });
     }
 
     pub(super) fn clear_large(&mut self, log: MessageLogId) {

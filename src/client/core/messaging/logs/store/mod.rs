@@ -45,7 +45,6 @@ use crate::{
         ids::{MemberId, Part, PartExt as _, Sides},
         limits::ALONE_LINGER,
     },
-    client::compact::collect_map,
     wire::{
         certificate::MemberCertificate,
         multicast::{
@@ -91,7 +90,7 @@ impl MessageStore {
     pub(super) fn new(own: MessageLogId) -> Self {
         Self {
             own,
-            logs: collect_map([(own, SenderLog::default())]),
+            logs: BTreeMap::from([(own, SenderLog::default())]),
             awake: BTreeSet::from([own]),
             next_search_at: LocalTime::START,
             review: LogReview::default(),
