@@ -9,7 +9,7 @@ use super::{
     logs::{ChainLogs, ForgottenLog, SideMode},
     receiving::IncomingMessages,
     sending::{OutgoingMessages, SubmittedMessage},
-    timing::RETRY_INTERVAL,
+    timing::{HISTORY_TIME, RETRY_INTERVAL},
     transport::MessageTransport,
     trust::Keyring,
 };
@@ -96,7 +96,9 @@ impl ReliableDelivery {
         self.transport.logs.drive(modes, now);
         for ForgottenLog { id, signed_at, used_at } in self.transport.logs.take_forgotten() {
             if let Some(time) = signed_at.max(self.receiving.forget(id)) {
-                self.transport.keyring.forget_until(time, used_at);
+                // A review forgets a log whose timestamps are as old as the history. On a wrong
+                // clock, they may seem later than the log's last use.
+                self.transport.keyring.forget_until(time, used_at.max(now - HISTORY_TIME));
             }
         }
     }
