@@ -490,6 +490,12 @@ impl ChainLogs {
         self.apply(|logs, view| logs.store.add_missed(id, count - 1..count, view));
     }
 
+    /// Takes back the receipt for the message that [`Self::poll_delivery`] has just returned, so
+    /// that its sender counts it as not confirmed.
+    pub(crate) fn withhold_receipt(&mut self, id: MessageLogId, LogLength(count): LogLength) {
+        self.apply(|logs, _| logs.store.withhold_receipt(id, LogOffset::of_message(count)));
+    }
+
     pub(crate) fn miss_own(&mut self) {
         self.apply(|logs, view| logs.receiver.miss_loopback(view));
     }

@@ -3,7 +3,7 @@
 //! flow control slows the sender and this node buffers at most one message for each link.
 
 use super::{
-    InboundMessage, MessageTransport, ReaderState, SenderFilter,
+    InboundMessage, MessageTransport, ReaderState, SenderFilter, Settlement,
     order::{ArrivedMessage, IncomingMessages},
     timing::{ABSENCE_MAX, HISTORY_TIME, REFRESH_INTERVAL, TRANSIT_TIME},
 };
@@ -70,10 +70,10 @@ impl IncomingMessages {
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
         let arrived =
             bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
-        let is_delivered = self.settle_addressed(transport, &sender, message.order, arrived);
+        let settlement = self.settle_addressed(transport, &sender, message.order, arrived);
         let peer = transport.peers.get_mut(id)?;
         peer.inbound.next = message.order.number.next();
-        peer.acknowledge((!is_delivered).into(), now);
+        peer.acknowledge((settlement != Settlement::Delivered).into(), now);
         Some(())
     }
 

@@ -40,6 +40,15 @@ use crate::{
 /// given up and become gaps. It is twice what the senders share, because barriers count too.
 const PARKED_BYTES_MAX: usize = 2 * OVERTAKING_SHARED_BYTES;
 
+/// What has become of an addressed message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Settlement {
+    Delivered,
+    Lost,
+    /// The message predates this process, so the member's previous process may have had it.
+    Skipped,
+}
+
 impl IncomingMessages {
     /// Prepares this turn's calls of [`Self::poll_arrival`]: marks all links as unread, and gives
     /// up the barriers that have waited too long.
@@ -245,8 +254,10 @@ impl IncomingMessages {
         let is_taken = !is_refused && bytes.len() <= transport.logs.limits.message;
         let from = Some(sender.member);
         let message = ArrivedMessage { from, key, bytes, part, ..Default::default() };
-        if !self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
-            transport.logs.report_lost(log, count);
+        match self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
+            Settlement::Delivered => {}
+            Settlement::Lost => transport.logs.report_lost(log, count),
+            Settlement::Skipped => transport.logs.withhold_receipt(log, count),
         }
     }
 
@@ -302,40 +313,44 @@ impl IncomingMessages {
         true
     }
 
-    /// Delivers an addressed message, or reports it as missed if it is `None` or too late. Returns
-    /// whether it counts as delivered. The caller ensures that the sender's earlier messages have
-    /// arrived or have been given up.
+    /// Delivers an addressed message, or reports it as missed if it is `None` or too late. The
+    /// caller ensures that the sender's earlier messages have arrived or have been given up.
     fn settle_addressed(
         &mut self,
         transport: &mut MessageTransport,
         sender: &MemberCertificate,
         order: MessageOrder,
         message: Option<ArrivedMessage>,
-    ) -> bool {
+    ) -> Settlement {
         let log = sender.log;
         let from = Some(sender.member);
         let is_receiving = transport.logs.is_receiving;
-        self.release(log, order.follows);
+        self.release_or_skip(log, order.follows);
         let state = self.sender_order(transport, log);
         state.member = from;
         // This number is already settled, so the earlier outcome is repeated. A sender resends a
         // message through the log if its link failed before the acknowledgement came back.
         if order.number < state.next {
-            return !state.lost.contains(&order.number);
+            let is_lost = state.lost.contains(&order.number);
+            return if is_lost { Settlement::Lost } else { Settlement::Delivered };
         }
-        let message = message.filter(|_| is_receiving && !state.has_passed(order));
-        let is_delivered = message.is_some();
-        if let Some(message) = message {
-            self.emit_addressed(log, order, message);
-        } else {
-            log::debug!(?from, ?order, "an addressed message is late, or is not taken");
-            state.lose_until(order.number.next());
-            if is_receiving && !state.has_skipped(order) {
-                self.add_gap(log, from, 1);
+        let settlement = match message.filter(|_| is_receiving && !state.has_passed(order)) {
+            Some(message) => {
+                self.emit_addressed(log, order, message);
+                Settlement::Delivered
             }
-        }
+            None => {
+                log::debug!(?from, ?order, "an addressed message is late, or is not taken");
+                state.lose_until(order.number.next());
+                let is_skipped = state.has_skipped(order);
+                if is_receiving && !is_skipped {
+                    self.add_gap(log, from, 1);
+                }
+                if is_skipped { Settlement::Skipped } else { Settlement::Lost }
+            }
+        };
         self.release(log, LogLength::ZERO);
-        is_delivered
+        settlement
     }
 
     /// Gives up the barriers whose awaited message will not come, because it was in a hole, or its
@@ -355,7 +370,7 @@ impl IncomingMessages {
                     && sign_at + 2 * DETOUR_WAIT <= now
                     && transport.logs.has_all_of(log)
                 {
-                    self.release(log, count);
+                    self.release_or_skip(log, count);
                     continue;
                 }
                 // A sender with a backlog logs a probe every second. A node that is catching up has

@@ -248,8 +248,20 @@ impl IncomingMessages {
 
     /// Releases a sender's parked events, up to the first barrier whose message is still missing.
     /// Barriers among the log's first `forced` messages stop waiting, and become gaps if their
-    /// message is missing and was certainly sent to this process.
+    /// message is missing.
     pub(super) fn release(&mut self, log: MessageLogId, forced: LogLength) {
+        self.release_parked(log, forced, false);
+    }
+
+    /// As [`Self::release`], when nothing shows that the sender has lost a message. A barrier from
+    /// around this process's start is then skipped, because the member's previous process may have
+    /// had its message. If the message comes after all, it is delivered if that keeps the order,
+    /// and causes the gap otherwise.
+    pub(super) fn release_or_skip(&mut self, log: MessageLogId, forced: LogLength) {
+        self.release_parked(log, forced, true);
+    }
+
+    fn release_parked(&mut self, log: MessageLogId, forced: LogLength, may_skip: bool) {
         while let Some(sender) = self.senders.get_mut(&log).filter(|_| self.parking.contains(&log))
         {
             let next = sender.next;
@@ -265,9 +277,9 @@ impl IncomingMessages {
             self.parked_bytes -= item.cost();
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
-                // The member's previous process may have had the message. If it comes after all, it
-                // is delivered if that keeps the order, and causes the gap otherwise.
-                Parked::Barrier { number, may_be_older: true, .. } if next <= number => {
+                Parked::Barrier { number, may_be_older: true, .. }
+                    if may_skip && next <= number =>
+                {
                     sender.skipped_at = count;
                 }
                 Parked::Barrier { number, signer, .. } if next <= number => {

@@ -207,7 +207,7 @@ impl NeighbourExchange {
             LogChange::Receipt { position, .. } => {
                 self.cursor(id).receipts.insert(position);
             }
-            LogChange::ReceiptEvicted(position) => {
+            LogChange::ReceiptDropped(position) => {
                 self.cursor(id).receipts.remove(&position);
             }
             LogChange::Woken if self.mode.is_linked() => {}

@@ -193,7 +193,7 @@ impl LogReceiver {
             LogChange::Updated
             | LogChange::Woken
             | LogChange::Receipt { .. }
-            | LogChange::ReceiptEvicted(_) => {}
+            | LogChange::ReceiptDropped(_) => {}
         }
     }
 

@@ -17,8 +17,9 @@ pub(crate) enum LogChange {
     /// The addressed chunk at `position` has reached its recipient. `from` is the side that
     /// reported this and need not be told, or `None` if this node is the recipient.
     Receipt { position: LogOffset, from: Option<Part> },
-    /// The entry at this position was evicted, so its receipt need no longer be passed on.
-    ReceiptEvicted(LogOffset),
+    /// The entry at this position was evicted, or its receipt was withheld. The receipt must no
+    /// longer be passed on.
+    ReceiptDropped(LogOffset),
     /// The log was dormant, and is in use again.
     Woken,
     /// The whole log was removed from the store. Every part must drop its state for the log.

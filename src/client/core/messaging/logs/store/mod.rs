@@ -329,6 +329,18 @@ impl MessageStore {
         log.delivered = until;
     }
 
+    /// Takes back this node's receipt, which it has not sent yet, for the chunk that ends at `end`.
+    pub(super) fn withhold_receipt(&mut self, id: MessageLogId, end: LogOffset) {
+        let Some(log) = self.logs.get_mut(&id) else { return };
+        if let Some(entry) = log.entries.iter_mut().rfind(|it| it.span.end == end)
+            && let Some(chunk) = &mut entry.chunk
+        {
+            chunk.is_received = false;
+            log.receipts.remove(&entry.span.start);
+            self.changes.push_back((id, LogChange::ReceiptDropped(entry.span.start)));
+        }
+    }
+
     /// Moves a log's delivery position back. Only the planted bug `NoDeduplication` does this.
     pub(super) fn rewind_delivery(&mut self, id: MessageLogId, to: LogOffset, view: &NodeView) {
         let log = self.open_mut(id, view);
@@ -567,7 +579,7 @@ impl MessageStore {
             let Some(entry) = log.evict_oldest() else { continue };
             self.history_bytes -= entry.cost();
             for position in log.receipts.extract_if(..entry.span.end, |_| true) {
-                self.changes.push_back((id, LogChange::ReceiptEvicted(position)));
+                self.changes.push_back((id, LogChange::ReceiptDropped(position)));
             }
             self.notices.keep(id, entry, view.now);
         }
