@@ -206,10 +206,13 @@ impl Oracle<'_> {
         let link_ends = ups().count() - events().filter(|it| it.1 == Seen::Down).count();
         let whole_at = ups().max().unwrap_or(0);
         let is_own_link = |it: &(Millis, Seen)| it.0 == whole_at && matches!(it.1, Seen::Up(_));
-        // The service still lists a member whose failure nobody has seen, or that has ended during
-        // an outage and may yet return. So the chain lacks the link to that member.
-        let is_awaited =
-            |it: &Span| self.lives.iter().any(|life| (it.start..=done).contains(&life.end.end));
+        // The service still lists a member whose failure nobody has seen. It also awaits a member
+        // that has ended during an outage, or too shortly before the outage for a repair. So the
+        // chain lacks the link to that member.
+        let is_awaited = |it: &Span| {
+            let period = it.start.saturating_sub(REPAIR)..=done;
+            self.lives.iter().any(|life| period.contains(&life.end.end))
+        };
         self.everyone().all(is_steady)
             && !self.outages.touching(done..done).any(is_awaited)
             // A receipt is kept no longer than its message.

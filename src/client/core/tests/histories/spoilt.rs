@@ -352,17 +352,14 @@ fn a_flush_may_be_unconfirmed_in_an_outage_only_if_the_chain_lacks_a_link() {
     }
 }
 
-/// The second outage extends the time in which `a` may return. In the second record, `a` has left
-/// before the first outage, so the service no longer expects it.
+/// The outage begins before the service has learned that `a` is gone. In the second record, there
+/// was time for a repair.
 #[test]
 #[ignore = "slow"]
 fn a_flush_may_be_unconfirmed_only_while_the_service_awaits_a_member() {
-    let mut record = expect_kept(&Script::parse(
-        "mode chain-only; seed 10445; 0 a start; 0.03 b start; 0.41 c start; 0.76 e start; \
-        4.25 * outage 4; 5.89 a detach; 8.83 b send a 20; 8.83 b send e 20; 15.96 * outage 0.9",
-    ))
-    .record;
-    record.lives[0].end = 4000..4000;
+    let steps = "0 a start; 0.31 c start; 0.57 d start; 20.33 a detach; 20.46 * outage 11.89";
+    let mut record = expect_kept(&Script::parse(steps)).record;
+    record.lives[0].end = 15 * SECOND..15 * SECOND;
     assert!(has_breach(&record, Breach::FalseNotConfirmed));
 }
 
