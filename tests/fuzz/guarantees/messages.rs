@@ -127,8 +127,12 @@ impl Oracle<'_> {
             // a later message, all but the first may still have been on their way.
             let is_first = last_gap.replace((sender, gap)) != Some((sender, gap));
             let is_given_up = is_first || is_passed || self.lives[reader].exit.is_none();
+            // A `Gap` without a sender may stand for any other message.
+            let named_gap = Seen::Gap(self.lives[sender].id);
+            let is_named = |at| self.lives[reader].seen.contains(&(at, named_gap.clone()));
             let was_available = self.needless_wait(id, reader, end).is_some()
-                || is_given_up && gap.is_some_and(|at| at < self.lives[sender].end.start);
+                || is_given_up
+                    && gap.is_some_and(|at| at < self.lives[sender].end.start && is_named(at));
             let is_due =
                 was_available && !self.may_lapse(id, reader) && !self.came_too_late(id, reader);
             let breach = match gap {

@@ -418,6 +418,20 @@ fn a_gap_may_lack_its_sender_only_with_small_tables_and_long_after_a_departure()
     assert!(has_breach(&record, Breach::FalseGap));
 }
 
+/// `a` is cut off, so its message reaches nobody.
+#[test]
+#[ignore = "slow"]
+fn only_a_gap_that_names_its_sender_gives_up_a_message_that_could_not_arrive() {
+    let steps = "0 * small-tables; 0 a start; 0 b start; 2 a cut 41; 2.1 a send all 9; 9 a leave";
+    let sound = expect_kept(&Script::parse(steps)).record;
+    for (sender, is_dropped) in [(sound.lives[0].id, true), (None, false)] {
+        let mut record = sound.clone();
+        record.faults[0].2.end = 25 * SECOND;
+        record.lives[1].seen.insert(0, (5 * SECOND, Seen::Gap(sender)));
+        assert_eq!(has_breach(&record, Breach::Dropped), is_dropped);
+    }
+}
+
 /// The broadcast is 2 s older than `b`, so it takes a delay of 9 s to leave its age in doubt.
 #[test]
 fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
