@@ -221,6 +221,7 @@ impl<'a> Oracle<'a> {
     /// service has run. No repair can then delay a message.
     pub(super) fn is_calm(&self, period: Span) -> bool {
         let faults = self.record.faults.iter().map(|(.., span)| span.clone());
+        let faults = faults.chain(self.record.udp_losses.iter().map(|at| *at..*at));
         !self.delays.with(faults).touches(period.start.saturating_sub(DETECTION)..period.end)
     }
 
@@ -398,7 +399,8 @@ impl<'a> Oracle<'a> {
     pub(super) fn unnoticed_failures(&self) -> impl Iterator<Item = Span> {
         self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
             let end = self.lives[index].end.end;
-            let outage = self.outages.touching(end..end).map(|it| it.end).max();
+            // An outage may begin before the service has noticed the death.
+            let outage = self.outages.touching(end..end + REPAIR).map(|it| it.end).max();
             let death = outage.map(|until| end..until + ABSENCE - RETURN);
             let death = death.or_else(|| self.crash_after_return(index));
             let as_member =
@@ -411,7 +413,8 @@ impl<'a> Oracle<'a> {
     /// return.
     fn crash_after_return(&self, life: usize) -> Option<Span> {
         let end = self.lives[life].end.end;
-        let has_just_returned = self.absences(life).any(|it| it.end < end && end < it.end + RESUME);
+        let mut absences = self.absences(life).chain(self.faults_of(life, &[Fault::Cut]));
+        let has_just_returned = absences.any(|it| it.end < end && end < it.end + RESUME);
         has_just_returned.then(|| end..end + RETURN)
     }
 

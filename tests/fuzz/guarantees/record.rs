@@ -133,6 +133,8 @@ pub struct Record {
     pub has_small_tables: bool,
     /// When the service has returned from a restore.
     pub restores: Vec<Millis>,
+    /// When a member has lost its UDP paths.
+    pub udp_losses: Vec<Millis>,
     /// How late something may have been recorded.
     pub lag: Millis,
     pub now: Millis,

@@ -128,7 +128,10 @@ impl Simulation {
                 }
                 self.perform(SERVICE, Act::Suffer(Fault::Outage, time));
             }
-            (Act::NoUdp, _) => self.internet.line(member).has_udp = false,
+            (Act::NoUdp, _) => {
+                self.internet.line(member).has_udp = false;
+                self.record.udp_losses.push(now);
+            }
             (Act::Kill, _) if let Some(life) = life => {
                 self.record.lives[life].kill(now);
                 self.remove(life);

@@ -366,7 +366,9 @@ fn a_flush_may_be_unconfirmed_only_while_the_service_awaits_a_member() {
 #[test]
 #[ignore = "slow"]
 fn a_message_and_a_flush_may_take_seconds_only_after_a_fault() {
-    for (fault, is_late) in [("", true), ("18 b pause 0.1", false)] {
+    for (fault, is_late) in
+        [("", true), ("18 b pause 0.1", false), ("9 b no-udp", true), ("17 b no-udp", false)]
+    {
         let steps = format!("0 a start; 0 b start; {fault}; 20 a send all 9; 20 a flush");
         let mut record = expect_kept(&Script::parse(&steps)).record;
         record.now += 20 * SECOND;
@@ -452,13 +454,30 @@ fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
 #[test]
 #[ignore = "slow"]
 fn a_newcomer_may_wait_for_an_unseen_crash_only_just_after_a_return() {
+    // In the second history, `b` has no neighbour that could tell it of its cut.
+    for crash in
+        ["", "0 c clock 1.05; 0 * clock 1.05; 82.11 a kill; 84.89 b send a 20; 90.12 c start"]
+    {
+        let mut record = expect_kept(&Script::parse(&format!(
+            "seed 597; 0 b clock 0.974; 0 a start; 0.28 b start; 84.65 b cut 8.58; {crash}; \
+            92.67 b pause 26.45; 94.97 b kill; 98.9 d start"
+        )))
+        .record;
+        record.faults[0].2.end = 91 * SECOND;
+        assert!(has_breach(&record, Breach::Stall));
+    }
+}
+
+/// `a` is killed while it has no neighbour. In the second record, the service had time to notice.
+#[test]
+#[ignore = "slow"]
+fn a_flush_may_wait_for_an_unseen_death_only_if_an_outage_has_hidden_it() {
     let mut record = expect_kept(&Script::parse(
-        "seed 597; 0 b clock 0.974; 0 a start; 0.28 b start; 84.65 b cut 8.58; \
-        92.67 b pause 26.45; 94.97 b kill; 98.9 d start",
+        "0 a start; 0.25 b start; 4.67 b cut 16.59; 6.94 a cut 9.84; 8.3 a kill; 8.64 * outage 2.26",
     ))
     .record;
-    record.faults[0].2.end = 91 * SECOND;
-    assert!(has_breach(&record, Breach::Stall));
+    record.lives[0].end = 3 * SECOND..3 * SECOND;
+    assert!(has_breach(&record, Breach::Hang));
 }
 
 /// The message for `c` is 0.3 s older than `g`, which then sleeps for over a minute.
