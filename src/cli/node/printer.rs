@@ -140,9 +140,9 @@ impl Printer {
                 let trouble = trouble.as_ref().map(ToString::to_string);
                 self.print(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
             }
-            NodeEvent::Gap { messages: count, .. } => self.print(
+            NodeEvent::Gap { from, messages: count, .. } => self.print(
                 &format!("* missed up to {count} messages"),
-                &json!({"event": "missed", "count": count}),
+                &json!({"event": "missed", "count": count, "from": from.map(|it| it.to_string())}),
             ),
             NodeEvent::Joined(member) => self.print_member(member, node, members),
             NodeEvent::Left(id) => self.print_departure(*id, node.why_left(*id), members),

@@ -50,7 +50,7 @@ excuses! {
         leaves, is removed, or has been out of the sender's reach for 30 s.",
     NoHolder: "You get no `Gap` if a sender crashes before its last messages reach anyone, or if \
         all members that held them leave before you return.",
-    HistoryFull: "which keep the chain's last 8 MiB for it.",
+    HistoryFull: "which keep the room's last 8 MiB for it.",
     UnreadQueue: "The recipient read nothing from its full event queue for 8 s.",
     NotJoined: "The sender could not join for 15 s.",
     NoKey: "it is not sent, and is `Lost` after at most 15 s",

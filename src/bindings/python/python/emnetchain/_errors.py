@@ -28,7 +28,7 @@ class DeliveryError(Undelivered):
     - "unconfirmed": the outcome is unknown, and they may still arrive. Their recipient is absent,
       or the chain has stayed broken. If `count` is 0, no loss is known, but the chain has an older
       client that confirms nothing.
-    - "aborted": the thread that runs the node has failed, so the outcome is unknown.
+    - "aborted": the node has crashed, or its thread has failed, so the outcome is unknown.
 
     `is_expected` marks errors that are normal when a program ends, such as when all players say
     goodbye and quit together. The end of `with` only logs such an error, instead of raising it.
