@@ -202,10 +202,11 @@ impl Oracle<'_> {
     }
 
     /// Returns whether a message's signature shows it to be older than a reader, although its date
-    /// leaves that open.
+    /// leaves that open. A slow clock makes a signature seem older than it is.
     pub(super) fn is_in_dispute(&self, id: MessageId, reader: usize) -> bool {
         let age = self.lives[reader].start.start.saturating_sub(self.sent(id).at);
-        CLOCK_ERROR < age && age <= self.date_error(id, reader)
+        let verified_age_max = if self.record.drift == 0 { CLOCK_ERROR } else { 0 };
+        verified_age_max < age && age <= self.date_error(id, reader)
     }
 
     /// Returns whether a message predates a reader by more than the manual allows.

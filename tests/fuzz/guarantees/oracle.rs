@@ -218,11 +218,17 @@ impl<'a> Oracle<'a> {
     }
 
     /// Returns whether no member has failed, come or gone in a period or shortly before it, and the
-    /// service has run. No repair can then delay a message.
+    /// service has run. No repair can then delay a message. A large message also ends the calm,
+    /// because each hop first has to raise its congestion window.
     pub(super) fn is_calm(&self, period: Span) -> bool {
         let faults = self.record.faults.iter().map(|(.., span)| span.clone());
         let faults = faults.chain(self.record.udp_losses.iter().map(|at| *at..*at));
+        // The service may still list a member that has ended while it was absent.
+        let ends = self.everyone().map(|it| (it, self.lives[it].end.end));
+        let unheard = ends.filter(|(it, end)| self.absences(*it).any(|it| it.end == *end));
+        let faults = faults.chain(unheard.map(|(_, end)| end..end.saturating_add(ABSENCE)));
         !self.delays.with(faults).touches(period.start.saturating_sub(DETECTION)..period.end)
+            && self.transfer_time(period) == 0
     }
 
     /// Returns how long a message may take in a calm period.

@@ -449,6 +449,19 @@ fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
     }
 }
 
+#[test]
+fn a_slightly_older_message_may_arrive_unverified_only_with_a_wrong_clock() {
+    let script = "0 a start; 0.1 c start; 2 a send all 9; 2.5 b start";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    record.lives[2].seen.retain(|(_, it)| !matches!(it, Seen::Message { id: (0, 0), .. }));
+    let message = first_message(record.lives[0].id, false);
+    record.lives[2].seen.insert(0, (3 * SECOND, message));
+    for (drift, start, is_wrong) in [(0, 2500, true), (100, 2500, false), (100, 1900, true)] {
+        (record.drift, record.lives[2].start) = (drift, start..start);
+        assert_eq!(has_breach(&record, Breach::Unverified), is_wrong);
+    }
+}
+
 /// `b` resumes its session while it is paused, and is killed before it has a link. `d` joins behind
 /// it.
 #[test]
