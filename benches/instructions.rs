@@ -3,7 +3,7 @@
 //!
 //! Each step runs in a process of its own, and what [`measured`] does is counted. The figures
 //! stand beside those of `benches/instructions.txt`, and one that exceeds its own by more than
-//! [`TOLERANCE`] fails. `make instructions` makes the same build as CI, which they are for; with
+//! [`TOLERANCE`] fails. They are for the build of `tests/stages/run instructions`; with
 //! `UPDATE_GOLDENFILES=1` it writes the file.
 
 #![expect(

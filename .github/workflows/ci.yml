@@ -1,4 +1,4 @@
-# The two tiers of CONTRIBUTING.md: `.ci/run` for every change; the rest weekly, and on request.
+# The checks of CONTRIBUTING.md: `.ci/run` for every change; the others weekly, and on request.
 name: CI
 
 on:
@@ -48,14 +48,13 @@ jobs:
           init-shell: none
       - run: .ci/run
 
-  # Neither is given a seed, so each run draws new ones and prints them.
   long:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     name: make ${{ matrix.target }}
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, soak]
+        target: [release, search MINUTES=120]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::support::{
     eventually,
     net::{Access, Net},
-    process::Process,
+    process::{Process, signal_pid},
 };
 
 /// A machine with an empty working directory.
@@ -68,10 +68,6 @@ fn leader(dev: &Process) -> (u64, u32) {
     announced(dev, "is the leader").pop().unwrap()
 }
 
-fn signal(name: &str, pid: u32) {
-    assert!(Command::new("kill").args(["-s", name, &pid.to_string()]).status().unwrap().success());
-}
-
 /// An orphan that has exited stays a zombie in a container whose first process does not reap. Its
 /// main thread becomes a zombie while other threads may still hold its ports, so all threads count.
 fn is_any_instance_running(dev: &Process) -> bool {
@@ -104,7 +100,7 @@ fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
 
     let (first, _) = leader(&dev);
     for victim in [first, first % 3 + 1, (first + 1) % 3 + 1] {
-        signal("KILL", pid_of(&dev, victim));
+        signal_pid(pid_of(&dev, victim), "KILL");
         dev.expect(&format!("instance {victim} exited (signal: 9 (SIGKILL)); restarting it in 3"));
         eventually("another instance leads", || (leader(&dev).0 != victim).then_some(()));
         ada.type_line(&format!("without {victim}"));
@@ -134,7 +130,7 @@ fn no_instance_outlives_the_command_and_the_data_does() {
             continue;
         }
         laptop.run(&["chain", "list"]).expect("kept");
-        signal("STOP", pid_of(&dev, 2));
+        signal_pid(pid_of(&dev, 2), "STOP");
         dev.signal(name);
         dev.expect_exit(0);
         assert!(!is_any_instance_running(&dev));
@@ -194,7 +190,7 @@ fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
 fn an_instance_that_keeps_failing_is_restarted_ever_later_and_prevents_the_next_start() {
     let laptop = Laptop::new();
     let mut dev = laptop.start_cluster();
-    signal("KILL", pid_of(&dev, 3));
+    signal_pid(pid_of(&dev, 3), "KILL");
     fs::write(laptop.path("emnetchain-dev/instance-3/identity.json"), "damaged").unwrap();
     dev.expect("instance 3 exited (exit status: 78); restarting it in 6 s\n  ./emnetchain-dev/");
     dev.terminate();

@@ -12,9 +12,12 @@ use tempfile::TempDir;
 
 use crate::{
     replicas::Cluster,
-    slow::{FOR_EVER, Syncs, make_library},
     strangers::longest_wait_while,
-    support::{Client, Member, PATIENCE, Service, eventually, privileged::require},
+    support::{
+        Client, Member, PATIENCE, Service, eventually,
+        privileged::require,
+        slow::{FOR_EVER, Syncs, make_library},
+    },
 };
 
 /// After how long an instance ends whose disk does not answer, and how much later than that it may

@@ -32,12 +32,6 @@ fn empty(cluster: &Cluster, id: usize) {
     fs::remove_dir_all(cluster.data_dir(id)).unwrap();
 }
 
-/// Copies a data directory of an instance that does not run.
-fn copy(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-r").arg(from).arg(to).status().unwrap();
-    assert!(copied.success());
-}
-
 #[test]
 fn two_of_three_do_not_found_a_cluster_and_name_the_third() {
     let mut cluster = Cluster::new(&[]);
@@ -245,7 +239,7 @@ fn a_rolled_back_data_directory_is_refused() {
         let other = cluster.ids().find(|id| ![leader, goes_back].contains(id)).unwrap();
         cluster.kill(goes_back);
         let older = cluster.data_dir(goes_back).with_extension("older");
-        copy(&cluster.data_dir(goes_back), &older);
+        crate::support::copy_dir(&cluster.data_dir(goes_back), &older);
         cluster.start_these(&[goes_back]);
         cluster.wait_ready();
         if leads {

@@ -2,15 +2,17 @@
 //! when instances are killed, frozen, stopped, started again and founded. The networks in between
 //! are whole; `tests/network/faults` breaks them as well.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
 
 mod chains;
 mod changes;
 mod deaths;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod dev;
 mod differing;
+#[cfg(feature = "extra-tests")]
 mod disks;
 mod founding;
 mod identity;
@@ -27,4 +29,4 @@ mod upgrade;
 mod wrong;
 
 use emnetchain_test_support as support;
-use support::{cluster as replicas, slow, strangers};
+use support::{cluster as replicas, strangers};

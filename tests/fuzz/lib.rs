@@ -76,7 +76,7 @@ impl Target {
             Ok(text) => text.parse().expect("a number"),
             Err(_) => cases,
         };
-        let seed = TestRng::given_seed().unwrap_or_else(TestRng::any_seed);
+        let seed = TestRng::seed();
         memory::assert_is_counting();
         #[expect(clippy::disallowed_methods, reason = "the duration is only printed")]
         let begun = std::time::Instant::now();

@@ -5,10 +5,10 @@
 pub struct TestRng(u64);
 
 impl TestRng {
-    /// Uses the seed in `EMNETCHAIN_TEST_SEED`, or else a random seed, and prints it.
+    /// Uses the seed in `EMNETCHAIN_TEST_SEED`, or else a fixed seed, and prints it.
     #[expect(clippy::new_without_default, reason = "it prints a seed")]
     pub fn new() -> Self {
-        let seed = Self::given_seed().unwrap_or_else(Self::any_seed);
+        let seed = Self::seed();
         eprintln!("EMNETCHAIN_TEST_SEED={seed}");
         Self(seed)
     }
@@ -24,9 +24,9 @@ impl TestRng {
         Some(text.parse().expect("a number"))
     }
 
-    /// Returns a random seed from the operating system.
-    pub fn any_seed() -> u64 {
-        getrandom::u64().expect("the system has random numbers")
+    /// Returns the given seed, or else a fixed seed, so that every run checks the same cases.
+    pub fn seed() -> u64 {
+        Self::given_seed().unwrap_or(20_261_122)
     }
 
     /// Returns the next 64 random bits.

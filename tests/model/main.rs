@@ -9,8 +9,8 @@
 //! A quarter of the sequences stay at rules version 2. A quarter are raised to a later version at a
 //! random step, and the rest at the start. The `Weights` choose that version.
 //!
-//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test model` starts at that seed instead of 0.
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo test --test model` runs that many sequences of each kind.
+//! - `EMNETCHAIN_TEST_SEED=7 cargo harness --test model` starts at that seed instead of 0.
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo harness --test model` runs that many sequences of each kind.
 
 mod client_sim;
 mod generate;
@@ -194,7 +194,7 @@ fn assert_detected(weights: Weights, bugs: &[Planted]) {
 fn assert_agrees(seed: u64, weights: Weights) {
     if let Err(failure) = run::run_seed(seed, weights) {
         panic!(
-            "seed {seed} fails, replay with\n  EMNETCHAIN_TEST_SEED={seed} cargo test --test \
+            "seed {seed} fails, replay with\n  EMNETCHAIN_TEST_SEED={seed} cargo harness --test \
              model sample\n{failure}"
         );
     }

@@ -2,7 +2,7 @@
 //! behind NATs, and set up by the commands of the manual.
 //!
 //! Run as root:
-//! `cargo test --test network -- --ignored --nocapture --test-threads 4 --skip faults::`.
+//! `cargo harness --test network -- --ignored --nocapture --test-threads 4 --skip faults::`.
 //! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
 //! [`partial`] measures the service while a path or a disk half works, [`links`] links neighbours
 //! behind every kind of NAT, and [`web`] runs browsers there.

@@ -71,7 +71,7 @@ pub(crate) async fn share_an_old_room(old: Version) {
 }
 
 #[test]
-#[ignore = "needs faketime and the released binary: make compat"]
+#[ignore = "needs faketime and the released binary: tests/releases/run"]
 fn released_nodes_share_an_old_room_in_any_position() {
     share_an_old_room(Version::Released);
 }

@@ -30,7 +30,7 @@ fn compile(source: &Path, include: &Path) -> Command {
 
 /// The release's `layout.c` asserts every number and offset of the release's header.
 #[test]
-#[ignore = "needs cc and the released binary: make compat"]
+#[ignore = "needs cc and the released binary: tests/releases/run"]
 fn the_header_keeps_the_released_numbers_and_fields() {
     require(&["cc"]);
     let layout = Released.prepared("released/baseline/tests/network/c_library/layout.c").unwrap();
@@ -39,7 +39,7 @@ fn the_header_keeps_the_released_numbers_and_fields() {
 }
 
 #[test]
-#[ignore = "needs cc, mono and the released binary: make compat"]
+#[ignore = "needs cc, mono and the released binary: tests/releases/run"]
 fn the_released_games_play_on_the_current_library_through_either_service() {
     require(&["cc", "mcs", "mono"]);
     let (dir, library) = (TempDir::new().unwrap(), INSTALLED.join("lib"));

@@ -85,26 +85,26 @@ pub(crate) fn link_with_every_kind_of_neighbour(old: Version) {
 }
 
 #[test]
-#[ignore = "needs python3 and the released binary: make compat"]
+#[ignore = "needs python3 and the released binary: tests/releases/run"]
 fn mixed_nodes_chat_through_the_current_service() {
     chat_through(Current, Released);
 }
 
 #[test]
-#[ignore = "needs python3 and the released binary: make compat"]
+#[ignore = "needs python3 and the released binary: tests/releases/run"]
 fn mixed_nodes_chat_through_the_released_service() {
     chat_through(Released, Released);
 }
 
 #[test]
-#[ignore = "needs python3 and the released binary: make compat"]
+#[ignore = "needs python3 and the released binary: tests/releases/run"]
 fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
     link_with_every_kind_of_neighbour(Released);
 }
 
 /// Every pair of versions is linked, and each version forwards between two nodes of the other.
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn released_nodes_keep_encryption_long_messages_and_members() {
     keep_encryption_long_messages_and_members(Released);
 }

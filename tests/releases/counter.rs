@@ -1,5 +1,5 @@
 //! A host and three back ends increment one counter while instances are killed. Every success must
-//! count once, and no definite error may count. `make soak` runs 100 kills.
+//! count once, and no definite error may count. The long form has 100 kills.
 //!
 //! The room's state is a JSON array: the counter, and for each writer the number of its last
 //! attempt that took effect. A writer numbers its attempts from 1. For each it logs the number that
@@ -133,7 +133,7 @@ pub(crate) fn count_through_kills(host_program: &Path) {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn with_a_released_host() {
     count_through_kills(
         &Version::Released.prepared("target/debug/examples/counting_host").unwrap(),

@@ -1,5 +1,5 @@
 //! The releases before the baseline, whose clusters still upgrade directly. Each takes a build,
-//! so these run in `make test-all` and not in `make compat`.
+//! so these run in `make release` and not in CI.
 
 use crate::{
     Version::{Current, Earlier},

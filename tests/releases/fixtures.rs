@@ -36,7 +36,7 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn the_backups_of_all_releases_are_served() {
     for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"]
         .map(|it| fixture(it).join("chain.backup"))

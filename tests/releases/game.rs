@@ -40,7 +40,7 @@ fn frames(player: &Process, kind: &str, sender: usize) -> Vec<u32> {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_released_node_plays_in_any_position() {
     play_in_any_position(Released);
 }
@@ -77,7 +77,7 @@ fn play(players: &[Process], senders: &[usize]) {
 
 /// Without a link, the sender first probes whether the chain reaches the recipient of a backlog.
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_backlog_takes_the_chain_to_a_released_node_and_through_it() {
     send_a_backlog_over_the_chain(Released);
 }

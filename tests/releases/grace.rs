@@ -37,13 +37,13 @@ pub(crate) fn freeze_both_ends(server: Version, old: Version) {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_frozen_node_keeps_its_role_and_its_messages_at_the_current_service() {
     freeze_both_ends(Current, Released);
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_frozen_node_keeps_its_role_and_its_messages_at_the_released_service() {
     freeze_both_ends(Released, Released);
 }

@@ -1,6 +1,6 @@
 //! Today's programs beside those of the last release, and on the data of every release.
-//! `make compat` builds the released binary from this repository's history and runs all of this
-//! but [`earlier`].
+//! `./run` builds the released binary from this repository's history, and runs all of this but
+//! [`aged`] and [`earlier`].
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 

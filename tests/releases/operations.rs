@@ -6,7 +6,7 @@ use crate::{
 };
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn the_room_commands_of_one_version_manage_a_service_of_the_other() {
     for (server, operator) in [(Current, Released), (Released, Current)] {
         let (service, _dir) = server.serve_alone();

@@ -71,7 +71,7 @@ fn issuer_at(cluster: &Cluster, id: usize) -> Value {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_released_cluster_is_upgraded_under_load() {
     upgrade_under_load(Released);
 }

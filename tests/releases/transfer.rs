@@ -33,7 +33,7 @@ pub(crate) fn transfer(server: Version, sender: Version, receivers: [Version; 2]
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_released_sender_reaches_both_versions() {
     for server in [Released, Current] {
         transfer(server, Released, [Released, Current]);
@@ -41,7 +41,7 @@ fn a_released_sender_reaches_both_versions() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_current_sender_reaches_both_versions() {
     for server in [Released, Current] {
         transfer(server, Current, [Current, Released]);
@@ -49,7 +49,7 @@ fn a_current_sender_reaches_both_versions() {
 }
 
 #[test]
-#[ignore = "needs the released binary: make compat"]
+#[ignore = "needs the released binary: tests/releases/run"]
 fn a_released_receiver_takes_an_odd_name_and_a_folder() {
     send_an_odd_name_and_a_folder(Released);
 }

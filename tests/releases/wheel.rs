@@ -13,7 +13,7 @@ fn example(file: &str, arguments: &[&str]) -> Process {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: make compat"]
+#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
 fn the_released_examples_talk_with_a_released_node() {
     let (service, _dir) = Current.serve_alone();
     for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
@@ -30,7 +30,7 @@ fn the_released_examples_talk_with_a_released_node() {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: make compat"]
+#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
 fn the_released_ledger_commits_the_entries_of_each_node() {
     let (service, _dir) = Current.serve_alone();
     let url = format!("emnet://{}", service.chain());
@@ -58,7 +58,7 @@ asyncio.run(main())
 "#;
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: make compat"]
+#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
 fn the_released_device_sends_its_file() {
     let (service, dir) = Current.serve_alone();
     let (url, file) = (format!("emnet://{}", service.chain()), dir.path().join("file"));
@@ -70,7 +70,7 @@ fn the_released_device_sends_its_file() {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: make compat"]
+#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
 fn the_released_lobby_keeps_the_scores_of_its_players() {
     let (service, _dir) = Current.serve_alone();
     let url = format!("emnet://{}/game", service.chain());

@@ -143,7 +143,7 @@ fn invalid_backup_and_restore_commands_are_refused() {
 fn hanging(words: &[&str], dir: &Path, scratch: &Path) -> Child {
     let pipe = dir.join("registry/pipe");
     if !pipe.exists() {
-        assert!(Command::new("mkfifo").arg(pipe).status().unwrap().success());
+        support::make_fifo(&pipe);
     }
     let known = names(scratch);
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
@@ -244,8 +244,7 @@ fn a_member_of_a_cluster_of_version_0_2_0_is_refused_with_the_way_out() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0/cluster/1");
     let room = TempDir::new().unwrap();
     let old = room.path().join("old");
-    let copied = Command::new("cp").arg("-r").args([&fixture, &old]).status().unwrap();
-    assert!(copied.success());
+    support::copy_dir(&fixture, &old);
     let before = contents(&old);
     let (status, log) = Service::try_start(&old, Vec::new()).expect_err("it is refused");
     assert_eq!(status.code(), Some(78), "{log}");

@@ -40,7 +40,7 @@ fn five_clients_are_linked_and_a_graceful_leave_is_repaired() {
 fn a_stalled_reader_of_the_logs_holds_up_nothing() {
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("stderr");
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    crate::support::make_fifo(&pipe);
     // It is open at this end too, and not read.
     let stalled = fs::File::options().read(true).write(true).open(&pipe).unwrap();
     let script = r#"to=$1; shift; exec "$@" 2>"$to""#;
@@ -67,7 +67,7 @@ fn a_stalled_reader_of_the_logs_holds_up_nothing() {
 fn a_stalled_reader_of_the_banner_holds_up_nothing() {
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("stdout");
-    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    crate::support::make_fifo(&pipe);
     let mut stalled = fs::File::options()
         .read(true)
         .write(true)
@@ -87,8 +87,7 @@ fn a_stalled_reader_of_the_banner_holds_up_nothing() {
         .unwrap();
     let mut log = BufReader::new(service.stderr.take().unwrap()).lines();
     assert!(log.any(|line| line.unwrap().contains("serving")));
-    let stop = Command::new("kill").arg(service.id().to_string()).status().unwrap();
-    assert!(stop.success());
+    crate::support::process::signal(&service, "TERM");
     let ended = eventually("it stops in order", || service.try_wait().unwrap());
     assert_eq!(ended.code(), Some(0));
     drop(stalled);

@@ -115,14 +115,23 @@ fn read_lines(stdout: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 }
 
 #[test]
-fn the_original_command_line_starts_both_servers() {
+#[ignore = "needs IPv6"]
+fn a_server_listens_at_an_ipv6_address() {
     let flags = ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "[::1]:0"];
     let serving = Serving::start(&flags, "", |_| {});
-    for (server, host) in
-        [("EMNetChain", "127.0.0.1:"), ("EMDisi", "127.0.0.1:"), ("HTTP", "[::1]:")]
-    {
+    let address = serving.banner("HTTP");
+    assert!(address.starts_with("[::1]:"), "{address}");
+    TcpStream::connect(address).unwrap();
+}
+
+#[test]
+fn the_original_command_line_starts_both_servers() {
+    let flags =
+        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "127.0.0.1:0"];
+    let serving = Serving::start(&flags, "", |_| {});
+    for server in ["EMNetChain", "EMDisi", "HTTP"] {
         let address = serving.banner(server);
-        assert!(address.starts_with(host), "{address}");
+        assert!(address.starts_with("127.0.0.1:"), "{address}");
         TcpStream::connect(address).unwrap();
     }
 }
@@ -330,6 +339,7 @@ fn startup_waits_for_a_busy_port_to_be_released() {
 
 /// Every socket of a list has its line, and answers.
 #[test]
+#[ignore = "needs Linux"]
 fn datagrams_are_answered_at_several_addresses() {
     let both = "127.0.0.1:0,127.0.0.2:0";
     for flags in [&["-udp-addr", both][..], &["-udp-addr", "127.0.0.1:0", "-udp-addr=127.0.0.2:0"]]
@@ -354,6 +364,7 @@ fn datagrams_are_answered_at_several_addresses() {
 
 /// Every listener of a list has its line, and serves one and the same chain.
 #[test]
+#[ignore = "needs Linux"]
 fn chains_are_served_at_several_addresses() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("emnetchain.toml");

@@ -1,8 +1,10 @@
 //! One instance as a real process: its command line, its behaviour towards honest and hostile
 //! clients, and recovery of its data.
 
+#![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+#[cfg(feature = "extra-tests")]
 mod awkward;
 mod backup;
 mod basics;
@@ -18,6 +20,7 @@ mod oversized;
 mod presence;
 mod recovery;
 mod relay;
+#[cfg(feature = "extra-tests")]
 mod service_bench;
 mod transfer;
 mod views;

@@ -197,6 +197,7 @@ fn commands_reach_a_real_instance_behind_addresses_that_hang_or_fail() {
 }
 
 #[test]
+#[ignore = "needs Linux"]
 fn a_failure_after_the_change_does_not_pass_for_a_refusal() {
     let healthy = Scripted::healthy();
     for line in all_changes() {

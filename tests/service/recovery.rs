@@ -29,8 +29,8 @@ fn client_process(service: &Service, member: Member) -> ChildGuard {
     stream.write_all(member.connect().as_bytes()).unwrap();
     // The shell becomes the socket's only owner. It reads the answers and stays until it is
     // killed, or exits by itself if the test is gone.
-    let process = Command::new("sh")
-        .args(["-c", "while read -r answer; do :; done; exec sleep 120"])
+    let process = Command::new("/bin/sh")
+        .args(["-c", "while read -r answer; do :; done; exec /bin/sleep 120"])
         .stdin(OwnedFd::from(stream))
         .stdout(Stdio::null())
         .spawn()

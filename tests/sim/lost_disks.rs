@@ -219,14 +219,14 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
     }
 }
 
-/// Samples cases by `EMNETCHAIN_TEST_SEED`, or by a random seed. With `EMNETCHAIN_SIM_SECONDS`, it
+/// Samples cases by `EMNETCHAIN_TEST_SEED`, or by a fixed seed. With `EMNETCHAIN_SIM_SECONDS`, it
 /// runs all cases in order until that time is up. `EMNETCHAIN_SIM_CASE` selects a single case.
 #[test]
 #[ignore = "long"]
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
     let (begun, budget) = (emnetchain::clock::now(), given_budget());
-    let mut rng = TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed));
+    let mut rng = TestRng::from_seed(TestRng::seed());
     let mut chosen = cases.clone();
     if let Ok(number) = std::env::var("EMNETCHAIN_SIM_CASE") {
         chosen = vec![cases[number.parse::<usize>().expect("the number of a case")].clone()];

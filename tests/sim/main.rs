@@ -4,10 +4,10 @@
 //! are injected. An oracle checks every applied entry and every answer, and after the last fault
 //! the cluster must recover by itself.
 //!
-//! - `EMNETCHAIN_TEST_SEED=7 cargo test --test sim seeds -- --ignored` runs one seed. With
+//! - `EMNETCHAIN_TEST_SEED=7 cargo harness --test sim seeds -- --ignored` runs one seed. With
 //!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long, and with
 //!   `EMNETCHAIN_SIM_SEEDS=1000` until it has run that many.
-//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --test sim seeds -- --ignored` runs
+//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --features extra-tests --test sim seeds -- --ignored` runs
 //!   seeds for an hour. With `--nocapture`, it prints statistics.
 //!
 //! To read the code, start with `run.rs` (one run), `world.rs` (the event loop) and `oracle.rs`
@@ -130,7 +130,7 @@ fn assert_passes(seed: u64, outcome: &Outcome) {
     if let Some(failure) = &outcome.failure {
         panic!(
             "{}\nseed {seed} fails: {failure}\nrepeat with\n  EMNETCHAIN_TEST_SEED={seed} cargo \
-             test --test sim seeds -- --ignored",
+             harness --test sim seeds -- --ignored",
             outcome.trace
         );
     }
@@ -151,13 +151,29 @@ fn seeds() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_seeds_that_once_failed_pass() {
+    const SEEDS: &[u64] = &[
+        200_911,
+        1_000_541_389_496_278_612,
+        7_458_591_612_617_877_125,
+        7_837_173_826_466_493_779,
+        15_938_409_725_768_537_884,
+        17_522_180_454_686_415_239,
+    ];
+    for &seed in SEEDS {
+        assert_passes(seed, &run(seed, Scenario::Wild, Planted::Nothing));
+    }
+}
+
+#[test]
 #[ignore = "long"]
 fn random_runs() {
     explore(TestRng::given_seed(), SEEDS_LONG, Duration::ZERO);
 }
 
 fn explore(first: Option<u64>, count: u64, budget: Duration) {
-    let first = first.unwrap_or_else(TestRng::any_seed);
+    let first = first.unwrap_or_else(TestRng::seed);
     assert_coverage(&run_seeds(first, count, budget), count);
 }
 

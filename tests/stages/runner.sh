@@ -11,6 +11,16 @@ failed=() results=() started=()
 # contains WORD LIST...
 contains() { [[ " ${*:2} " == *" $1 "* ]]; }
 
+# matches NAME PATTERN...
+matches() {
+    local pattern
+    for pattern in "${@:2}"; do
+        # shellcheck disable=SC2053 # a pattern
+        [[ $1 != $pattern ]] || return 0
+    done
+    return 1
+}
+
 # Rejects misspelt stages and waivers before anything runs.
 check_names() {
     local name

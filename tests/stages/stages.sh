@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The stages of `make test-all` and of CI.
+# The stages of `.ci/run` and `make release`. Each stage belongs to exactly one of them.
 
 source tests/stages/runner.sh
 source tests/stages/suites.sh
@@ -14,40 +14,27 @@ mapfile -t PROGRAMS < <(
 # The `compat` stages run this one whole.
 COMPAT_PROGRAM=releases
 
-STAGES=(fmt manual python shell deny clippy doc web c test slow multi-thread dist ignored-lib)
+STAGES=(fmt manual python shell deny clippy doc web c test extra dist ignored-lib)
 for program in "${PROGRAMS[@]}"; do
     [ "$program" != "$COMPAT_PROGRAM" ] || continue
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
 STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox instructions notices)
-STAGES+=(packages platforms api-reference)
+STAGES+=(packages platforms api-reference long-{links,web,crowds,partial,back-end})
 
-# The stages that only `make test-all` runs. CI runs all others, new ones included.
+# The stages of `make release`. CI runs all others, new ones included.
 # `ignored-system-recipes` is the stage that runs the recipes under Docker and systemd.
-# shellcheck disable=SC2034 # .ci/run reads it
-LONG_STAGES=(
-    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long'
+RELEASE_STAGES=(
+    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long' 'long-*'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
     api-reference compat-earlier dist features firefox instructions notices packages platforms
 )
-# These compute so much that optimising our own code saves more time than it takes, or have more
-# nodes than two cores can run unoptimised. That is another build, so all of them are long stages.
-OPTIMISED_STAGES=(ignored-{model,sim} ignored-network-{faults,frontend,partial-long,thin-long,uses})
-
-# The first random case of the ignored tests, unless EMNETCHAIN_TEST_SEED names one.
-default_seed=$((RANDOM << 15 | RANDOM))
-
-# matches NAME PATTERN...
-matches() {
-    local pattern
-    for pattern in "${@:2}"; do
-        # shellcheck disable=SC2053 # a pattern
-        [[ $1 != $pattern ]] || return 0
-    done
-    return 1
-}
+# These suites run only in their long form, which checks the times that the manual promises.
+LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,uses})
 
 stage() {
+    if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
+    if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_program; fi
     case $1 in
         ignored-*) run_ignored "${1#ignored-}" ;;
         *) "stage_$1" ;;
@@ -56,7 +43,15 @@ stage() {
 
 # Waits in tests have their own bounds; this one is for an unattended run that hangs all the same.
 # On a terminal, `timeout` would keep Ctrl-C from the tests.
-bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 30m "$@"; fi; }
+bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 45m "$@"; fi; }
+
+# The network tests of a release run the program that the stage `dist` has built.
+use_shipped_program() {
+    EMNETCHAIN_TEST_PROGRAM=$(realpath -e "${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/dist/EMNetChain")
+    export EMNETCHAIN_TEST_PROGRAM
+}
+
+harness() { bounded cargo harness --locked --no-fail-fast "$@"; }
 
 stage_fmt() { cargo fmt --all --check; }
 
@@ -130,52 +125,62 @@ stage_deny() { cargo deny --locked --workspace check bans licenses sources; }
 
 # The README's command, with the number of threads from .cargo/config.toml, and with the open file
 # limit of a login shell. Containers and CI machines usually have a higher limit.
+# An instance on up to two cores uses tokio's single-thread scheduler, and the other stages test
+# that there. The variable selects the multi-thread scheduler.
 stage_test() {
     ulimit -Sn 1024
-    bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast
+    TOKIO_WORKER_THREADS=4 bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast
 }
 
-list_tests() { "$@" --list | sed -n 's/: test$//p' | sort; }
-
-# The tests that `cargo test` leaves out only to be quick.
-stage_slow() {
-    local command=(cargo test --locked --no-fail-fast --tests) names
-    names=$(list_tests "${command[@]}" --quiet -- --ignored | slow_tests keep)
-    [ -n "$names" ]
-    # shellcheck disable=SC2086 # a list of names
-    bounded "${command[@]}" -- --ignored --exact $names
-}
-
-# An instance on more than two cores uses tokio's multi-thread scheduler, and on fewer the
-# single-thread scheduler. This selects the former on any machine.
-stage_multi-thread() {
-    export TOKIO_WORKER_THREADS=4
-    bounded cargo test --locked --no-fail-fast --test service --test cluster
-    bounded cargo test --locked --test protocol backend::
+# The quick tests that `cargo test` does not build, and the tests that it ignores because they are
+# slow, or need Linux or IPv6.
+stage_extra() {
+    local quick all ignored extra
+    quick=$(list_tests cargo test --locked --quiet --tests --)
+    all=$(list_tests harness --quiet --tests --)
+    ignored=$(list_tests harness --quiet --tests -- --ignored)
+    extra=$(ignored_tests extra harness --quiet --tests)
+    [ -n "$extra" ]
+    # shellcheck disable=SC2046,SC2086 # lists of names
+    harness --tests -- --include-ignored --exact $extra $(comm -23 <(echo "$all") <(sort -u <<<"$quick"$'\n'"$ignored"))
 }
 
 # run_ignored PROGRAM[-SUITE]: the other ignored tests, as suites.sh divides them.
 run_ignored() {
-    local program suite names
+    local program suite names target=(--lib)
     IFS=- read -r program suite <<<"$1"
-    local command=(cargo test --locked --no-fail-fast)
-    if [ "$program" = lib ]; then command+=(--lib); else command+=(--test "$program"); fi
-    if matches "ignored-$1" "${OPTIMISED_STAGES[@]}"; then
-        command+=(--config tests/stages/optimised.toml) # as `make instructions`
-    fi
+    [ "$program" = lib ] || target=(--test "$program")
     if [ "$program" = network ]; then
-        # One for each processor: even an idle cluster of a debug build takes a third of one.
         RUST_TEST_THREADS=$(nproc)
         # A bundler's build would starve the browser of a test beside it.
-        [ "$suite" != frontend ] || RUST_TEST_THREADS=1
-        export RUST_TEST_THREADS
+        [[ $suite != frontend && -z ${EMNETCHAIN_SOAK:-} ]] || RUST_TEST_THREADS=1
     fi
-    export EMNETCHAIN_TEST_SEED=${EMNETCHAIN_TEST_SEED:-$default_seed}
-    echo "EMNETCHAIN_TEST_SEED=$EMNETCHAIN_TEST_SEED"
-    names=$(list_tests "${command[@]}" --quiet -- --ignored | slow_tests drop |
-        select_tests "$program" "$suite")
+    names=$(ignored_tests other harness --quiet "${target[@]}" | select_tests "$program" "$suite")
+    # `long-partial` keeps these faults up for longer.
+    [ "$1" != network-partial-long ] || names=$(grep -v ::tls:: <<<"$names")
     # shellcheck disable=SC2086 # a list of names
-    [ -z "$names" ] || bounded "${command[@]}" -- --ignored --exact $names
+    [ -z "$names" ] || harness "${target[@]}" -- --ignored --exact $names
+}
+
+# long_form THREADS FILTER...: the long forms of network tests whose short forms CI runs.
+long_form() { harness --test network -- --ignored --nocapture --test-threads "$@"; }
+
+stage_long-links() { long_form 1 links::{matrix::all_pairs,start::,chains::,recovery::,delivery::,soak::,coturn::}; }
+
+stage_long-web() { long_form 1 web::{paths,figures}::; }
+
+# An unoptimised crowd could not reconnect its members in time.
+stage_long-crowds() {
+    cargo build --locked --quiet --release --example crowd
+    EMNETCHAIN_TEST_CROWD=$(realpath "${CARGO_TARGET_DIR:-target}/release/examples/crowd") long_form 1 crowds::
+}
+
+# Each test mostly waits for ten minutes, so all run at once.
+stage_long-partial() { long_form 18 partial::{,long::}tls::; }
+
+stage_long-back-end() {
+    tests/releases/run baseline
+    harness --test releases --test protocol -- --ignored --nocapture --test-threads 1 counter:: backend::load::
 }
 
 # A folder of its own, so that target/debug/EMNetChain never has the made-up rules.
@@ -190,7 +195,7 @@ targets_with_features() {
     local program
     echo --lib
     for program in "${PROGRAMS[@]}"; do
-        if grep -rqsE '^ *#!?\[cfg.*feature = ' "tests/$program" "tests/$program.rs"; then
+        if grep -rqsE '^ *#!?\[cfg.*feature = "(otlp|rules-3)' "tests/$program" "tests/$program.rs"; then
             echo "--test=$program"
         fi
     done
@@ -200,7 +205,7 @@ targets_with_features() {
 stage_features() {
     local target default all added
     for target in $(targets_with_features); do
-        default=$(list_tests cargo test --locked --quiet "$target" --)
+        default=$(list_tests harness --quiet "$target" --)
         all=$(list_tests test_all_features --quiet "$target" --)
         # Tests that only this build has, and those of stored bytes, which new rules must not change.
         mapfile -t added < <(
@@ -214,10 +219,10 @@ stage_features() {
 # Instructions per request, against benches/instructions.txt.
 stage_instructions() {
     valgrind --version
-    make instructions
+    cargo bench --locked --profile harness --features extra-tests --bench instructions
 }
 
-# `make compat`, whose pages run in `ignored-network-released`.
+# The compatibility check, whose pages run in `ignored-network-released`.
 stage_compat-api() {
     # Installed here because it compiles for minutes, and CI runs this stage in the background.
     .ci/install cargo-semver-checks
@@ -228,7 +233,11 @@ stage_compat-programs() { bounded tests/releases/run programs; }
 
 stage_compat-processes() { bounded tests/releases/run processes; }
 
-stage_compat-earlier() { bounded tests/releases/run --earlier; }
+stage_compat-earlier() {
+    tests/releases/run baseline
+    harness --test releases -- --ignored aged::
+    bounded tests/releases/run --earlier
+}
 
 # `make dist`, whose files `ignored-network-dist` uses.
 stage_dist() { .ci/dist; }

@@ -27,20 +27,15 @@ select_tests() {
          (NF > 1 && index(suites, " " suite " ") ? suite : "") == wanted'
 }
 
-# ignored_functions PATTERN: prints the names of the tests whose reason to be ignored matches.
-ignored_functions() {
-    grep -rhP --include='*.rs' -A1 "^ *#\[ignore = $1" src tests | sed -nE 's/.*fn (\w+).*/\1/p'
-}
+# list_tests COMMAND...: the command must end with the arguments of the test program.
+list_tests() { "$@" --list | sed -n 's/: test$//p' | sort -u; }
 
-# slow_tests keep|drop: filters the test names on stdin by the mark `#[ignore = "slow"]`, which the
-# harness does not list.
-slow_tests() {
-    local functions
-    functions=$(ignored_functions '"slow"')
-    if ignored_functions '(?!"slow")' | grep -xF "$functions" >&2; then
-        echo "rename these tests: each has a slow namesake, and would run in its stage" >&2
-        return 1
-    fi
-    awk -F:: -v slow=" $(xargs <<<"$functions") " -v mode="$1" \
-        '(index(slow, " " $NF " ") > 0) == (mode == "keep")'
+# ignored_tests extra|other COMMAND...: prints the ignored tests that the stage `extra` runs, or all
+# others. A list does not show why a test is ignored, but a run that skips the test does.
+ignored_tests() {
+    local names
+    names=$(list_tests "${@:2}" -- --ignored)
+    # shellcheck disable=SC2086 # a list of names
+    [ -z "$names" ] || "${@:2}" -- --format pretty --exact $names | awk -v wanted="$1" \
+        '/^test .* [.][.][.] ignored/ && (/ignored, (slow|needs Linux|needs IPv6)$/ ? "extra" : "other") == wanted { print $2 }'
 }

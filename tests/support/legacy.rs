@@ -3,7 +3,6 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use super::{Client, Service};
@@ -21,7 +20,7 @@ pub fn fixture(name: &str) -> PathBuf {
 
 /// Copies a fixture to a path that does not exist yet.
 pub fn copy(name: &str, to: &Path) {
-    assert!(Command::new("cp").arg("-r").arg(fixture(name)).arg(to).status().unwrap().success());
+    crate::copy_dir(&fixture(name), to);
 }
 
 /// Asks the services in turn for every link, pending repair and EMNet id of a fixture.

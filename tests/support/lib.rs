@@ -166,7 +166,7 @@ impl Service {
         data_dir: &Path,
         arguments: Vec<String>,
     ) -> Result<Self, (ExitStatus, String)> {
-        // The stage `multi-thread` selects the scheduler of every instance.
+        // The caller's environment selects the scheduler of every instance.
         let threads = "TOKIO_WORKER_THREADS";
         if command.get_envs().all(|(name, _)| name != threads) {
             command.envs(std::env::var_os(threads).map(|count| (threads, count)));
@@ -271,16 +271,6 @@ impl Service {
     /// Sends a signal by name.
     pub fn signal(&self, name: &str) {
         process::signal(&self.child, name);
-        // SIGSTOP takes effect only once a thread is scheduled to handle it. Until then, the other
-        // threads keep serving.
-        if name == "STOP" {
-            eventually("the service is frozen", || self.is_frozen().then_some(()));
-        }
-    }
-
-    fn is_frozen(&self) -> bool {
-        let ps = Command::new("ps").args(["-o", "state=", "-p", &self.pid().to_string()]).output();
-        ps.expect("ps is there").stdout.trim_ascii().starts_with(b"T")
     }
 
     /// Waits for it to exit by itself.
@@ -723,6 +713,23 @@ fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
         thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(50)); // each poll costs the service CPU
     }
+}
+
+/// Copies a directory to a path that does not exist yet.
+pub fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() { copy_dir(&from, &to) } else { _ = std::fs::copy(from, to).unwrap() }
+    }
+}
+
+/// Makes a named pipe.
+#[expect(unsafe_code, reason = "rustix has no such call on macOS")]
+pub fn make_fifo(path: &Path) {
+    let path = std::ffi::CString::new(path.as_os_str().as_encoded_bytes()).unwrap();
+    // SAFETY: the path ends with a null byte, and outlives the call.
+    assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
 }
 
 /// Builds an example, which `cargo test --test NAME` leaves out, and returns its path.

@@ -8,15 +8,46 @@ use std::{
     thread,
 };
 
+use rustix::process::{
+    Pid, Signal, WaitId, WaitIdOptions, kill_process, kill_process_group, waitid,
+};
 use tempfile::NamedTempFile;
 
 use super::eventually;
 
-/// Sends a signal, such as `TERM`, to a child that has not been waited for.
+fn signal_named(name: &str) -> Signal {
+    match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => panic!("unknown signal {name}"),
+    }
+}
+
+/// Sends a signal, such as `TERM`, to a process.
+#[track_caller]
+pub fn signal_pid(pid: u32, name: &str) {
+    kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal_named(name)).unwrap();
+}
+
+/// Sends a signal to a child that has not been waited for. After `STOP`, it waits until the child
+/// has stopped: its threads run on until one of them is scheduled to handle the signal.
 #[track_caller]
 pub fn signal(child: &Child, name: &str) {
-    let status = Command::new("kill").args(["-s", name, &child.id().to_string()]).status();
-    assert!(status.expect("kill is there").success());
+    signal_pid(child.id(), name);
+    if name == "STOP" {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let id = || WaitId::Pid(Pid::from_child(child));
+        eventually("the child stops", || waitid(id(), options).unwrap());
+    }
+}
+
+/// Sends a signal to the process group that a child leads, unless the group has ended.
+pub fn signal_group(leader: &Child, name: &str) {
+    let _ = kill_process_group(Pid::from_child(leader), signal_named(name));
 }
 
 /// A child that is killed when dropped.

@@ -5,12 +5,12 @@
 
 mod client_core;
 mod errors;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod manual;
 mod modules;
 mod names;
 mod purity;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod scripts;
 
 use modules::{Modules, sources};
@@ -124,14 +124,13 @@ fn each_layer_knows_only_those_below_it() {
 /// A crate that is missing from these lists would silently go untested or unoptimised.
 #[test]
 fn every_inner_crate_is_tested_and_optimised() {
-    let read = |name| fs::read_to_string(root().join(name)).unwrap();
-    let (manifest, optimised) = (read("Cargo.toml"), read("tests/stages/optimised.toml"));
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let tested = manifest.lines().find(|it| it.starts_with("default-members")).unwrap();
     let folders = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap().path());
     for folder in folders.filter(|it| it.join("Cargo.toml").exists()) {
         let name = folder.file_name().unwrap().display();
         assert!(tested.contains(&format!("\"src/{name}\"")), "{name}");
-        assert!(optimised.contains(&format!("emnetchain-{name}.opt-level")), "{name}");
+        assert!(manifest.contains(&format!("emnetchain-{name}.opt-level")), "{name}");
     }
     let helpers = [files("tests/fuzz", &[".rs"]), files("tests/support", &[".rs"])].concat();
     no_line(&helpers, |line| line.ends_with("test]").then(|| "this test never runs".to_owned()));

@@ -129,19 +129,55 @@ fn each_ignored_test_belongs_to_exactly_one_stage() {
 
 #[test]
 #[ignore = "needs bash, awk"]
-fn the_stage_of_slow_tests_finds_every_mark() {
-    let (mut marked, mark) = (String::new(), "#[ignore = \"slow\"]\n");
-    for file in [files("src", &[".rs"]), files("tests", &[".rs"])].concat() {
-        for rest in fs::read_to_string(file).unwrap().split(mark).skip(1) {
-            let (name, _) = rest.split_once("fn ").unwrap().1.split_once('(').unwrap();
-            marked += &format!("module::{name}\n");
+fn each_ignored_test_is_sorted_by_its_reason() {
+    let script = r#"
+        set -euo pipefail
+        source tests/stages/suites.sh
+        program() {
+            [[ $* != *--list ]] || { echo 'a: test'; return; }
+            printf 'test %s\n' 'a ... ignored, slow' 'b ... ignored, needs IPv6' 'c ... ok' \
+                'd ... ignored, needs root' 'e ... ignored' 'result: ok. 1 passed; 4 ignored;'
         }
+        echo $(ignored_tests extra program) / $(ignored_tests other program)"#;
+    let output = run(Command::new("bash").args(["-c", script]).current_dir(root()));
+    assert_eq!(output, (0, "a b / d e\n".to_owned()));
+}
+
+#[test]
+#[ignore = "needs bash, git"]
+fn a_stage_runs_again_unless_it_has_passed_with_the_same_inputs() {
+    let script = r#"
+        set -euo pipefail
+        source "$0/runner.sh"
+        source "$0/passed.sh"
+        stage() { echo ran; eval "$ACTION"; }
+        run_unless_passed check client"#;
+    let (dir, target) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let has_run = |before: &str, action: &str| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", &format!("{before}; {script}")]).arg(root().join("tests/stages"));
+        bash.env("ACTION", action).env("CARGO_TARGET_DIR", target.path()).current_dir(&dir);
+        let (code, output) = run(&mut bash);
+        assert_eq!(code, 0, "{output}");
+        output.contains("ran")
+    };
+    assert!(has_run("git init -q; echo 1 >service; echo 1 >client; git add .", "false"));
+    assert!(has_run(":", "echo 2 >service"), "a failure is not remembered");
+    assert!(has_run("echo 1 >service", ":"), "an input changed during the stage");
+    assert!(!has_run(":", ":") && !has_run("echo 2 >client", ":"));
+    for change in ["echo 3 >service", "touch new", "rm service", "export EMNETCHAIN_TEST_SEED=1"] {
+        assert!(has_run(change, ":"), "{change}");
     }
-    let script = r#"source tests/stages/suites.sh; echo "$0module::other" | slow_tests "$1""#;
-    let filter =
-        |mode| run(Command::new("bash").args(["-c", script, &marked, mode]).current_dir(root()));
-    assert_eq!(filter("keep"), (0, marked.clone()));
-    assert_eq!(filter("drop"), (0, "module::other\n".to_owned()));
+}
+
+#[test]
+fn the_stages_of_the_service_run_no_node() {
+    let folders = ["sim", "model", "network/faults", "network/partial", "network/thin"];
+    for file in folders.iter().flat_map(|it| files(&format!("tests/{it}"), &[".rs"])) {
+        let text = fs::read_to_string(&file).unwrap();
+        let uses = ["emnetchain::client", "client::Node", "\"node\"", "::node(", "python"];
+        assert!(!uses.iter().any(|it| text.contains(it)), "{}", file.display());
+    }
 }
 
 #[test]

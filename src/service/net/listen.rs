@@ -318,6 +318,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs IPv6"]
     async fn the_unspecified_ipv6_address_serves_both_families() {
         let listener = listen(at("[::]:0"), |_| Ok(())).unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -327,6 +328,7 @@ mod tests {
 
     /// A client's connected socket hears only what comes from the address that it asked.
     #[tokio::test]
+    #[ignore = "needs IPv6"]
     async fn answers_leave_from_the_address_that_was_asked() {
         for (bound, asked, own) in [
             ("0.0.0.0:0", "127.0.0.1", "127.0.0.1:0"),
@@ -381,6 +383,7 @@ mod tests {
 
     /// No datagram can be sent to port 0. A client of each address that was asked gets its answer.
     #[tokio::test]
+    #[ignore = "needs Linux"]
     async fn a_failed_send_does_not_block_the_rest_of_the_batch() {
         let datagrams = Datagrams::bind(at("0.0.0.0:0")).unwrap();
         let clients = ["127.0.0.2", "127.0.0.3"].map(|asked| {
@@ -408,6 +411,7 @@ mod tests {
 
     /// Two clients in turns, with runs that are segmented, too long for one call, and empty.
     #[tokio::test]
+    #[ignore = "needs IPv6"]
     async fn a_batch_arrives_in_order_from_the_address_that_was_asked() {
         for (bound, asked, own) in [
             ("127.0.0.1:0", "127.0.0.1", "127.0.0.1:0"),

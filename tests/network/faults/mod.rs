@@ -7,7 +7,7 @@
 //! server that knows the addresses of all, go to any of them, and when they get no answer they ask
 //! again somewhere else. `EMNETCHAIN_TEST_SEED` repeats the choices of a run, and not the timing.
 //!
-//! Namespaces need root: `cargo test --test network faults:: -- --ignored`, with `ip`, `nft` and
+//! Namespaces need root: `cargo harness --test network faults:: -- --ignored`, with `ip`, `nft` and
 //! `dnsmasq` installed, and for disks `cc`, `mkfs.ext4` and `python3`. `EMNETCHAIN_FAULTS=10` makes
 //! runs ten times as long: then 10,000 CONNECTs and 2,000 repairs are answered while one instance
 //! after the other is killed.

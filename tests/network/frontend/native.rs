@@ -1,4 +1,4 @@
-//! The speed and the cost of a direct link between a page and a Python node. `make browsers` prints
+//! The speed and the cost of a direct link between a page and a Python node. The long form prints
 //! the figures for the manual; the short form has a debug build of the wheel.
 
 use std::{thread, time::Duration};

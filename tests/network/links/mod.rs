@@ -1,8 +1,7 @@
 //! Links between neighbours behind every kind of NAT: `EMNetChain node` processes and three
 //! instances, all with default settings, and 20 ms one way between any two sites.
 //!
-//! The tests assert outcomes and print times. `make matrix` and `make links` run their long forms
-//! with a release build, for the manual.
+//! The tests assert outcomes and print times. The stage `long-links` runs their long forms.
 
 mod autonomy;
 mod chains;

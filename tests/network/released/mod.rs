@@ -1,4 +1,4 @@
-//! The last release's npm package and pages, beside today's. `make compat` runs this too.
+//! The last release's npm package and pages, beside today's. The compatibility check runs this.
 
 use std::{
     fs,

@@ -2,7 +2,7 @@
 //! behind NATs; a watcher; a crowd of members; and a game. The cluster begins as the last release,
 //! is upgraded, suffers random faults together with the nodes, and is restored from a backup.
 //!
-//! `make together` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
+//! `make search` runs the long form. `EMNETCHAIN_TEST_SEED` repeats the faults, not the timing.
 
 mod bystanders;
 mod game;

@@ -1,5 +1,5 @@
-//! The time and the memory of file transfers. `make transfers` runs the long form, with a release
-//! build; the short form checks a chain of nine with a small file.
+//! The time and the memory of file transfers. The long form measures them with a release build;
+//! the short form checks a chain of nine with a small file.
 
 use std::{fs, path::Path, thread, time::Duration};
 

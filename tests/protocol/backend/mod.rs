@@ -2,10 +2,12 @@
 
 mod credentials;
 mod description;
+#[cfg(feature = "extra-tests")]
 mod hopping;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod load;
 mod outcomes;
+#[cfg(feature = "extra-tests")]
 mod recipes;
 mod routes;
 mod stream;

@@ -432,7 +432,7 @@ fn a_node_whose_output_is_not_read_still_exits() {
     let mut output = BufReader::new(stuck.stdout.take().unwrap());
     output.skip_until(b'x').unwrap();
     let status = eventually("it exits", || {
-        Command::new("kill").args(["-TERM", &stuck.id().to_string()]).status().unwrap();
+        signal(&stuck, "TERM");
         stuck.try_wait().unwrap()
     });
     assert_eq!(status.code(), Some(69));

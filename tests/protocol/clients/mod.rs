@@ -6,11 +6,11 @@
 mod crash;
 mod delivery;
 mod log;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod long;
 mod members;
 mod messaging;
-#[cfg(target_os = "linux")]
+#[cfg(feature = "extra-tests")]
 mod network;
 mod owed;
 mod queues;

@@ -10,7 +10,7 @@ use super::{
     messaging::{Stage, lines_of, receive, wait_for_link},
     *,
 };
-use crate::support::{PATIENCE, eventually};
+use crate::support::PATIENCE;
 
 /// Starts `EMNetChain node` behind the tip.
 async fn process_behind(stage: &Stage, tip: &emnetchain::client::Node) -> (Node, MemberId) {
@@ -18,16 +18,6 @@ async fn process_behind(stage: &Stage, tip: &emnetchain::client::Node) -> (Node,
     wait_for_link(tip, Part::Head).await;
     let id = process.hears("knows this node").rsplit(' ').next().unwrap().parse().unwrap();
     (process, id)
-}
-
-/// `kill` returns before the process has stopped, and its other threads run on until then.
-fn pause(process: &Node) {
-    process.signal("STOP");
-    eventually("the process stops", || {
-        let pid = process.child.id().to_string();
-        let state = Command::new("ps").args(["-o", "stat=", "-p", &pid]).output().unwrap().stdout;
-        state.contains(&b'T').then_some(())
-    });
 }
 
 #[tokio::test]
@@ -74,7 +64,7 @@ async fn one_of_two_pauses_and_misses_nothing() {
     let stage = Stage::new();
     let sender = stage.join().await;
     let (sleeper, _) = process_behind(&stage, &sender).await;
-    pause(&sleeper);
+    sleeper.signal("STOP");
     let lines = Vec::from_iter((0..480).map(|number| format!("line {number}")));
     let mut ticker = interval(Duration::from_secs(1) / 60);
     for line in &lines {
@@ -94,7 +84,7 @@ async fn a_message_for_an_absent_member_is_unconfirmed_and_arrives_once() {
     let stage = Stage::new();
     let mut sender = stage.join_with(|it| it.watch_delivery(true).watch_members(true)).await;
     let (sleeper, id) = process_behind(&stage, &sender).await;
-    pause(&sleeper);
+    sleeper.signal("STOP");
     sender.send_to(id, "first").await.unwrap();
     let error = timeout(PATIENCE, sender.flush()).await.unwrap().unwrap_err();
     assert!(matches!(error, DeliveryError::NotConfirmed { messages: 1, .. }), "{error:?}");

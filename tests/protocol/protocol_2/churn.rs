@@ -1,13 +1,13 @@
 //! Rules version 3 with real processes: probes, abandoned clients and dropped chains.
 
-use std::{path::Path, process::Command};
+use std::path::Path;
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{Talker, error_of};
 use crate::support::{
-    Client, Finish as _, Member, Service, eventually,
+    Client, Member, Service, eventually,
     operator::{done, is_ready, read_status, run},
     proofs::write_token,
 };
@@ -66,7 +66,7 @@ fn an_upgrade_enables_probes_for_open_sessions_and_dropping_chains() {
     let dir = TempDir::new().unwrap();
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/data");
     let data = dir.path().join("data");
-    assert!(Command::new("cp").arg("-r").arg(released).arg(&data).finish().status.success());
+    crate::support::copy_dir(&released, &data);
     let service = Service::start(&data, &[]);
     eventually("it is ready", || is_ready(&service));
     assert_eq!(read_status(&service, "/status")["rules"], 2, "an operator may still roll back");

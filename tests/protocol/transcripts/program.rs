@@ -8,6 +8,8 @@ use std::{
     process::{Child, Command, ExitStatus, Stdio},
 };
 
+use crate::support::process::signal_group;
+
 /// A program in a process group of its own, which ends with this handle.
 pub(crate) struct Program {
     child: Child,
@@ -23,7 +25,7 @@ impl Program {
         };
         let command = addresses.iter().fold(command.to_owned(), put);
         let output = tempfile::tempfile().unwrap();
-        let child = Command::new("sh")
+        let child = Command::new("/bin/sh")
             .args(["-c", &command])
             // Some programs end with their input.
             .stdin(Stdio::piped())
@@ -37,7 +39,7 @@ impl Program {
 
     /// Has it stop as `kill` or Ctrl-C does.
     pub(crate) fn terminate(&self) {
-        self.signal("TERM");
+        signal_group(&self.child, "TERM");
     }
 
     /// How it has ended, if it has.
@@ -53,18 +55,11 @@ impl Program {
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(10)..].join("\n")
     }
-
-    fn signal(&self, name: &str) {
-        // The group may have ended by itself.
-        let group = format!("-{}", self.child.id());
-        let _ =
-            Command::new("kill").args(["-s", name, "--", &group]).stderr(Stdio::null()).status();
-    }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
-        self.signal("KILL");
+        signal_group(&self.child, "KILL");
         let _ = self.child.wait();
     }
 }

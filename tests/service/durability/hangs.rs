@@ -14,12 +14,14 @@ use super::{
     crowd::{Crowd, EMNET, assert_all_is_as_told, lengthen_log},
     disk::start_through,
     history::History,
-    mount::Mount,
     site::Site,
-    slow::{FOR_EVER, Syncs, make_library},
 };
 use crate::support::{
-    Client, Member, Service, TestRng, chain, eventually, privileged::require, told,
+    Client, Member, Service, TestRng, chain, eventually,
+    mount::Mount,
+    privileged::require,
+    slow::{FOR_EVER, Syncs, make_library},
+    told,
 };
 
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "mkfs.ext4", "fsfreeze"];

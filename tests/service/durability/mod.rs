@@ -8,8 +8,10 @@
 
 mod damage;
 mod disk;
+#[cfg(feature = "extra-tests")]
 mod hangs;
 mod kills;
+#[cfg(feature = "extra-tests")]
 mod privileged;
 
-use crate::support::{crowd, history, mount, site, slow};
+use crate::support::{crowd, history, site};

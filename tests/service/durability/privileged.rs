@@ -11,13 +11,14 @@ use super::{
     crowd::{Crowd, assert_all_is_as_told},
     disk::{LEAVING, assert_disk_failed, serve_until_it_fails, start_through},
     history::History,
-    mount::{Mount, path, run},
     site::Site,
 };
 use crate::support::{
     Client, Member, Service, TestRng,
     backend::{call, keys_file},
-    eventually, operator,
+    eventually,
+    mount::{Mount, path, run},
+    operator,
     privileged::require,
     told,
 };

@@ -146,7 +146,7 @@ impl Lines {
             sites: (0..=u8::MAX).map(|_| SiteLine::default()).collect(),
             paths: BTreeMap::new(),
             taps: Vec::new(),
-            rng: TestRng::from_seed(TestRng::given_seed().unwrap_or_else(TestRng::any_seed)),
+            rng: TestRng::from_seed(TestRng::seed()),
         }));
         let (_stop, stopped) = oneshot::channel();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();

@@ -69,6 +69,7 @@ fn a_node_that_is_alone_never_blocks_and_reports_what_reached_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forwarders_that_close_under_load_lose_nothing() {
     for (closing, mode) in
         [(&[1][..], CloseMode::Leave), (&[1, 2], CloseMode::Leave), (&[1], CloseMode::Detach)]

@@ -15,6 +15,7 @@ fn relayed(lines: [AccessLine; 2]) -> Testbed {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_lines_link_at_the_first_attempt_and_stay_linked() {
     for (lines, has_direct_path, url) in [
         ([(650, false), (20, true)], false, "emnet://a.test"),
@@ -40,6 +41,7 @@ fn slow_lines_link_at_the_first_attempt_and_stay_linked() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_behind_a_full_uplink_queue_joins_and_stays_linked() {
     for queue in [3000, 3900] {
         for (slow, has_udp, path) in
@@ -74,6 +76,7 @@ fn an_unanswered_dial_blames_the_network_and_not_the_port() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn direct_checks_are_repeated_with_backoff_until_a_path_opens() {
     let mut area = relayed([AccessLine::new(20, true), AccessLine::new(20, true)]);
     let began = area.now;

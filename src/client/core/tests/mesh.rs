@@ -83,6 +83,7 @@ fn a_lossy_member_does_not_harm_the_relayed_members_beyond_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_without_direct_links_is_served_by_the_chain_in_any_position() {
     for position in [0, 2, 3] {
         let mut area = network();

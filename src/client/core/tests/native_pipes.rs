@@ -75,6 +75,7 @@ fn a_page_and_a_native_node_link_directly_and_release_the_relay() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn they_link_without_a_relay_and_talk_without_the_service() {
     for page in 0..2 {
         let mut area = network();

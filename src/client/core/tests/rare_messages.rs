@@ -49,6 +49,7 @@ fn assert_uses(area: Testbed, size: usize, period: u64, is_for_host: bool, megab
 }
 
 #[test]
+#[ignore = "slow"]
 fn eight_devices_that_broadcast_once_a_minute_use_little_data() {
     assert_uses(testbed(true), 8, 60, false, 26.0);
 }
@@ -121,6 +122,7 @@ fn a_member_link_that_a_message_finds_dead_ends_after_a_second() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn links_in_steady_use_outlast_a_stall_of_a_second() {
     for (interval, phase) in [(50, 0), (400, 0), (1000, 0), (1000, 900), (3000, 2900)] {
         let mut area = room(testbed(true), 3, with_grace);

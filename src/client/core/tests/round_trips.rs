@@ -56,6 +56,7 @@ fn a_neighbour_that_is_idle_or_only_receives_follows_the_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn another_member_that_is_idle_or_only_receives_follows_the_line() {
     for (grace, period, seconds) in [
         (Duration::ZERO, None, 12),

@@ -144,6 +144,7 @@ fn a_pair_without_a_direct_path_gives_up_and_is_relayed_only_when_wanted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shortcut_that_is_wanted_while_it_connects_takes_the_relay() {
     for [node, peer] in [[0, 2], [2, 0]] {
         let mut area = network();

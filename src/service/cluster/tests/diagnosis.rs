@@ -117,6 +117,7 @@ async fn unreachable_members_are_listed_with_the_cause_and_the_remedy() {
 
 /// The last report of a peer may be newer than the last heartbeat, and so expire later.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn the_last_reports_of_dead_peers_name_no_leader() {
     for step in 0..10 {
         runtime::follow_seed(24);

@@ -176,6 +176,7 @@ async fn removal_and_shutdown_end_an_incarnation_but_a_shared_pause_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn deadlines_expire_by_log_time_in_an_idle_cluster() {
     runtime::follow_seed(33);
     let wires = Wires::default();

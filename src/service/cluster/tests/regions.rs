@@ -43,6 +43,7 @@ async fn assert_far_clusters_stable(time: Duration) {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn one_far_follower_keeps_its_clients() {
     for round_trip in [100, 300] {
         runtime::follow_seed(round_trip);
@@ -88,6 +89,7 @@ async fn a_far_cluster_bootstraps_and_replaces_a_killed_or_frozen_leader() {
 /// Each change follows the last at once, so it meets a leader that knows nothing of its followers
 /// yet.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn changes_of_a_far_cluster_succeed_at_the_first_attempt() {
     runtime::follow_seed(71);
     let wires = Wires::default();

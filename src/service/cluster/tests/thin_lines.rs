@@ -40,6 +40,7 @@ async fn promote(by: &Instance, id: u64) -> Result<String, ChangeError> {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_follower_catches_up_at_the_rate_of_its_line_and_gets_each_entry_once() {
     for (rate, entries, next_leader) in [(THIN, 40, 1), (THIN, 40, 2), (2 * VERY_THIN, 10, 1)] {
         runtime::follow_seed(90);
@@ -72,6 +73,7 @@ async fn a_follower_catches_up_at_the_rate_of_its_line_and_gets_each_entry_once(
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn equally_thin_lines_keep_their_leader_and_no_proposal_is_repeated() {
     for (rate, entries, writer) in [(THIN, 8 * 4, 0), (THIN, 8 * 4, 1), (VERY_THIN, 4, 1)] {
         runtime::follow_seed(91);
@@ -98,6 +100,7 @@ async fn equally_thin_lines_keep_their_leader_and_no_proposal_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_leader_on_a_thin_line_gives_way_to_voters_on_a_fast_line() {
     runtime::follow_seed(92);
     let wires = Wires::default();
@@ -130,6 +133,7 @@ async fn learner_that_needs_a_snapshot(wires: &Wires, free: i64) -> (Instance, I
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_snapshot_resumes_after_outages_and_its_progress_is_shown() {
     runtime::follow_seed(93);
     let wires = Wires::default();
@@ -163,6 +167,7 @@ async fn a_snapshot_resumes_after_outages_and_its_progress_is_shown() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn a_snapshot_that_does_not_fit_is_refused_with_the_cause_and_retried_later() {
     runtime::follow_seed(94);
     let wires = Wires::default();

@@ -588,21 +588,16 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
+fn scripts_have_the_same_output_under_older_rules() {
+    for rules in (Rules::FIRST.0..Rules::V13.0).map(Rules) {
+        assert!(run_scripts(".", rules) > 80);
+    }
+}
+
+#[test]
 fn scripts() {
-    // The versions run one after another in a single test, because `UPDATE_GOLDENFILES` rewrites
-    // the same files for each.
     assert!(run_scripts(".", Rules::V13) > 80);
-    assert!(run_scripts(".", Rules::V12) > 80);
-    assert!(run_scripts(".", Rules::V11) > 80);
-    assert!(run_scripts(".", Rules::V10) > 80);
-    assert!(run_scripts(".", Rules::V9) > 80);
-    assert!(run_scripts(".", Rules::V8) > 80);
-    assert!(run_scripts(".", Rules::V7) > 80);
-    assert!(run_scripts(".", Rules::V6) > 80);
-    assert!(run_scripts(".", Rules::V5) > 80);
-    assert!(run_scripts(".", Rules::V4) > 80);
-    assert!(run_scripts(".", Rules::V3) > 80);
-    assert!(run_scripts(".", Rules::FIRST) > 80);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
     assert!(run_scripts("rules-4", Rules::V3) > 5);

@@ -337,6 +337,7 @@ fn stay(session: SessionId, message: Message) -> Effect {
 
 /// Wrong ids are rate-limited, because a correct guess consumes another client's entry.
 #[tokio::test]
+#[ignore = "needs Linux"]
 async fn guesses_of_emnet_ids_have_a_rate_per_source() {
     let mut bench = Bench::start(ServerOptions::default());
     let began = clock::now();

@@ -108,6 +108,7 @@ fn words_of(output: &mut impl BufRead, first: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs Linux"]
 fn out_of_descriptors_the_accept_loop_pauses_and_recovers() {
     let mut servers = ChildServers::start(64);
     let mut clients = Vec::new();
@@ -135,6 +136,7 @@ fn out_of_descriptors_the_accept_loop_pauses_and_recovers() {
 }
 
 #[test]
+#[ignore = "needs Linux"]
 fn a_waiting_connection_costs_about_a_kibibyte() {
     let count = 4000;
     let mut servers = ChildServers::start(count + 64);
@@ -156,6 +158,7 @@ fn a_waiting_connection_costs_about_a_kibibyte() {
 }
 
 #[test]
+#[ignore = "needs Linux"]
 fn ten_thousand_connects_and_disconnects_leave_nothing_behind() {
     let mut servers = ChildServers::start(10_064);
     let mut churn = |clients: usize| {

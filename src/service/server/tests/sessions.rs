@@ -203,6 +203,7 @@ async fn writing_an_answer_detects_a_client_that_has_exited() {
 }
 
 #[tokio::test]
+#[ignore = "needs Linux"]
 async fn writing_an_answer_detects_a_killed_client_process() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut client = Process::new("bash")

@@ -269,6 +269,7 @@ async fn cut_power(seed: u64, cut_at: u64, survives: Survives, lies: Faults) -> 
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     runtime::follow_seed(3);
     let whole = script(&SimDisk::new(3)).await;
@@ -286,6 +287,7 @@ async fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
 /// A snapshot that was renamed before it was synced may be empty after a power cut, and then the
 /// purged entries are lost.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn canary_a_disk_whose_syncs_do_nothing_is_found_out() {
     runtime::follow_seed(4);
     let lies = [

@@ -72,16 +72,6 @@ fn members_that_restart_in_turn_greet_each_other_without_a_wait() {
     assert_eq!(prompt.count(), 10, "{record}");
 }
 
-/// In the first history a flush failed with the wrong error. In the second, a member froze just as
-/// its link came up, and passed an old message to a newcomer.
-#[test]
-#[ignore = "slow"]
-fn dates_hold_in_the_histories_that_once_failed() {
-    for seed in [31_303_014, 31_500_815] {
-        expect_kept(&Script::random_with_backlog(seed));
-    }
-}
-
 /// The newcomers push the certificate of `a` out of the keyring of `b`.
 #[test]
 #[ignore = "slow"]

@@ -9,14 +9,18 @@
 
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
+#[cfg(feature = "extra-tests")]
 mod aged;
+#[cfg(feature = "extra-tests")]
 mod backlog;
 mod coincidences;
 pub(super) mod internet;
 mod program;
+#[cfg(feature = "extra-tests")]
 mod scripted;
 mod shrink;
 mod simulation;
+#[cfg(feature = "extra-tests")]
 mod spoilt;
 
 use std::{collections::BTreeMap, env, ops::Range, panic};
@@ -93,9 +97,30 @@ fn random_histories_keep_the_guarantees() {
         let record = expect_kept(&script).record;
         return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }
-    let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("10".to_owned());
+    let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("300".to_owned());
     let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
     search(first.parse().unwrap()..end.parse().unwrap());
+}
+
+/// The first list has the seeds that failed in a young room, before [`Script::random_old`] ages it.
+#[test]
+#[ignore = "slow"]
+fn the_seeds_that_once_failed_pass() {
+    const YOUNG: &[u64] = &[
+        652, 842, 8172, 8624, 11_202, 12_779, 22_731, 22_957, 23_322, 24_153, 30_094, 30_153,
+        30_579, 32_086, 33_491, 34_899, 41_995, 42_048, 42_977, 43_407, 44_116, 900_599,
+        31_102_169, 31_303_014, 31_402_735, 31_452_329, 31_452_649, 31_500_815,
+    ];
+    const OLD: &[u64] = &[
+        224, 338, 356, 493, 597, 804, 969, 1317, 1444, 1481, 1991, 2135, 2158, 2307, 2314, 2654,
+        3579, 10_445, 22_206, 22_446, 22_836, 7_001_625, 7_002_046, 7_002_712, 8_000_039,
+        8_000_745, 8_001_393,
+    ];
+    let young = YOUNG.iter().map(|seed| (seed, Script::random_with_backlog(*seed)));
+    let all = young.chain(OLD.iter().map(|seed| (seed, Script::random_old(*seed))));
+    let found = all.map(|(seed, script)| (seed, violations(&script, None)));
+    let failures = Vec::from_iter(found.filter(|(_, violations)| !violations.is_empty()));
+    assert!(failures.is_empty(), "{failures:#?}");
 }
 
 #[test]
@@ -112,6 +137,7 @@ fn random_histories_detect_a_planted_false_hold_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_printed_script_plays_the_same_history() {
     let script = Script::random(3);
     let tell = |script: &Script| play(script, Instance::newest()).record.to_string();

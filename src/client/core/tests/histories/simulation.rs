@@ -57,6 +57,7 @@ pub(super) struct History {
     /// the record, because the oracle must not accept the product's own decision as an excuse.
     pub(super) hold_downs: Vec<Range<Millis>>,
     /// The sum of the counts in the `Gap` events of the processes that still run.
+    #[cfg_attr(not(feature = "extra-tests"), expect(dead_code, reason = "`backlog` reads it"))]
     pub(super) gap_messages: u64,
 }
 

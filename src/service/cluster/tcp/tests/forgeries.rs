@@ -253,6 +253,7 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
 /// Unauthenticated connections share a few slots, and evict each other. A flood from one address
 /// evicts neither a member with a slow handshake nor an established connection.
 #[tokio::test]
+#[ignore = "needs Linux"]
 async fn an_unauthenticated_flood_does_not_lock_out_members() {
     let victim = Box::pin(Victim::new()).await;
     let flood = async |count: usize| {

@@ -148,6 +148,7 @@ async fn a_removal_is_reported_instead_of_a_rollback() {
 
 /// A probe does not close the open connection for calls at either end.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_probe_does_not_replace_an_open_connection() {
     use tokio::io::AsyncReadExt as _;
     let (world, dir) = (World::new(2), tempfile::tempdir().unwrap());
