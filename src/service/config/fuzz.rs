@@ -7,12 +7,7 @@ use crate::fuzz::Target;
 
 /// Returns the configuration if it is valid.
 fn read(raw: &mut RawConfig) -> Option<Config> {
-    let config = Config::read(raw).map(|(config, _)| config);
-    raw.check_addresses();
-    if let Some(config) = &config {
-        config.check_cluster(raw);
-    }
-    config.filter(|_| raw.errors.is_empty())
+    super::sources::read(raw).filter(|_| raw.errors.is_empty()).map(|it| it.config)
 }
 
 fn from_text(text: &str) -> RawConfig {

@@ -1,11 +1,5 @@
-//! The configuration of an instance. Each key is declared once, with its help text and its
-//! default. `--help` and the generated TOML file both show that text, and the default is written as
-//! an operator would write it.
-//!
-//! The keys that are fields of [`Config`] are declared in `settings!` below, where the doc comment
-//! is the help text. A new field would break programs that construct a `Config`, so the newer keys
-//! are constants in the modules `extra`, `relay`, `rooms` and `web`. [`Config::KEYS`] lists all
-//! keys.
+//! The configuration of an instance. `keys` declares each setting, and the service reads them all
+//! from `Settings`. The released [`Config`] is a part of that type.
 //!
 //! The key `shutdown_deadline` is set by the flag `--shutdown-deadline`, the environment variable
 //! `EMNETCHAIN_SHUTDOWN_DEADLINE` or the TOML key `shutdown_deadline`, in that order of precedence.
@@ -16,52 +10,37 @@ mod cluster;
 mod compat;
 mod dev;
 mod error;
-mod extra;
 #[cfg(test)]
 mod fuzz;
+mod keys;
 mod origin;
 mod raw;
 mod relay;
 mod rooms;
+mod settings;
 mod sources;
 mod spelling;
 mod template;
 mod value;
 mod web;
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 pub use cluster::{InitialCluster, parse_member};
 pub use compat::*;
 pub use dev::{DevConfig, DevPlan};
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
+pub use keys::Config;
+pub(crate) use keys::Settings;
 pub use origin::Origin;
 pub use raw::key;
-pub(crate) use relay::changed_relay_keys;
-pub use rooms::{TokenAudience, changed_room_keys};
-pub(crate) use sources::Automatic;
+pub use rooms::TokenAudience;
+pub(crate) use settings::Automatic;
 pub use sources::{Sources, check_with_warning};
 pub use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
-pub(crate) use web::changed_web_keys;
 
-use crate::{
-    base::ids::InstanceId,
-    net::certificates::CertificateFileError,
-    ops::http::{HttpAddr, access::Open},
-    registry::Policy,
-    server::ClientTls,
-    storage::ClusterId,
-    telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
-    wire::AddressPolicy,
-};
-use extra::ExtraSettings;
-use raw::RawConfig;
-use value::{days, hours, seconds, within};
+use crate::{net::certificates::CertificateFileError, registry::Policy, server::ClientTls};
 
 /// The value of a key that is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,277 +96,6 @@ impl Key {
     /// Returns its environment variable.
     pub fn env(&self) -> String {
         format!("EMNETCHAIN_{}", self.name.to_uppercase())
-    }
-}
-
-/// Generates [`Config`], the table of its keys and its parser from entries of the form
-/// `name: type = preset, allowed range;`. `@live` marks a key that is reloaded on SIGHUP.
-macro_rules! settings {
-    ($($section:literal {
-        $($(#[doc = $help:literal])+
-        $(@$live:ident)? $name:ident: $type:ty = $preset:expr $(, $range:expr)?;)+
-    })+) => {
-        /// The validated configuration of one instance.
-        #[derive(Clone, Debug)]
-        pub struct Config {
-            $($($(#[doc = $help])+ pub $name: $type,)+)+
-        }
-
-        impl Config {
-            /// Every key, in the order of the configuration file.
-            pub const KEYS: &'static [Key] = &[$($(Key {
-                name: stringify!($name),
-                section: $section,
-                help: concat!($($help, "\n"),+),
-                placeholder: <$type as Setting>::PLACEHOLDER,
-                is_switch: <$type as Setting>::IS_SWITCH,
-                is_list: <$type as Setting>::IS_LIST,
-                is_live: !stringify!($($live)?).is_empty(),
-                preset: $preset,
-            },)+)+
-                extra::ABANDONED_RETENTION_KEY,
-                extra::MEMBER_LIST_KEY,
-                extra::METRICS_CHAIN_NAMES_KEY,
-                rooms::KEYS_FILE,
-                rooms::TOKENS,
-                rooms::AUDIENCE,
-                rooms::AUDIENCE_REQUIRED,
-                rooms::STATE,
-                web::ORIGINS,
-                web::URLS,
-                web::PROXIES,
-                relay::MODE,
-                relay::ADDRESSES,
-                relay::SECRET_FILE,
-                relay::CREDENTIAL_TTL,
-                relay::LINK_RATE,
-                relay::RATE,
-                relay::ALLOCATIONS,
-                relay::ALLOCATIONS_PER_ADDRESS,
-            ];
-
-            /// Parses every key, even after an error, and records the errors in `raw`.
-            fn read(raw: &mut RawConfig) -> Option<(Self, ExtraSettings)> {
-                $($(let $name: Option<$type> = raw.read(stringify!($name), |text| {
-                    let value = <$type as Setting>::parse(text)?;
-                    $(within(&value, &$range)?;)?
-                    Ok(value)
-                });)+)+
-                let extra = ExtraSettings::read(raw)?;
-                Some((Self { $($($name: $name?,)+)+ }, extra))
-            }
-
-            /// Applies the reloadable keys of `new`, and returns all keys that differ.
-            pub fn adopt(&mut self, new: Self) -> Changes {
-                let mut changes = Changes::default();
-                $($(if self.$name != new.$name {
-                    let key = Self::key(stringify!($name)).expect("it is a key");
-                    if key.is_live {
-                        self.$name = new.$name;
-                        changes.adopted.push(key.name);
-                    } else {
-                        changes.postponed.push(key.name);
-                    }
-                })+)+
-                changes
-            }
-        }
-    };
-}
-
-use Preset::{Default, Required};
-
-settings! {
-    "Listeners" {
-        /// Listen address of the chain server, where nodes and web pages join: `ip:port` or
-        /// `[ip]:port`. Port 0 picks a free port. For several addresses, separate them with commas
-        /// or repeat the flag. With `ip:port=NAME`, a client that connects there without naming a
-        /// room joins the room NAME. Use that for legacy clients (clients of the plain JSON
-        /// protocol), which cannot name a room.
-        chain_addr: ChainAddrs = Required("127.0.0.1:8081");
-        /// Listen address of the repair server, where legacy clients ask for a new neighbour after
-        /// they have lost a link (RECONNECT). The client libraries (protocol 2) do not use it, but
-        /// the setting is always required. By convention its port is one below the chain server's.
-        /// "dis" is short for EMDisi, this server's name in the legacy protocol.
-        dis_addr: SocketAddr = Required("127.0.0.1:8080");
-        /// UDP listen address of the STUN server, from which clients behind a NAT learn their
-        /// public address. The same port serves the relay, and EMUDP (the legacy alternative to
-        /// STUN). `auto` is port 3478 on the chain server's IP, or a free port if that is taken;
-        /// `off` disables it. For several addresses, separate them with commas or repeat the flag.
-        udp_addr: UdpAddrs = Default("auto");
-        /// Listen address of the legacy EMNet server, or `off`. That server stores a client's
-        /// address under a six-digit id (ADD_PEER), which another client can look up once (ASK_IP).
-        emnet_addr: Option<SocketAddr> = Default("off");
-        /// HTTP listen address for the status page, /metrics, /livez, /readyz, /status and /api.
-        /// `auto` is 127.0.0.1:9180, or a free port if that is taken; `off` disables it.
-        http_addr: HttpAddr = Default("auto");
-        /// HTTP endpoints that any machine may read without the admin token. A list of livez,
-        /// readyz, metrics and views (the status page, /status and /api), or `none`.
-        http_open: Open = Default("livez,readyz,metrics");
-        /// File with the admin token, readable only by its owner. A request needs the token to
-        /// change the cluster or download a backup. A request from another machine or through a
-        /// proxy also needs it for every endpoint that http_open does not list. With `none`, all
-        /// these requests are accepted only directly from this machine.
-        @live admin_token_file: Option<PathBuf> = Default("none");
-    }
-    "Data" {
-        /// Directory for the Raft log, the registry (the stored state of all rooms) and this
-        /// instance's identity. It is created if missing, and locked while the instance runs.
-        data_dir: PathBuf = Default("./emnetchain-data");
-        /// Id of this instance in its cluster, recorded in the data directory. Keep it unchanged
-        /// after `cluster replace`, although that command gives the instance a new id within Raft.
-        node_id: InstanceId = Default("1");
-    }
-    "Cluster" {
-        /// Listen address for Raft traffic from other instances; `off` for a single instance. A
-        /// non-loopback address requires the three raft_tls keys, or insecure_cluster.
-        raft_addr: Option<SocketAddr> = Default("off");
-        /// Ids and Raft addresses of the cluster's first instances: `1=HOST:PORT,2=HOST:PORT`. Give
-        /// all instances the same list. While their data directories are empty, the listed
-        /// instances bootstrap the cluster; an instance that is not listed contacts them and waits
-        /// for `cluster add`. Later the list only helps to find members that have moved.
-        initial_cluster: InitialCluster = Default("none");
-        /// Id of the cluster to join, as `EMNetChain cluster status` shows it. `auto` derives it
-        /// from initial_cluster. It is recorded in the data directory.
-        cluster_id: Option<ClusterId> = Default("auto");
-        /// TLS certificate of this instance for Raft traffic (PEM). `EMNetChain cluster certs`
-        /// creates all three raft_tls files.
-        raft_tls_cert: Option<PathBuf> = Default("none");
-        /// Private key for raft_tls_cert (PEM), without a passphrase: ECDSA P-256 or P-384,
-        /// Ed25519, or RSA of 2048 to 4096 bits. The file must belong to the service's user with
-        /// mode 600, or to root with mode 640 and that user's group.
-        raft_tls_key: Option<PathBuf> = Default("none");
-        /// CA certificate of the cluster (PEM). Instances authenticate each other against it.
-        raft_tls_ca: Option<PathBuf> = Default("none");
-        /// Allow Raft traffic between machines without TLS. Use it only on a trusted network.
-        insecure_cluster: bool = Default("false");
-    }
-    "Logging and shutdown" {
-        /// Log level: error, warn, info, debug or trace. It can be set per module:
-        /// `info,emnetchain::cluster=debug`. Client addresses appear in the log only at debug and
-        /// trace.
-        @live log_level: LogLevel = Default("info");
-        /// Format of the log on standard error: `text` or `json`.
-        log_format: LogFormat = Default("text");
-        /// OTLP/HTTP collector for traces: `http://HOST:PORT`. Requires a build with the `otlp`
-        /// feature, and adds some overhead to each request.
-        otlp_endpoint: Option<OtlpEndpoint> = Default("none");
-        /// Time limit for a graceful shutdown after SIGTERM or SIGINT. Connections still open after
-        /// it are closed. A second signal exits immediately.
-        shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
-    }
-    "Clients" {
-        /// Addresses of the chain servers that nodes are told to fail over to. A list of
-        /// `HOST[:PORT]` (default port: 8081), or `none`. `auto` lists the listen addresses of all
-        /// instances. Set it if clients must use other addresses, for example when the instances
-        /// are behind a NAT or in containers with published ports. Legacy clients do not get the
-        /// list.
-        @live client_servers: HostPorts = Default("auto");
-        /// Addresses of the STUN servers that nodes are told to use. A list of `HOST[:PORT]`
-        /// (default port: 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and
-        /// the UDP listen addresses of all instances. Legacy clients do not get the list.
-        @live client_reflectors: HostPorts = Default("auto");
-        /// Which rooms a node may join. `open` allows any name. `listed` allows only the unnamed
-        /// room, rooms created with `EMNetChain room create`, the room that chain_addr names for
-        /// the node's port, and the room for which the node has a valid access token. It is checked
-        /// whenever a node connects. Give all instances the same value.
-        @live chains: ChainsOpen = Default("open");
-        /// TLS certificate chain presented to clients (PEM). With it, the client ports accept TLS
-        /// 1.3 as well as plaintext. Prefer a P-256 key, because an RSA key about doubles the CPU
-        /// time of each reconnect.
-        @live client_tls_cert: Option<PathBuf> = Default("none");
-        /// Private key for client_tls_cert (PEM), readable only by its owner.
-        @live client_tls_key: Option<PathBuf> = Default("none");
-        /// Which IP addresses a client may announce for its UDP sockets. `source-ip`: only the
-        /// address that it connects from. `any`: any address, which lets a client direct its
-        /// neighbours' traffic at a third party. `auto`: `any` for clients on loopback or a private
-        /// network, and `source-ip` for all other clients.
-        @live address_policy: AddressPolicy = Default("auto");
-        /// Maximum client connections, over all listeners. An eighth of them, but at most
-        /// silent_connections_max, is reserved for handshakes. So a limit of 1,000 has room for 875
-        /// nodes, and 100,000 for 95,904; each TCP connection to the relay takes the place of a
-        /// node. When the instance is full, it sends a new node to another instance, unless an
-        /// address (or IPv6 /48) has more than its fair share: then the new node displaces one of
-        /// that address's sessions. `auto` is the smallest of three numbers: 100,000; four fifths
-        /// of the open-file limit; and the open-file limit minus a reserve. The reserve is at most
-        /// 264 files for storage, Raft and HTTP, plus two for each client listener beyond the
-        /// fourth.
-        @live connections_max: Option<usize> = Default("auto");
-        /// Maximum client connections from one public address (IPv6: one /64). An IPv6 /48 may have
-        /// sixteen times as many, up to a quarter of connections_max. The limit applies only while
-        /// more than half of connections_max are open. At the limit, each new connection evicts
-        /// that address's oldest idle connection. Once an address has reached seven eighths of the
-        /// limit, its new nodes are sent to another instance. A member that reconnects is exempt.
-        @live connections_per_address_max: usize = Default("256"), 1..=10_000_000;
-        /// Maximum idle connections, that is, connections without a pending request. At the limit,
-        /// the instance closes the oldest idle connection of the address (or IPv6 /48) that has the
-        /// most.
-        @live silent_connections_max: usize = Default("4096"), 1..=10_000_000;
-        /// Timeout for a new connection to send its first complete request. The connection is then
-        /// closed.
-        @live first_message_deadline: Duration =
-            Default("60s"), Duration::from_millis(100)..=hours(1);
-        /// Idle timeout between two requests on a connection to the legacy EMNet server. The
-        /// connection is then closed.
-        @live idle_deadline: Duration = Default("10min"), seconds(1)..=days(1);
-        /// Timeout for a client to read a response. The connection is then closed, but the response
-        /// is kept and sent again when the client retries.
-        @live write_deadline: Duration = Default("5s"), Duration::from_millis(100)..=hours(1);
-    }
-    "UDP rate limits" {
-        /// Maximum UDP responses per second, over all senders. Excess requests are dropped.
-        @live udp_answers_max: u32 = Default("20000"), 1..=10_000_000;
-        /// Maximum UDP responses per second to one sender (IPv6: one /64). An IPv6 /48 gets sixteen
-        /// times as many. Senders on loopback or a private network get twenty times this rate, and
-        /// twenty times the burst.
-        @live udp_answers_per_address_max: u32 = Default("50"), 1..=10_000_000;
-        /// Maximum burst of UDP responses to one sender. A node needs two responses to join, and
-        /// all nodes behind one NAT count as one sender.
-        @live udp_burst_per_address_max: u32 = Default("500"), 1..=10_000_000;
-    }
-    "Registry" {
-        /// How long the clients of a failed instance have to reconnect and keep their positions in
-        /// the chain. A legacy client that was waiting for a neighbour then loses its request.
-        /// Protocol 2 nodes get extra time, two fifths of the setting `gather`: with the defaults,
-        /// 12 s in all. Like all times of the registry, it counts only while the cluster has a
-        /// leader.
-        @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
-        /// How long the repair of a broken chain waits for unresponsive clients inside the gap.
-        /// After this time it bypasses them, and links the clients on either side.
-        @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);
-        /// How long a request for a neighbour may stay pending. The request is then dropped.
-        @live ask_max: Duration = Default("24h"), seconds(1)..=days(3650);
-        /// How long the results of completed legacy repairs, EMNet entries, and the state of a room
-        /// without clients are kept. It also applies to a client that was reported lost and has no
-        /// neighbour: that client is kept for this time or for ask_max, whichever is longer, but
-        /// never beyond client_retention.
-        @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
-        /// How long a client is kept without a session, a request or a new link; 0 means forever.
-        /// If set, it is also the default for abandoned_retention.
-        @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
-        /// Maximum clients in the registry, over all rooms. At the limit, each new client evicts an
-        /// existing client.
-        @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;
-        /// Maximum clients from one public address (IPv6: one /64; a /48 may have four times as
-        /// many). The limit applies only while the registry holds more than half of clients_max. A
-        /// further client then evicts a client of the same address: the oldest that has neither a
-        /// session nor a live neighbour, or otherwise a recent arrival. Capped at an eighth of
-        /// clients_max.
-        @live clients_per_source_max: u64 = Default("4096"), 1..=1_000_000_000;
-        /// Maximum pending legacy repair requests (RECONNECT) from sockets that belong to no known
-        /// chain. The results of the same number of completed repairs are kept.
-        @live repairs_max: u64 = Default("200000"), 1..=1_000_000_000;
-        /// Maximum pending legacy repair requests from one public address. The limit applies only
-        /// while more than half of repairs_max are pending. A further request then evicts that
-        /// address's oldest request. Capped at an eighth of repairs_max.
-        @live repairs_per_source_max: u64 = Default("256"), 1..=1_000_000_000;
-        /// Maximum entries of the legacy EMNet server (see emnet_addr). It must stay below the
-        /// million possible ids, so that a free id is found quickly.
-        @live peers_max: u64 = Default("200000"), 1..=900_000;
-        /// Maximum EMNet entries from one public address. The limit applies only while more than
-        /// half of peers_max are in use. A further entry then evicts that address's oldest entry.
-        /// Capped at an eighth of peers_max.
-        @live peers_per_source_max: u64 = Default("2048"), 1..=900_000;
     }
 }
 
@@ -453,7 +161,8 @@ fn missing_counterpart(path: &Path, missing: &str) -> CertificateFileError {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{Preset::Default, *};
+    use crate::{base::ids::InstanceId, ops::http::HttpAddr};
 
     /// Returns a configuration from these flags alone.
     fn from_flags(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {

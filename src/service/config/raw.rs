@@ -39,6 +39,14 @@ const FILES: [&str; 8] = [
     "relay_secret_file",
 ];
 
+/// A key, and the value of another key that makes it required.
+const PREREQUISITES: [(&str, &str, &str); 4] = [
+    ("access_keys_file", "access_tokens", "required"),
+    ("access_audience", "access_audience_required", "on"),
+    ("relay_addresses", "relay", "external"),
+    ("relay_secret_file", "relay", "external"),
+];
+
 /// Returns whether two listen addresses conflict. A wildcard covers every address of its family,
 /// and the IPv6 wildcard covers IPv4 too.
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
@@ -108,6 +116,20 @@ impl RawConfig {
             (key.name, (self.origin(key.name), text.to_owned()))
         });
         Self { values: values.collect(), errors: Vec::new() }
+    }
+
+    /// Records an error for each key that another key requires, but that has no value.
+    pub(super) fn check_prerequisites(&mut self) {
+        for (name, other, value) in PREREQUISITES {
+            let is_required =
+                self.text(key(other)).is_some_and(|it| it.trim().eq_ignore_ascii_case(value));
+            let (Preset::Default(unset) | Preset::Required(unset)) = key(name).preset;
+            let is_missing = self.text(key(name)).is_none_or(|it| ["", unset].contains(&it.trim()));
+            if is_required && is_missing && self.are_valid(&[name]) {
+                let why = format!("it is missing, though {other} is `{value}`").into();
+                self.errors.push(ConfigError::BadValue { place: self.origin(name), why });
+            }
+        }
     }
 
     /// Records an error for each listener whose address is already taken by another.

@@ -6,16 +6,11 @@ use std::{
     ffi::OsString,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use super::{
-    Config, ConfigError, ConfigErrors, Key, Origin, Setting,
-    extra::ExtraSettings,
-    near,
+    Config, ConfigError, ConfigErrors, Key, Origin, Setting, Settings, near,
     raw::{RawConfig, key},
-    relay::RelaySettings,
-    rooms::RoomSettings,
     template,
 };
 use crate::base::mutex;
@@ -27,29 +22,9 @@ pub struct Sources {
     flags: BTreeMap<&'static str, OsString>,
     environment: BTreeMap<&'static str, OsString>,
     file: Option<PathBuf>,
-    /// Cached from the last read, because a pipe cannot be read twice.
-    automatic: Arc<Mutex<Automatic>>,
-    extra: Arc<Mutex<ExtraSettings>>,
-}
-
-/// Which address lists are set to `auto`. [`Config`] has an empty list both for
-/// `auto` and for `off`, and cannot gain a field without breaking programs that build one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Automatic {
-    pub(crate) udp_addr: bool,
-    pub(crate) client_servers: bool,
-    pub(crate) client_reflectors: bool,
-}
-
-impl Automatic {
-    fn of(raw: &RawConfig) -> Self {
-        let is_auto = |name| raw.text(key(name)).is_none_or(|text| text.trim() == "auto");
-        Self {
-            udp_addr: is_auto("udp_addr"),
-            client_servers: is_auto("client_servers"),
-            client_reflectors: is_auto("client_reflectors"),
-        }
-    }
+    /// The result of [`Self::read`], for `instance::run`. That released pair of functions passes
+    /// only the [`Config`] on, and a pipe cannot be read twice.
+    for_start: Arc<Mutex<Option<Settings>>>,
 }
 
 impl Sources {
@@ -78,50 +53,23 @@ impl Sources {
     /// # Errors
     /// Every error in the configuration.
     pub fn read(&self) -> Result<Config, ConfigErrors> {
+        Ok(mutex::lock(&self.for_start).insert(self.settings()?).config.clone())
+    }
+
+    /// Parses and validates all settings.
+    pub(crate) fn settings(&self) -> Result<Settings, ConfigErrors> {
         let mut raw = self.collect();
-        match read(&mut raw) {
-            Some((config, extra)) if raw.errors.is_empty() => {
-                *mutex::lock(&self.automatic) = Automatic::of(&raw);
-                *mutex::lock(&self.extra) = extra;
-                Ok(config)
-            }
-            Some(_) | None => Err(ConfigErrors(raw.errors)),
-        }
+        read(&mut raw).filter(|_| raw.errors.is_empty()).ok_or(ConfigErrors(raw.errors))
     }
 
-    /// Returns the keys that were `auto` in the configuration that was read last.
-    pub(crate) fn automatic(&self) -> Automatic {
-        *mutex::lock(&self.automatic)
-    }
-
-    /// Returns how long abandoned clients are kept under `config`, which was read last.
-    pub(crate) fn abandoned_retention(&self, config: &Config) -> Duration {
-        mutex::lock(&self.extra).abandoned_retention(config)
-    }
-
-    /// Returns whether `member_list` is on in the configuration that was read last.
-    pub(crate) fn member_list(&self) -> bool {
-        !mutex::lock(&self.extra).is_member_list_off
-    }
-
-    /// Returns whether `metrics_chain_names` is on in the configuration that was read last.
-    pub(crate) fn metrics_chain_names(&self) -> bool {
-        !mutex::lock(&self.extra).hides_chain_names
-    }
-
-    /// Returns the relay's settings in the configuration that was read last.
-    pub(crate) fn relay(&self) -> RelaySettings {
-        mutex::lock(&self.extra).relay.clone()
-    }
-
-    /// Returns the settings for rooms in the configuration that was read last.
-    pub(crate) fn rooms(&self) -> RoomSettings {
-        mutex::lock(&self.extra).rooms.clone()
-    }
-
-    /// Returns the settings for browsers in the configuration that was read last.
-    pub(crate) fn web(&self) -> crate::server::WebOptions {
-        mutex::lock(&self.extra).web.clone()
+    /// Completes a program's `config` with the other settings that [`Self::read`] has returned, or
+    /// with their defaults if the program has built its `config` itself.
+    pub(crate) fn settings_with(&self, config: Config) -> Settings {
+        let defaults = || {
+            let settings = Settings::parse(&mut RawConfig::default().without_invalid());
+            Settings { automatic: Default::default(), ..settings.expect("the presets are valid") }
+        };
+        Settings { config, ..mutex::lock(&self.for_start).clone().unwrap_or_else(defaults) }
     }
 
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and
@@ -158,7 +106,7 @@ impl Sources {
     /// Every other error in the configuration.
     pub fn page(&self) -> Result<String, ConfigErrors> {
         let mut raw = self.collect();
-        Config::read(&mut raw);
+        Settings::parse(&mut raw);
         raw.check_addresses();
         raw.errors.retain(|error| !matches!(error, ConfigError::Missing { .. }));
         if raw.errors.is_empty() {
@@ -210,7 +158,7 @@ pub fn check_with_warning<'a>(
     let mut raw = sources.collect();
     let config = read(&mut raw);
     raw.check_files();
-    config.as_ref().inspect(|(config, _)| config.check_certificates(&mut raw));
+    config.as_ref().inspect(|it| it.config.check_certificates(&mut raw));
     let mut errors = raw.errors;
     let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
     for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
@@ -219,19 +167,16 @@ pub fn check_with_warning<'a>(
             errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
         }
     }
-    let warning = config.and_then(|(config, _)| super::warning_about(&config));
+    let warning = config.and_then(|it| super::warning_about(&it.config));
     if errors.is_empty() { Ok(warning) } else { Err(ConfigErrors(errors)) }
 }
 
 /// Parses a configuration, and records all errors in `raw`. Invalid keys get their presets, so
 /// that the constraints between the other keys are still checked.
-fn read(raw: &mut RawConfig) -> Option<(Config, ExtraSettings)> {
-    let config = Config::read(raw).or_else(|| Config::read(&mut raw.without_invalid()));
+pub(super) fn read(raw: &mut RawConfig) -> Option<Settings> {
+    let settings = Settings::parse(raw).or_else(|| Settings::parse(&mut raw.without_invalid()));
     raw.check_addresses();
-    if let Some((config, _)) = &config {
-        config.check_cluster(raw);
-    }
-    config
+    settings.inspect(|it| it.config.check_cluster(raw))
 }
 
 #[cfg(test)]

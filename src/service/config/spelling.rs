@@ -102,10 +102,7 @@ mod tests {
         std::fs::write(&file, others.concat() + line).unwrap();
         let mut sources = Sources::default();
         sources.give_file(file.path().to_owned());
-        let config = sources.read().map_err(|errors| errors.to_string())?;
-        let switches =
-            (sources.member_list(), sources.metrics_chain_names(), sources.web(), sources.rooms());
-        Ok(format!("{config:?} {:?} {:?} {switches:?}", sources.automatic(), sources.relay()))
+        sources.settings().map(|it| format!("{it:?}")).map_err(|errors| errors.to_string())
     }
 
     #[track_caller]

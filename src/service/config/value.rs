@@ -257,6 +257,32 @@ impl Setting for bool {
     }
 }
 
+/// A switch that is written `on` or `off`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct OnOff(pub(crate) bool);
+
+impl Setting for OnOff {
+    const PLACEHOLDER: &'static str = "on|off";
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        choose(text, &[("on", Self(true)), ("off", Self(false))])
+    }
+}
+
+/// A time of up to ten years, or `None` for `auto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AutoRetention(pub(super) Option<Duration>);
+
+impl Setting for AutoRetention {
+    const PLACEHOLDER: &'static str = Duration::PLACEHOLDER;
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let time = (text != "auto").then(|| Duration::parse(text)).transpose()?;
+        time.iter().try_for_each(|time| within(time, &(Duration::ZERO..=days(3650))))?;
+        Ok(Self(time))
+    }
+}
+
 impl Setting for Option<ClusterId> {
     const PLACEHOLDER: &'static str = "ID";
 

@@ -1,57 +1,35 @@
-//! The keys about browsers. Like those of `extra`, they have no field in [`Config`](super::Config).
+//! The types of the settings for browsers.
 
-use super::{Key, Preset, ValueError, raw::RawConfig};
-use crate::server::{WebOptions, WebOrigin};
+use super::{Setting, ValueError};
+use crate::{base::{network::IpNetwork, web_url::WebSocketUrl}, server::WebOrigin};
 
 /// The most that a client reads of the list in HELLO.
 const URLS_MAX: usize = 8;
 const URL_BYTES_MAX: usize = 200;
 
-pub(super) const ORIGINS: Key = Key {
-    name: "web_origins",
-    section: "Browsers",
-    help: "Origins of the web pages that may connect to the chain port by WebSocket: a list such\n\
-           as `loopback,https://game.example`. `loopback` admits pages that are served from the\n\
-           browser's own machine, `*` admits any page, and `none` admits no page. The list\n\
-           replaces the default, so include `loopback` if pages on localhost should keep\n\
-           working.\n",
-    placeholder: "ORIGIN",
-    is_switch: false,
-    is_list: true,
-    is_live: true,
-    preset: Preset::Default("loopback"),
-};
+impl Setting for Vec<WebOrigin> {
+    const PLACEHOLDER: &'static str = "ORIGIN";
+    const IS_LIST: bool = true;
 
-pub(super) const URLS: Key = Key {
-    name: "web_urls",
-    help: "WebSocket URLs at which web pages reach the instances, one for each instance and at\n\
-           most 8, such as `wss://host1.example:8081`. Pages need the list to fail over, and to\n\
-           reach the same relay as their neighbour. `auto` derives it from client_servers. Set\n\
-           it if you use TLS, because the URLs must match the names in the certificate, and\n\
-           behind a proxy. Give all instances the same list.\n",
-    placeholder: "URL",
-    preset: Preset::Default("auto"),
-    ..ORIGINS
-};
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        list(text, "none", origin)
+    }
+}
 
-pub(super) const PROXIES: Key = Key {
-    name: "web_proxies",
-    help: "Addresses or networks of the HTTP proxies in front of the chain port, such as\n\
-           `127.0.0.1,10.0.0.0/8`. The instance takes a page's address from their\n\
-           X-Forwarded-For header, and applies the per-address limits to that address. Requests\n\
-           through an unlisted proxy on loopback or a private network are refused.\n",
-    placeholder: "NETWORK",
-    preset: Preset::Default("none"),
-    ..ORIGINS
-};
+impl Setting for Vec<IpNetwork> {
+    const PLACEHOLDER: &'static str = "NETWORK";
+    const IS_LIST: bool = true;
 
-/// Parses the keys, and records the errors in `raw`.
-pub(super) fn read(raw: &mut RawConfig) -> Option<WebOptions> {
-    let origins = raw.read(ORIGINS.name, |text| list(text, "none", origin));
-    let proxies = raw.read(PROXIES.name, |text| {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         list(text, "none", |it| it.parse().map_err(|error| ValueError(format!("{error}"))))
-    });
-    let urls = raw.read(URLS.name, |text| {
+    }
+}
+
+impl Setting for Vec<WebSocketUrl> {
+    const PLACEHOLDER: &'static str = "URL";
+    const IS_LIST: bool = true;
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let urls = list(text, "auto", |it| match it.len() {
             ..=URL_BYTES_MAX => it.parse().map_err(|error| ValueError(format!("{it:?}: {error}"))),
             _ => Err(ValueError(format!("a URL may have {URL_BYTES_MAX} bytes"))),
@@ -60,8 +38,7 @@ pub(super) fn read(raw: &mut RawConfig) -> Option<WebOptions> {
             ..=URLS_MAX => Ok(urls),
             count => Err(ValueError(format!("these are {count} URLs; at most {URLS_MAX} fit"))),
         }
-    });
-    Some(WebOptions { origins: origins?, proxies: proxies?, urls: urls? })
+    }
 }
 
 /// `empty` is the word for a list without items.
@@ -87,14 +64,4 @@ fn origin(text: &str) -> Result<WebOrigin, ValueError> {
             ))
         }),
     }
-}
-
-/// Returns the keys whose values differ.
-pub(crate) fn changed_web_keys(old: &WebOptions, new: &WebOptions) -> Vec<&'static str> {
-    let keys = [
-        (ORIGINS, old.origins == new.origins),
-        (URLS, old.urls == new.urls),
-        (PROXIES, old.proxies == new.proxies),
-    ];
-    keys.iter().filter(|(_, is_same)| !is_same).map(|(key, _)| key.name).collect()
 }

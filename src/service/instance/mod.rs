@@ -64,8 +64,8 @@ async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
             return Exit::Internal;
         }
     };
-    let (mut reload, live) = match Reload::new(config, sources, logs) {
-        Ok(all) => all,
+    let mut reload = match Reload::new(config, sources, logs) {
+        Ok(reload) => reload,
         Err(error) => return exit::on_usage_error(&error),
     };
     if let Err(exit) = security::check_certificates(reload.config()) {
@@ -77,7 +77,7 @@ async fn serve(config: Config, sources: Sources, logs: LogHandle) -> Exit {
     loop {
         let config = Config { node_id, ..reload.config().clone() };
         let instance = tokio::select! {
-            started = Instance::start(&config, live.clone()) => match started {
+            started = Instance::start(&config, &mut reload) => match started {
                 Ok(instance) => instance,
                 Err(exit) => return exit,
             },

@@ -2,43 +2,40 @@
 //! that need a restart are only reported. If anything is invalid, the error is logged and the
 //! previous values stay in force.
 
-use std::time::Duration;
-
 use tokio::sync::watch;
 
 use super::{exit::with_remedy, listeners::server_options, security::export_dates};
 use crate::{
     base::log,
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
-    config::{
-        Automatic, Changes, Config, ConfigErrors, Sources, changed_relay_keys, changed_room_keys,
-        changed_web_keys, warning_about,
-    },
+    config::{Changes, Config, ConfigErrors, Settings, Sources, warning_about},
     net::certificates::{CertificateFileError, Dates},
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
     registry::Policy,
     relay::RelayOptions,
-    server::{ClientTls, KeyFileError, LiveOptions, RoomOptions, ServerOptions, WebOptions},
+    server::{ClientTls, KeyFileError, RoomOptions, ServerOptions},
     telemetry::{logging::LogHandle, metrics::Metrics},
 };
+
+/// The settings in force, with the contents of the files that they name.
+pub(super) struct InForce {
+    pub(super) settings: Settings,
+    pub(super) options: ServerOptions,
+    pub(super) token: AdminToken,
+    pub(super) relay: RelayOptions,
+    pub(super) rooms: RoomOptions,
+}
+
+/// Sends a part of the settings to a subscriber, and returns whether that still listens.
+type Publisher = Box<dyn Fn(&InForce) -> bool + Send + Sync>;
 
 /// Holds the configuration in force, and publishes changes to it.
 pub(super) struct Reload {
     sources: Sources,
     logs: LogHandle,
-    /// The configuration in force.
-    config: Config,
-    options: watch::Sender<ServerOptions>,
-    policy: watch::Sender<Policy>,
-    token: watch::Sender<AdminToken>,
-    automatic: watch::Sender<Automatic>,
-    abandoned_retention: watch::Sender<Duration>,
-    member_list: watch::Sender<bool>,
-    chain_names: watch::Sender<bool>,
-    relay: watch::Sender<RelayOptions>,
-    rooms: watch::Sender<RoomOptions>,
-    web: watch::Sender<WebOptions>,
+    in_force: InForce,
+    publishers: Vec<Publisher>,
 }
 
 /// Why a configuration cannot be applied.
@@ -61,83 +58,38 @@ pub(super) enum ReloadError {
     Token(#[from] TokenError),
 }
 
-/// Subscriptions to the settings that can change while the instance runs.
-#[derive(Clone)]
-pub(super) struct LiveSettings {
-    pub(super) options: LiveOptions,
-    pub(super) policy: watch::Receiver<Policy>,
-    pub(super) token: watch::Receiver<AdminToken>,
-    pub(super) automatic: watch::Receiver<Automatic>,
-    pub(super) abandoned_retention: watch::Receiver<Duration>,
-    pub(super) member_list: watch::Receiver<bool>,
-    pub(super) chain_names: watch::Receiver<bool>,
-    pub(super) relay: watch::Receiver<RelayOptions>,
-    pub(super) rooms: watch::Receiver<RoomOptions>,
-    pub(super) web: watch::Receiver<WebOptions>,
-}
-
 impl Reload {
     /// Applies the initial configuration.
     ///
     /// # Errors
     /// If the admin token, the relay's secret, the keys for access tokens or the client-facing
     /// certificate is unusable.
-    pub(super) fn new(
-        config: Config,
-        sources: Sources,
-        logs: LogHandle,
-    ) -> Result<(Self, LiveSettings), ReloadError> {
+    pub(super) fn new(config: Config, sources: Sources, logs: LogHandle) -> Result<Self, ReloadError> {
         let token = AdminToken::read(config.admin_token_file.as_deref())?;
         let tls = config.client_tls()?;
         // Refusing to start would also lock out the clients without TLS, and cost a voter.
         tls.as_ref().inspect(|tls| log_if_out_of_date(tls));
         log_if_unwise(&config);
-        let (options, live_options) =
-            watch::channel(server_options(&config, sources.automatic(), tls));
-        let (policy, live_policy) = watch::channel(config.policy());
-        let (token, live_token) = watch::channel(token);
-        let automatic = watch::Sender::new(sources.automatic());
-        let abandoned_retention = watch::Sender::new(sources.abandoned_retention(&config));
-        let member_list = watch::Sender::new(sources.member_list());
-        let chain_names = watch::Sender::new(sources.metrics_chain_names());
-        let relay = watch::Sender::new(sources.relay().load().map_err(ReloadError::RelaySecret)?);
-        let rooms = watch::Sender::new(load_rooms(&sources)?);
-        let web = watch::Sender::new(sources.web());
-        let live = LiveSettings {
-            options: live_options,
-            policy: live_policy,
-            token: live_token,
-            automatic: automatic.subscribe(),
-            abandoned_retention: abandoned_retention.subscribe(),
-            member_list: member_list.subscribe(),
-            chain_names: chain_names.subscribe(),
-            relay: relay.subscribe(),
-            rooms: rooms.subscribe(),
-            web: web.subscribe(),
-        };
-        Ok((
-            Self {
-                sources,
-                logs,
-                config,
-                options,
-                policy,
-                token,
-                automatic,
-                abandoned_retention,
-                member_list,
-                chain_names,
-                relay,
-                rooms,
-                web,
-            },
-            live,
-        ))
+        let settings = sources.settings_with(config);
+        let options = server_options(&settings.config, settings.automatic, tls);
+        let (relay, rooms) = load_relay_and_rooms(&settings)?;
+        let in_force = InForce { settings, options, token, relay, rooms };
+        Ok(Self { sources, logs, in_force, publishers: Vec::new() })
+    }
+
+    /// Returns a subscription to a part of the settings, which each reload updates.
+    pub(super) fn watch<T: Send + Sync + 'static>(
+        &mut self,
+        part: fn(&InForce) -> T,
+    ) -> watch::Receiver<T> {
+        let (sender, receiver) = watch::channel(part(&self.in_force));
+        self.publishers.push(Box::new(move |in_force| sender.send(part(in_force)).is_ok()));
+        receiver
     }
 
     /// Returns the configuration in force.
     pub(super) fn config(&self) -> &Config {
-        &self.config
+        &self.in_force.settings.config
     }
 
     /// Returns the handle for logs and standard output.
@@ -147,8 +99,8 @@ impl Reload {
 
     /// Exports the metrics about the settings in force.
     pub(super) fn export(&self, metrics: &Metrics) {
-        metrics.access_checksum.set(self.rooms.borrow().access_checksum().into());
-        let options = self.options.borrow();
+        let InForce { options, rooms, .. } = &self.in_force;
+        metrics.access_checksum.set(rooms.access_checksum().into());
         metrics.connections_max.set(i64::try_from(options.connections_max).unwrap_or(i64::MAX));
         metrics.sessions_max.set(i64::try_from(options.sessions_max()).unwrap_or(i64::MAX));
         let dates = options.tls.as_ref().and_then(|tls| tls.watched_dates());
@@ -183,7 +135,7 @@ impl Reload {
                 Ok(has_changed) => {
                     let outcome =
                         if has_changed { "they have changed" } else { "they are the same" };
-                    export_dates(tls, &self.config, metrics);
+                    export_dates(tls, self.config(), metrics);
                     log::info!("the certificates were reloaded; {outcome} (raft)");
                     tls.log_validity();
                 }
@@ -196,67 +148,48 @@ impl Reload {
     }
 
     fn read(&mut self) -> Result<Changes, ReloadError> {
-        let new = self.sources.read()?;
-        let token = AdminToken::read(new.admin_token_file.as_deref())?;
-        let tls = new.client_tls()?;
-        let is_same_tls = self.options.borrow().tls.as_deref() == tls.as_ref();
+        let (new, old) = (self.sources.settings()?, &mut self.in_force);
+        let token = AdminToken::read(new.config.admin_token_file.as_deref())?;
+        let tls = new.config.client_tls()?;
+        let is_same_tls = old.options.tls.as_deref() == tls.as_ref();
         match &tls {
             // The certificate in force must not hold up changes of other keys.
             Some(tls) if is_same_tls => log_if_out_of_date(tls),
             Some(tls) => tls.check_dates()?,
             None => {}
         }
-        let relay = self.sources.relay().load().map_err(ReloadError::RelaySecret)?;
-        let rooms = load_rooms(&self.sources)?;
-        let mut changes = self.config.adopt(new);
-        log_if_unwise(&self.config);
-        changes.adopted.extend(changed_relay_keys(&self.relay.borrow(), &relay));
-        changes.adopted.extend(changed_room_keys(&self.rooms.borrow(), &rooms));
-        changes.adopted.extend(changed_web_keys(&self.web.borrow(), &self.sources.web()));
-        let (before, wanted) = (*self.automatic.borrow(), self.sources.automatic());
-        if wanted.udp_addr != before.udp_addr && !changes.postponed.contains(&"udp_addr") {
-            changes.postponed.push("udp_addr");
-        }
-        let automatic = Automatic { udp_addr: before.udp_addr, ..wanted };
-        let retention = self.sources.abandoned_retention(&self.config);
-        // Changes that leave the `Config` as it is: a file's content, and `auto` against `none`.
+        let (relay, rooms) = load_relay_and_rooms(&new)?;
+        let retention = old.settings.abandoned_retention();
+        let mut changes = old.settings.adopt(new);
+        let Settings { config, automatic, .. } = &old.settings;
+        log_if_unwise(config);
+        // These can change while the key keeps its value.
         for (name, is_same) in [
-            ("admin_token_file", *self.token.borrow() == token),
-            ("abandoned_retention", *self.abandoned_retention.borrow() == retention),
-            ("member_list", *self.member_list.borrow() == self.sources.member_list()),
-            (
-                "metrics_chain_names",
-                *self.chain_names.borrow() == self.sources.metrics_chain_names(),
-            ),
+            ("relay_secret_file", old.relay.secret == relay.secret),
+            ("access_keys_file", old.rooms.keys == rooms.keys),
+            ("admin_token_file", old.token == token),
+            ("abandoned_retention", retention == old.settings.abandoned_retention()),
             ("client_tls_cert", is_same_tls),
-            ("client_servers", before.client_servers == wanted.client_servers),
-            ("client_reflectors", before.client_reflectors == wanted.client_reflectors),
         ] {
             if !is_same && !changes.adopted.contains(&name) {
                 changes.adopted.push(name);
             }
         }
-        self.logs.set_level(&self.config.log_level);
-        self.options.send_replace(server_options(&self.config, automatic, tls));
-        self.automatic.send_replace(automatic);
-        self.policy.send_replace(self.config.policy());
-        self.abandoned_retention.send_replace(retention);
-        self.member_list.send_replace(self.sources.member_list());
-        self.chain_names.send_replace(self.sources.metrics_chain_names());
-        self.relay.send_replace(relay);
-        self.rooms.send_replace(rooms);
-        self.web.send_replace(self.sources.web());
-        self.token.send_replace(token);
+        self.logs.set_level(&config.log_level);
+        old.options = server_options(config, *automatic, tls);
+        (old.token, old.relay, old.rooms) = (token, relay, rooms);
+        self.publishers.retain(|publish| publish(old));
         Ok(changes)
     }
 }
 
-fn load_rooms(sources: &Sources) -> Result<RoomOptions, KeyFileError> {
-    let rooms = sources.rooms().load()?;
+fn load_relay_and_rooms(settings: &Settings) -> Result<(RelayOptions, RoomOptions), ReloadError> {
+    let relay = settings.load_relay().map_err(ReloadError::RelaySecret)?;
+    let rooms = settings.load_rooms()?;
     if let Some(flaw) = rooms.keys.flaw() {
         log::warn!("--access-keys-file, {flaw}");
     }
-    Ok(rooms)
+    Ok((relay, rooms))
 }
 
 fn log_if_unwise(config: &Config) {

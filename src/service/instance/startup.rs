@@ -15,7 +15,7 @@ use super::{
     dispatcher::Dispatcher,
     exit,
     listeners::{self, Listeners},
-    reload::{self, LiveSettings},
+    reload::{self, Reload},
     replacement, retention, security,
     sessions::ServerSessions,
     tasks,
@@ -43,12 +43,15 @@ const APPLIED_QUEUE_MAX: usize = 1024;
 
 impl Instance {
     #[allow(clippy::too_many_lines, reason = "wiring in start order, without branches")]
-    pub(super) async fn start(config: &Config, live: LiveSettings) -> Result<Self, Exit> {
+    pub(super) async fn start(config: &Config, live: &mut Reload) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         counters::set_build_info(&metrics);
-        let automatic = *live.automatic.borrow();
-        let mut listeners = listeners::bind(config, &live.options, automatic).await?;
-        listeners.servers.start_relay(live.relay.clone(), &metrics).map_err(|error| {
+        let automatic = live.watch(|it| it.settings.automatic);
+        let server_options = live.watch(|it| it.options.clone());
+        let (relay, rooms) = (live.watch(|it| it.relay.clone()), live.watch(|it| it.rooms.clone()));
+        let at_start = *automatic.borrow();
+        let mut listeners = listeners::bind(config, &server_options, at_start).await?;
+        listeners.servers.start_relay(relay.clone(), &metrics).map_err(|error| {
             log::error!(%error, "cannot start the relay");
             Exit::Lacking
         })?;
@@ -60,17 +63,18 @@ impl Instance {
 
         let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
         let mut background = JoinSet::new();
+        let member_list = live.watch(|it| it.settings.member_list.0);
         let members =
-            Arc::new(MemberLists::new(Box::new(view.clone()), live.member_list, metrics.clone()));
+            Arc::new(MemberLists::new(Box::new(view.clone()), member_list, metrics.clone()));
         background.spawn(Arc::clone(&members).run());
         listeners.servers.offer_members(Arc::clone(&members));
-        listeners.servers.configure_rooms(live.rooms.clone());
-        listeners.servers.configure_web(live.web);
+        listeners.servers.configure_rooms(rooms.clone());
+        listeners.servers.configure_web(live.watch(|it| it.settings.web()));
         let (signals, watch_signals) = oneshot::channel();
         let dispatcher =
             Dispatcher { outbox: Arc::clone(&outbox), members, metrics: metrics.clone() };
         background.spawn(dispatcher.run(effects, watch_signals));
-        security::watch_client_certificate(&mut background, live.options);
+        security::watch_client_certificate(&mut background, server_options);
         let raft_addr = listeners.raft_address();
         let bootstrap = config.founding(raft_addr);
         let me = NodeName { cluster, node: config.node_id };
@@ -106,21 +110,23 @@ impl Instance {
         let mut raft = raft_server(raft, security.clone(), peer_sources, &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         tasks::run_cluster(&mut background, &cluster, raft, service);
-        let advertiser = Advertiser::new(&servers, &cluster, resolver, live.automatic, live.relay);
+        let advertiser = Advertiser::new(&servers, &cluster, resolver, automatic, relay);
         background.spawn(advertiser.run());
         let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
         background.spawn(tasks::shed_clients(watching.serving(), Arc::clone(&outbox)));
         let readiness = watching.begin(&metrics, &mut background);
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         let running = Running::new(&cluster, &image, &metrics, &phase).with_proposer(&commands);
-        let running = Arc::new(running.with_chain_names(live.chain_names));
-        let sources = HttpSources::new(running, &metrics, &readiness, live.token);
-        let sources = sources.with_rooms(cluster.view().clone(), live.rooms);
+        let chain_names = live.watch(|it| it.settings.metrics_chain_names.0);
+        let running = Arc::new(running.with_chain_names(chain_names));
+        let sources = HttpSources::new(running, &metrics, &readiness, live.watch(|it| it.token.clone()));
+        let sources = sources.with_rooms(cluster.view().clone(), rooms);
         tasks::serve_http(&mut background, http, sources.with_peer_faults(&cluster));
         background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
-        background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), live.policy));
-        let retention = live.abandoned_retention;
+        let policy = live.watch(|it| it.settings.config.policy());
+        background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), policy));
+        let retention = live.watch(|it| it.settings.abandoned_retention());
         let (rules, watch_rules) = watch::channel(Rules::FIRST);
         let replicating =
             retention::replicate(cluster.clone(), watch_phase, watch_rules, retention);

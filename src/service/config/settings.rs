@@ -1,0 +1,118 @@
+//! The options that the parts of the service derive from the [`Settings`].
+
+use std::time::Duration;
+
+use super::{
+    Changes, Settings,
+    raw::{RawConfig, key},
+    rooms::TokenRule,
+};
+use crate::{
+    base::limits::ABANDONED_RETENTION,
+    platform::secrets::{TokenError, read_token},
+    registry::Policy,
+    relay::{RelayOptions, SharedSecret},
+    server::{AccessKeys, KeyFileError, RoomOptions, WebOptions},
+};
+
+/// Which keys are left to the instance. The fields of the released `Config` cannot show that: an
+/// address list is empty both for `auto` and for `off`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Automatic {
+    pub(crate) udp_addr: bool,
+    pub(crate) client_servers: bool,
+    pub(crate) client_reflectors: bool,
+    has_client_retention: bool,
+}
+
+impl Automatic {
+    pub(super) fn of(raw: &RawConfig) -> Self {
+        let is_auto = |name| raw.text(key(name)).is_none_or(|text| text.trim() == "auto");
+        Self {
+            udp_addr: is_auto("udp_addr"),
+            client_servers: is_auto("client_servers"),
+            client_reflectors: is_auto("client_reflectors"),
+            has_client_retention: raw.text(key("client_retention")).is_some(),
+        }
+    }
+
+    pub(super) fn adopt(&mut self, new: Self, changes: &mut Changes) {
+        changes.adopt("udp_addr", &mut self.udp_addr, new.udp_addr);
+        changes.adopt("client_servers", &mut self.client_servers, new.client_servers);
+        changes.adopt("client_reflectors", &mut self.client_reflectors, new.client_reflectors);
+        self.has_client_retention = new.has_client_retention;
+    }
+}
+
+impl Settings {
+    /// An explicit `client_retention` applied to all clients before this key existed, and an
+    /// upgrade must not shorten it. A program may also have set the field directly.
+    pub(crate) fn abandoned_retention(&self) -> Duration {
+        let Self { config, automatic, abandoned_retention, .. } = self;
+        let is_explicit = automatic.has_client_retention
+            || config.policy().client_retention_ms != Policy::default().client_retention_ms;
+        let default = if is_explicit { config.client_retention } else { ABANDONED_RETENTION };
+        abandoned_retention.0.unwrap_or(default)
+    }
+
+    /// Returns the relay's options, with the secret of an external server from its file.
+    pub(crate) fn load_relay(&self) -> Result<RelayOptions, TokenError> {
+        let secret = self.relay_secret_file.as_deref().map(read_token).transpose()?;
+        Ok(RelayOptions {
+            mode: self.relay,
+            addresses: self.relay_addresses.clone(),
+            secret: secret.map(SharedSecret),
+            credential_ttl: self.relay_credential_ttl,
+            link_bits_per_second: self.relay_link_rate_max.0,
+            instance_bits_per_second: self.relay_rate_max.0,
+            allocations_max: self.relay_allocations_max,
+            allocations_per_source_max: self.relay_allocations_per_address_max,
+        })
+    }
+
+    /// Returns the options for rooms, with the keys from their file.
+    pub(crate) fn load_rooms(&self) -> Result<RoomOptions, KeyFileError> {
+        let keys = self.access_keys_file.as_deref().map(AccessKeys::read).transpose()?;
+        Ok(RoomOptions {
+            keys: keys.unwrap_or_default(),
+            audience: self.access_audience.0.clone(),
+            requires_audience: self.access_audience_required.0,
+            requires_token: self.access_tokens == TokenRule::Required,
+            is_state_off: !self.room_state.0,
+        })
+    }
+
+    pub(crate) fn web(&self) -> WebOptions {
+        WebOptions {
+            origins: self.web_origins.clone(),
+            proxies: self.web_proxies.clone(),
+            urls: self.web_urls.clone(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{ConfigErrors, Sources, value::{days, hours}};
+
+    fn retention(flags: &[(&str, &str)]) -> Result<Duration, ConfigErrors> {
+        let mut sources = Sources::default();
+        let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
+        for (name, text) in flags.iter().chain(&addresses) {
+            sources.give_flag(key(name), text.into());
+        }
+        Ok(sources.settings()?.abandoned_retention())
+    }
+
+    #[test]
+    fn an_explicit_client_retention_replaces_the_default_of_an_hour() {
+        assert_eq!(retention(&[]).unwrap(), hours(1));
+        assert_eq!(retention(&[("client_retention", "30d")]).unwrap(), days(30));
+        assert_eq!(retention(&[("client_retention", "0")]).unwrap(), Duration::ZERO);
+        let both = [("client_retention", "30d"), ("abandoned_retention", "2h")];
+        assert_eq!(retention(&both).unwrap(), hours(2));
+        let error = retention(&[("abandoned_retention", "soon")]).unwrap_err().to_string();
+        assert!(error.starts_with("--abandoned-retention") && error.contains("a time"), "{error}");
+    }
+}
