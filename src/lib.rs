@@ -28,29 +28,19 @@
 //! server is built. The feature `webrtc` adds direct links to web pages, which are otherwise
 //! relayed. The default features include it.
 //!
-//! The other modules implement the service, a raft cluster that syncs every change to a quorum
-//! before it responds. Their public items stay compatible between releases, but exist for the
-//! binary, the tests and the benchmarks. From the bottom up:
+//! **To run an instance of the service inside a program,** read a [`config::Config`] from
+//! [`config::Sources`], and pass both to [`instance::run`]. Most operators run the binary instead.
 //!
-//! - `platform`, `base`, `telemetry`, `net`: OS-specific code, primitives, logs and metrics, and
-//!   listener building blocks. Their public parts are re-exported here, such as [`ids`] and
-//!   [`limits`].
-//! - [`registry`]: the replicated state machine.
-//! - [`wire`]: the codecs of the client protocols.
-//! - [`storage`]: the raft log, snapshots and the sled image.
-//! - [`cluster`]: replication, elections and membership.
-//! - `relay`: the TURN server for neighbours without a direct path.
-//! - [`server`]: the listeners and sessions of clients.
-//! - [`ops`]: the HTTP API, metrics endpoint and status page.
-//! - [`config`], [`instance`], [`cli`]: settings, the running process, and the command line.
+//! All other modules are internals of the service. They stay compatible between releases, but gain
+//! no new items, and a new program should not need them.
 
 #![cfg_attr(
     not(feature = "server"),
-    allow(rustdoc::broken_intra_doc_links, reason = "most layers above are the service's")
+    allow(rustdoc::broken_intra_doc_links, reason = "some links lead to the service")
 )]
 
-#[cfg(all(feature = "rules-3", not(debug_assertions)))]
-compile_error!("the feature `rules-3` is a made-up version of the rules, for tests only");
+#[cfg(all(feature = "test-rules", not(debug_assertions)))]
+compile_error!("the feature `test-rules` is a made-up version of the rules, for tests only");
 
 #[cfg(feature = "server")]
 pub mod cli;

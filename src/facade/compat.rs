@@ -1,11 +1,35 @@
 //! Paths and names of earlier releases. Code in `src` uses the current ones.
 
 #[cfg(feature = "server")]
-pub use emnetchain_common::base::{codec, runtime};
+frozen! {
+    metrics = telemetry::metrics: All Declaration GaugeGuard Metrics show;
+    queue = registry::queue: Claim Queued;
+    raft = storage::raft_types: Entry LeaderId LogId Member MemberError Membership SnapshotMeta
+        TypeConfig Vote;
+    sockets = net::listen: Batch Datagrams Ends listen;
+}
+
+/// The binary encoding of log entries, records and snapshots.
 #[cfg(feature = "server")]
-pub use emnetchain_service::{
-    net::listen as sockets, registry::queue, storage::raft_types as raft, telemetry::metrics,
-};
+pub mod codec {
+    pub use emnetchain_common::base::codec::{
+        FIRST, NEWEST, Newer, Only, Since, Undecodable, append, decode, encode, take,
+    };
+}
+
+/// The adapter between openraft and tokio.
+#[cfg(feature = "server")]
+pub mod runtime {
+    pub use emnetchain_common::base::runtime::{
+        Process, ProcessTask, Runtime, VOTE_MAX, VOTE_TTL, follow_seed, follows_seed, random,
+        serving_threads, spawn, spawn_blocking,
+    };
+
+    /// A watch channel that wakes its receivers in a fixed order.
+    pub mod watch {
+        pub use emnetchain_common::base::runtime::watch::{OrderedWatch, Receiver, Sender};
+    }
+}
 
 /// The only place that reads the system clocks, so that tests can control time.
 pub mod clock {

@@ -24,7 +24,7 @@ mod outages;
 mod places;
 mod runbook;
 mod stopping;
-#[cfg(feature = "rules-3")]
+#[cfg(feature = "test-rules")]
 mod upgrade;
 mod wrong;
 

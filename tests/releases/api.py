@@ -2,8 +2,8 @@
 """Prepares and compares the JSON output of rustdoc, for the API check.
 
     api.py merge FACADE INNER...       prints the crates as if they were one crate
-    api.py compare OLD NEW ADDITIONS   fails if a public path is gone, or if a new path is not listed,
-                                       or lacks docs or `Debug`
+    api.py compare OLD NEW ADDITIONS   fails if a public path is gone, or if the service has a new path, or
+                                       if a new path is not listed, or lacks docs or `Debug`
 
 cargo-semver-checks does not follow a re-export into another crate, which is why `merge` exists.
 It also accepts any new item, but an item that is `pub` only for a sibling crate must not become
@@ -101,9 +101,12 @@ def lacks_debug(item, crate):
 def compare(old_crate, new_crate, additions):
     old, new = public_paths(old_crate), public_paths(new_crate)
     listed = {line.removeprefix("path ") for line in additions if line.startswith("path ")}
+    carried = {line.removeprefix("carried ") for line in additions if line.startswith("carried ")}
     added = new.keys() - old.keys()
+    of_client = {it for it in added if it.startswith("client::")}
     faults = [f"REMOVED path {it}" for it in old.keys() - new.keys()]
-    faults += [f"UNLISTED path {it}" for it in added - listed]
+    faults += [f"UNLISTED path {it}" for it in of_client - listed]
+    faults += [f"NEW path of the service {it}; make it private" for it in added - of_client - carried]
     faults += [f"UNDOCUMENTED path {it}" for it in added if lacks_docs(new[it])]
     faults += [f"NO DEBUG for path {it}" for it in added if lacks_debug(new[it], new_crate)]
     print(f"{len(new)} public paths")

@@ -195,7 +195,7 @@ targets_with_features() {
     local program
     echo --lib
     for program in "${PROGRAMS[@]}"; do
-        if grep -rqsE '^ *#!?\[cfg.*feature = "(otlp|rules-3)' "tests/$program" "tests/$program.rs"; then
+        if grep -rqsE '^ *#!?\[cfg.*feature = "(otlp|test-rules)' "tests/$program" "tests/$program.rs"; then
             echo "--test=$program"
         fi
     done

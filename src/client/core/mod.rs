@@ -64,7 +64,7 @@ use crate::{
         ids::{MemberId, Part, PartExt as _, Sides},
         log,
         network::IpNetwork,
-        room::RoomAction,
+        room::MemberAction,
     },
     wire::v2::client::Beyond,
 };
@@ -141,8 +141,8 @@ impl Core {
         self.set_time(now);
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
-            Input::HopByHop(bytes) => messaging.broadcast(bytes),
-            Input::Reliable(message) => messaging.step(StepInput::Multicast(message), links),
+            Input::HopByHop(bytes) => messaging.broadcast_hop_by_hop(bytes),
+            Input::Reliable(message) => messaging.step(StepInput::Reliable(message), links),
             Input::Unreliable { to, bytes } => {
                 messaging.step(StepInput::Unreliable { to, bytes }, links)
             }
@@ -531,7 +531,7 @@ impl Core {
         self.service.query_members(kind)
     }
 
-    pub(super) fn change_room(&mut self, action: RoomAction, now: Instant) -> RoomCallId {
+    pub(super) fn change_room(&mut self, action: MemberAction, now: Instant) -> RoomCallId {
         self.set_time(now);
         self.service.change_room(action)
     }

@@ -14,7 +14,7 @@ use crate::{
         departure::DepartureReason,
         ids::MemberId,
         mutex,
-        room::{RoomAction, RoomError},
+        room::{MemberAction, RoomError},
     },
     client::{
         core::{
@@ -58,7 +58,7 @@ impl DepartureLog {
 #[derive(Debug)]
 pub(crate) enum MemberQuery {
     Read(MemberQueryKind, oneshot::Sender<MemberQueryResult>),
-    Change(RoomAction, oneshot::Sender<Result<u64, RoomError>>),
+    Change(MemberAction, oneshot::Sender<Result<u64, RoomError>>),
     AccessToken(Secret),
 }
 

@@ -8,7 +8,7 @@ use super::NodeSender;
 use crate::{
     base::{
         ids::MemberId,
-        room::{Expulsion, RoomAction, RoomError, StateBytes},
+        room::{Expulsion, MemberAction, RoomError, StateBytes},
     },
     client::{
         core::service::MemberQueryKind, driver::members::MemberQuery, members::RoomState,
@@ -58,7 +58,7 @@ impl NodeSender {
     /// # }
     /// ```
     pub async fn set_data(&self, data: impl Into<String>) -> Result<(), RoomError> {
-        self.change(RoomAction::SetData(data.into())).await.map(drop)
+        self.change(MemberAction::SetData(data.into())).await.map(drop)
     }
 
     /// Returns the room's state.
@@ -122,7 +122,7 @@ impl NodeSender {
     ) -> Result<u64, RoomError> {
         let [epoch, version] = [epoch, version].map(|number| number.min(NUMBER_MAX));
         let data = StateBytes(data.as_ref().into());
-        self.change(RoomAction::SetState { epoch, version, data }).await
+        self.change(MemberAction::SetState { epoch, version, data }).await
     }
 
     /// Removes another member, and all other members with the same user. Only the host or a
@@ -157,7 +157,7 @@ impl NodeSender {
     ) -> Result<(), RoomError> {
         let ban_ms = u64::try_from(ban.as_millis()).unwrap_or(u64::MAX);
         let order = Expulsion::new(member.number(), reason.into(), ban_ms);
-        self.change(RoomAction::Remove(order)).await.map(drop)
+        self.change(MemberAction::Remove(order)).await.map(drop)
     }
 
     /// Closes the room to newcomers, or reopens it. Only the host or a moderator may call it.
@@ -181,10 +181,10 @@ impl NodeSender {
     /// # }
     /// ```
     pub async fn set_closed(&self, is_closed: bool) -> Result<(), RoomError> {
-        self.change(RoomAction::SetClosed(is_closed)).await.map(drop)
+        self.change(MemberAction::SetClosed(is_closed)).await.map(drop)
     }
 
-    async fn change(&self, action: RoomAction) -> Result<u64, RoomError> {
+    async fn change(&self, action: MemberAction) -> Result<u64, RoomError> {
         let (reply, answer) = oneshot::channel();
         self.queries
             .send(MemberQuery::Change(action, reply))

@@ -45,7 +45,7 @@ impl Grants {
 /// A change that a member asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum RoomAction {
+pub enum MemberAction {
     /// Replaces the member's own data.
     SetData(String),
     /// Replaces the room's state.
@@ -93,12 +93,12 @@ impl ExpulsionExt for Expulsion {
     }
 }
 
-/// The part of [`RoomAction`] that the other crates use, but that is not public API.
-pub trait RoomActionExt: Sized {
+/// The part of [`MemberAction`] that the other crates use, but that is not public API.
+pub trait MemberActionExt: Sized {
     fn check_limits(&self) -> Result<(), RoomError>;
 }
 
-impl RoomActionExt for RoomAction {
+impl MemberActionExt for MemberAction {
     fn check_limits(&self) -> Result<(), RoomError> {
         let is_within = match self {
             Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,

@@ -14,7 +14,7 @@ use crate::base::room::{Expulsion, StateBytes};
 use crate::base::{
     ids::MemberId,
     limits::ROOM_STATE_PART_BYTES,
-    room::{RoomAction, RoomError},
+    room::{MemberAction, RoomError},
 };
 
 /// The error code for an access token that is missing or invalid.
@@ -99,23 +99,23 @@ pub(super) fn parse_access(object: &Object) -> Result<Secret, ErrorReply> {
 }
 
 /// Returns the lines of a request.
-pub fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
+pub fn request_lines(id: u64, action: &MemberAction) -> Vec<String> {
     let request = |msg| RoomFields { id: Some(id), ..named(msg) };
     let fields = match action {
-        RoomAction::SetData(data) => RoomFields { data: Some(data), ..request("SET_DATA") },
-        RoomAction::SetState { epoch, version, data } => {
+        MemberAction::SetData(data) => RoomFields { data: Some(data), ..request("SET_DATA") },
+        MemberAction::SetState { epoch, version, data } => {
             let (epoch, version) = (Some(*epoch), Some(*version));
             let part =
                 |at| state_part(RoomFields { epoch, version, ..request("SET_STATE") }, &data.0, at);
             return (0..state_parts(data.0.len())).map(part).collect();
         }
-        RoomAction::Remove(order) => RoomFields {
+        MemberAction::Remove(order) => RoomFields {
             node: Some(MemberId(order.member).to_string()),
             reason: Some(&order.reason),
             ban: Some(order.ban_ms.div_ceil(1000)),
             ..request("REMOVE")
         },
-        RoomAction::SetClosed(closed) => RoomFields { closed: Some(*closed), ..request("CLOSE") },
+        MemberAction::SetClosed(closed) => RoomFields { closed: Some(*closed), ..request("CLOSE") },
     };
     vec![to_line(&fields)]
 }
@@ -125,7 +125,7 @@ pub fn request_lines(id: u64, action: &RoomAction) -> Vec<String> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomRequest {
     pub id: u64,
-    pub action: RoomAction,
+    pub action: MemberAction,
     pub has_more: bool,
 }
 
@@ -137,20 +137,24 @@ impl RoomRequest {
         let text = |field| object.text(field).ok_or_else(|| bad(field, "must be a string"));
         let mut has_more = false;
         let action = match object.text("msg") {
-            Some("SET_DATA") => RoomAction::SetData(text("data")?.to_owned()),
+            Some("SET_DATA") => MemberAction::SetData(text("data")?.to_owned()),
             Some("SET_STATE") => {
                 let why = format!("must be base64 of {ROOM_STATE_PART_BYTES} bytes at most");
                 let data = StateBytes(part_in(object).ok_or_else(|| bad("data", &why))?.into());
                 has_more = object.truth("more") == Some(true);
-                RoomAction::SetState { epoch: number("epoch")?, version: number("version")?, data }
+                MemberAction::SetState {
+                    epoch: number("epoch")?,
+                    version: number("version")?,
+                    data,
+                }
             }
             Some("REMOVE") => {
                 let node = text("node")?.parse::<MemberId>();
                 let node = node.map_err(|_| bad("node", "must be an id such as \"n17\""))?;
                 let ban_ms = number("ban")?.saturating_mul(1000);
-                RoomAction::Remove(Expulsion::new(node.0, text("reason")?.to_owned(), ban_ms))
+                MemberAction::Remove(Expulsion::new(node.0, text("reason")?.to_owned(), ban_ms))
             }
-            Some("CLOSE") => RoomAction::SetClosed(
+            Some("CLOSE") => MemberAction::SetClosed(
                 object.truth("closed").ok_or_else(|| bad("closed", "must be a boolean"))?,
             ),
             Some(_) | None => return Ok(None),
@@ -244,21 +248,21 @@ mod tests {
         serde_json::from_slice(line.as_ref()).unwrap()
     }
 
-    fn state(data: &[u8]) -> RoomAction {
-        RoomAction::SetState { epoch: 3, version: 9, data: StateBytes(data.into()) }
+    fn state(data: &[u8]) -> MemberAction {
+        MemberAction::SetState { epoch: 3, version: 9, data: StateBytes(data.into()) }
     }
 
     #[test]
     fn requests_have_their_specified_bytes() {
         for (action, text) in [
-            (RoomAction::SetData("ready".into()), r#""SET_DATA","id":7,"data":"ready""#),
+            (MemberAction::SetData("ready".into()), r#""SET_DATA","id":7,"data":"ready""#),
             (state(b"hi"), r#""SET_STATE","id":7,"epoch":3,"version":9,"data":"aGk=""#),
             (state(b""), r#""SET_STATE","id":7,"epoch":3,"version":9,"data":"""#),
             (
-                RoomAction::Remove(Expulsion::new(5, "idle".into(), 60_000)),
+                MemberAction::Remove(Expulsion::new(5, "idle".into(), 60_000)),
                 r#""REMOVE","id":7,"node":"n5","reason":"idle","ban":60"#,
             ),
-            (RoomAction::SetClosed(true), r#""CLOSE","id":7,"closed":true"#),
+            (MemberAction::SetClosed(true), r#""CLOSE","id":7,"closed":true"#),
         ] {
             let line = format!("{{\"msg\":{text}}}\n");
             assert_eq!(request_lines(7, &action), [line.as_str()]);

@@ -123,7 +123,10 @@ impl FormatSetting for BitRate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{config::{Settings, Sources, key}, relay::RelayOptions};
+    use crate::{
+        config::{Settings, Sources, key},
+        relay::RelayOptions,
+    };
 
     fn read(flags: &[(&str, &str)]) -> Result<Settings, String> {
         let mut sources = Sources::default();

@@ -94,7 +94,10 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigErrors, Sources, value::{days, hours}};
+    use crate::config::{
+        ConfigErrors, Sources,
+        value::{days, hours},
+    };
 
     fn retention(flags: &[(&str, &str)]) -> Result<Duration, ConfigErrors> {
         let mut sources = Sources::default();

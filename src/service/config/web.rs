@@ -1,7 +1,10 @@
 //! The types of the settings for browsers.
 
 use super::{Setting, ValueError};
-use crate::{base::{network::IpNetwork, web_url::WebSocketUrl}, server::WebOrigin};
+use crate::{
+    base::{network::IpNetwork, web_url::WebSocketUrl},
+    server::WebOrigin,
+};
 
 /// The most that a client reads of the list in HELLO.
 const URLS_MAX: usize = 8;

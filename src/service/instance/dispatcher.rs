@@ -11,7 +11,7 @@ use tokio::{
 use crate::{
     cluster::replication::signals::{RoutedSignal, SignalReceiver},
     ops::counters,
-    registry::{ApplyOutcome, IceEffect},
+    registry::{ApplyOutcome, SessionEffect},
     server::{MemberLists, Outbox, dispatch_outcome},
     telemetry::metrics::Metrics,
 };
@@ -61,7 +61,7 @@ impl Dispatcher {
 
     fn deliver(&self, signal: RoutedSignal) {
         match signal {
-            RoutedSignal::Neighbour(it) => self.outbox.dispatch_ice(&[IceEffect::Signal(it)]),
+            RoutedSignal::Neighbour(it) => self.outbox.dispatch_ice(&[SessionEffect::Signal(it)]),
             RoutedSignal::Member(it) => self.outbox.dispatch_member_signal(&it),
         }
     }

@@ -64,7 +64,11 @@ impl Reload {
     /// # Errors
     /// If the admin token, the relay's secret, the keys for access tokens or the client-facing
     /// certificate is unusable.
-    pub(super) fn new(config: Config, sources: Sources, logs: LogHandle) -> Result<Self, ReloadError> {
+    pub(super) fn new(
+        config: Config,
+        sources: Sources,
+        logs: LogHandle,
+    ) -> Result<Self, ReloadError> {
         let token = AdminToken::read(config.admin_token_file.as_deref())?;
         let tls = config.client_tls()?;
         // Refusing to start would also lock out the clients without TLS, and cost a voter.

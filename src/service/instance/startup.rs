@@ -119,7 +119,8 @@ impl Instance {
         let running = Running::new(&cluster, &image, &metrics, &phase).with_proposer(&commands);
         let chain_names = live.watch(|it| it.settings.metrics_chain_names.0);
         let running = Arc::new(running.with_chain_names(chain_names));
-        let sources = HttpSources::new(running, &metrics, &readiness, live.watch(|it| it.token.clone()));
+        let sources =
+            HttpSources::new(running, &metrics, &readiness, live.watch(|it| it.token.clone()));
         let sources = sources.with_rooms(cluster.view().clone(), rooms);
         tasks::serve_http(&mut background, http, sources.with_peer_faults(&cluster));
         background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
@@ -214,7 +215,7 @@ fn raft_server(
 /// Returns which rules versions this instance supports, and when it upgrades. Test builds can
 /// pretend to be older, so that one binary plays both sides of an upgrade.
 fn rules_options() -> RulesOptions {
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     {
         let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
         let standard = RulesOptions::default();
@@ -224,6 +225,6 @@ fn rules_options() -> RulesOptions {
             .map_or(standard.raise_after, |seconds| std::time::Duration::from_secs(seconds.into()));
         RulesOptions { newest, raise_after }
     }
-    #[cfg(not(feature = "rules-3"))]
+    #[cfg(not(feature = "test-rules"))]
     RulesOptions::default()
 }

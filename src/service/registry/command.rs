@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BoundKeys, ChainOperation, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn, IssuerSeed,
-    JoinPolicy, LinkSignal, OrderAction, PathReport, Policy, RoomAction, RoomCommand, RoomOrder,
-    Rules, SecretHash, Serial, SignIn,
+    BackEndAction, BackEndCommand, BoundKeys, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn,
+    IssuerSeed, JoinPolicy, LinkSignal, MemberAction, MemberCommand, OperatorCommand, PathReport,
+    Policy, Rules, SecretHash, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -184,13 +184,13 @@ pub enum Command {
     SignInChecked(Box<CheckedSignIn>),
     /// A member changes its own data, or a host or moderator changes the room.
     #[serde(with = "crate::base::codec::Only::<7>")]
-    Room(Box<RoomCommand>),
+    Room(Box<MemberCommand>),
     /// An operator removes a member.
     #[serde(with = "crate::base::codec::Only::<7>")]
     Expel(Box<Expulsion>),
     /// A back end changes a room.
     #[serde(with = "crate::base::codec::Only::<8>")]
-    Order(Box<RoomOrder>),
+    Order(Box<BackEndCommand>),
     /// The client of this session has connected over a WebSocket.
     #[serde(with = "crate::base::codec::Only::<8>")]
     MarkPage(SessionId),
@@ -211,9 +211,9 @@ pub enum Command {
     /// operation's condition holds. From rules version 12 on, instances propose this in place of
     /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
-    Operate(Box<ChainOperation>),
+    Operate(Box<OperatorCommand>),
     /// Increments a counter of the test-only rules version 14.
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     #[serde(with = "crate::base::codec::Only::<14>")]
     Mark(super::Mark),
 }
@@ -278,7 +278,7 @@ impl Command {
     /// Returns the oldest rules version that supports this command. Until that version is in force,
     /// the command must not be written to the log, and applying it changes nothing.
     pub fn rules(&self) -> Rules {
-        #[cfg(feature = "rules-3")]
+        #[cfg(feature = "test-rules")]
         if matches!(self, Self::Mark(_)) {
             return Rules(14);
         }
@@ -334,11 +334,11 @@ impl Command {
     /// contents of a command are small.
     pub(crate) fn state_bytes(&self) -> usize {
         if let Self::Room(command) = self
-            && let RoomAction::SetState { data, .. } = &command.action
+            && let MemberAction::SetState { data, .. } = &command.action
         {
             data.0.len()
         } else if let Self::Order(order) = self
-            && let OrderAction::SetState { data, .. } = &order.action
+            && let BackEndAction::SetState { data, .. } = &order.action
         {
             data.0.len()
         } else {
@@ -385,7 +385,7 @@ impl Command {
             | Self::Tick
             | Self::TurnedAway(_)
             | Self::Unresponsive(_) => None,
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             Self::Mark(_) => None,
         }
     }

@@ -1,13 +1,10 @@
-//! The commands, effects and views of the `ice` capability (rules version 4), and [`ApplyOutcome`],
-//! the full result of applying a proposal.
+//! The commands and views of the `ice` capability (rules version 4).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Applied, Certification, FeedEvent, MemberChange, RoomChange, RoomError, RoomNotice, Serial,
-};
+use super::Serial;
 use crate::base::{
     ids::{Part, SessionId},
     vicinity::Vicinity,
@@ -76,55 +73,4 @@ pub struct LinkTransport {
     /// Whether an encrypted link is relayed; `None` until an end has reported its path, and for
     /// unencrypted links, which cannot be relayed.
     pub is_relayed: Option<bool>,
-}
-
-/// The whole result of applying a proposal. It wraps [`Applied`], because adding fields or variants
-/// to that type and its parts would break the public API.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct ApplyOutcome {
-    /// The verdict, the events and the other effects.
-    pub applied: Applied,
-    /// Effects to execute after [`Applied::effects`], so that a signal never arrives before the
-    /// update that announces its link.
-    pub ice_effects: Vec<IceEffect>,
-    /// The memberships that began or ended, in order.
-    pub member_changes: Vec<MemberChange>,
-    /// The events for watchers, in order.
-    pub feed: Vec<FeedEvent>,
-    /// The id and the result of each [`super::RoomOrder`]. A success holds the new version if the
-    /// order wrote the state, and 0 otherwise.
-    pub order_results: Vec<(u64, Result<u64, RoomError>)>,
-    /// The id of each [`super::ChainOperation`], and the verdict on it.
-    pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,
-    pub(crate) room_changes: Vec<RoomChange>,
-    /// The contents of the certificate for each WELCOME of a client with keys, in order.
-    pub(crate) certifications: Vec<Certification>,
-}
-
-/// An effect on a session. These effects were added in rules version 4 or later, and despite the
-/// name, not all of them concern ICE.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum IceEffect {
-    /// Deliver a signal from the partner.
-    Signal(LinkSignal),
-    /// Refuse a CONNECT without the capability, because its chain requires encryption.
-    EncryptionRequired(SessionId),
-    /// Refuse a CONNECT without keys, because its chain is strict.
-    IdentityRequired(SessionId),
-    /// Send a notice about the room.
-    Room(SessionId, RoomNotice),
-}
-
-impl IceEffect {
-    /// Returns the session that it concerns.
-    pub fn session(&self) -> SessionId {
-        match self {
-            Self::Signal(LinkSignal { session, .. })
-            | Self::EncryptionRequired(session)
-            | Self::IdentityRequired(session)
-            | Self::Room(session, _) => *session,
-        }
-    }
 }

@@ -72,6 +72,7 @@ mod invariant;
 mod members;
 mod operation;
 mod order;
+mod outcome;
 mod policy;
 pub(crate) mod query;
 pub mod queue;
@@ -79,7 +80,7 @@ mod record;
 mod restore;
 mod room;
 pub(crate) mod rules;
-#[cfg(feature = "rules-3")]
+#[cfg(feature = "test-rules")]
 mod test_version;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -98,16 +99,17 @@ pub use effect::{
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
 pub use feed::{ChainScope, FeedChange, FeedEvent, MemberFacts};
-pub use ice::{ApplyOutcome, IceEffect, LinkSignal, LinkTransport, PathReport};
+pub use ice::{LinkSignal, LinkTransport, PathReport};
 pub(crate) use identity::{AddressedSignal, Certification, KeyBinding};
 pub use identity::{IdentifiedSignIn, IssuerSeed};
 pub use invariant::Violation;
 pub use members::MemberChange;
 pub use operation::{
-    ChainOperation, OperationAction, OperationOutcome, OperationRefusal, OperationVerdict,
+    OperationOutcome, OperationRefusal, OperationVerdict, OperatorAction, OperatorCommand,
     PolicyFields,
 };
-pub use order::{BanTarget, OrderAction, RoomOrder};
+pub use order::{BackEndAction, BackEndCommand, BanTarget};
+pub use outcome::{ApplyOutcome, SessionEffect};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub(crate) use query::presence::Company;
@@ -118,15 +120,15 @@ pub use record::{
 };
 pub(crate) use room::RoomChange;
 pub use room::{
-    Attributes, Ban, ChangeReceipt, CheckedSignIn, Removal, ReplacedNode, Room, RoomCommand,
+    Attributes, Ban, ChangeReceipt, CheckedSignIn, MemberCommand, Removal, ReplacedNode, Room,
     RoomNotice, StoredState, TokenAccess,
 };
-#[cfg(feature = "rules-3")]
+#[cfg(feature = "test-rules")]
 pub use test_version::{Mark, Marks};
 
 pub use crate::base::{
     departure::DepartureReason,
-    room::{Expulsion, Grants, RoomAction, RoomError, StateBytes},
+    room::{Expulsion, Grants, MemberAction, RoomError, StateBytes},
 };
 
 use std::{
@@ -157,7 +159,7 @@ pub struct Registry {
     abandonment_checks: BTreeSet<Serial>,
     // The remaining fields collect the `ApplyOutcome` of the proposal that is being applied.
     applied: Applied,
-    ice_effects: Vec<IceEffect>,
+    ice_effects: Vec<SessionEffect>,
     member_changes: Vec<MemberChange>,
     room_changes: Vec<RoomChange>,
     certifications: Vec<Certification>,
@@ -198,6 +200,9 @@ pub struct Totals {
 }
 
 impl Registry {
+    /// Rebuilds a registry, with all its indexes, from its persistent state.
+    ///
+    /// # Errors
     /// If the records contradict each other. That means that the image is damaged, or was written
     /// by a newer version.
     pub fn from_image(image: Image) -> Result<Self, Violation> {
@@ -394,7 +399,7 @@ impl Registry {
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),
             Command::Operate(operation) => self.execute_operation(operation),
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             Command::Mark(_) => self.mark(),
         }
     }

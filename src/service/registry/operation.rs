@@ -14,26 +14,26 @@ use crate::base::{ids::ChainName, room::Expulsion};
 /// An operator's request about one chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct ChainOperation {
+pub struct OperatorCommand {
     /// The chain.
     pub chain: ChainName,
     /// An id that the instance chooses, and uses to find the verdict.
     pub id: u64,
     /// The change.
-    pub action: OperationAction,
+    pub action: OperatorAction,
 }
 
-impl ChainOperation {
+impl OperatorCommand {
     /// Creates an operation.
-    pub fn new(chain: ChainName, id: u64, action: OperationAction) -> Self {
+    pub fn new(chain: ChainName, id: u64, action: OperatorAction) -> Self {
         Self { chain, id, action }
     }
 }
 
-/// The change of a [`ChainOperation`], with the condition under which it takes effect.
+/// The change of a [`OperatorCommand`], with the condition under which it takes effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum OperationAction {
+pub enum OperatorAction {
     /// Creates a join policy, if the chain has none. Omitted fields get their defaults.
     CreatePolicy(PolicyFields),
     /// Changes the join policy, if the chain has one. Omitted fields keep their values.
@@ -62,10 +62,10 @@ pub struct PolicyFields {
     pub is_strict: Option<bool>,
 }
 
-/// The registry's decision on a [`ChainOperation`].
+/// The registry's decision on a [`OperatorCommand`].
 pub type OperationVerdict = Result<OperationOutcome, OperationRefusal>;
 
-/// What a [`ChainOperation`] has done.
+/// What a [`OperatorCommand`] has done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OperationOutcome {
@@ -91,7 +91,7 @@ pub enum OperationOutcome {
     },
 }
 
-/// Why a [`ChainOperation`] has changed nothing.
+/// Why a [`OperatorCommand`] has changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OperationRefusal {

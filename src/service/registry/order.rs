@@ -10,26 +10,26 @@ use crate::base::{ids::ChainName, room::StateBytes};
 /// A change of a room by its back end or the operator. The chain need not have a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct RoomOrder {
+pub struct BackEndCommand {
     /// The chain.
     pub chain: ChainName,
     /// An id that the instance chooses, and uses to find the order's result.
     pub id: u64,
     /// The change.
-    pub action: OrderAction,
+    pub action: BackEndAction,
 }
 
-impl RoomOrder {
+impl BackEndCommand {
     /// Creates an order.
-    pub fn new(chain: ChainName, id: u64, action: OrderAction) -> Self {
+    pub fn new(chain: ChainName, id: u64, action: BackEndAction) -> Self {
         Self { chain, id, action }
     }
 }
 
-/// The change of a [`RoomOrder`].
+/// The change of a [`BackEndCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum OrderAction {
+pub enum BackEndAction {
     /// Replaces the state.
     SetState {
         /// The version that the back end last read. The write fails unless it is still current.

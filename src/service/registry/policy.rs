@@ -107,6 +107,57 @@ impl Rules {
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
 
+/// Declares a predicate for each change, with the version that has introduced it.
+macro_rules! changes {
+    ($($(#[$doc:meta])+ $name:ident: $version:ident,)+) => {
+        impl Rules {
+            $($(#[$doc])+ pub(crate) fn $name(self) -> bool { self >= Self::$version })+
+        }
+    };
+}
+
+// These versions bundle unrelated changes, so a comparison would not say which change it guards.
+changes! {
+    /// Marks the end of a client's handshake.
+    ends_handshakes: V8,
+    /// Stores the grants of an access token.
+    has_grants: V8,
+    /// Marks the clients that are web pages.
+    marks_pages: V8,
+    /// Does not blame a member for a probe that its instance could not pass on.
+    excuses_unresponsive_instances: V8,
+    /// Stores which run of a program a removal has hit.
+    remembers_removed_runs: V8,
+    /// Takes a link whose path was reported as one that has worked.
+    trusts_reported_paths: V8,
+    /// Keeps a client with keys or a user, although it has never had a partner.
+    keeps_unlinked_identities: V8,
+    /// Keeps an excused member until the end of a recovery.
+    excuses_through_recoveries: V8,
+    /// Ends the hold-downs of a client that was absent.
+    ends_hold_downs_of_absent: V8,
+    /// Counts a client that does not run as absent, although no neighbour has reported it.
+    sees_unreported_absences: V8,
+    /// Suspects a member without a session, whatever the state of its probe.
+    suspects_sessionless_members: V8,
+    /// Keeps a room closed while its members return from an outage.
+    awaits_members_of_closed_rooms: V8,
+    /// Recognises the retry of a room request.
+    has_receipts: V10,
+    /// Ends the hold-downs of a crashed client, even if it was cut off or has restarted.
+    ends_hold_downs_of_crashed: V10,
+    /// Stores the id of a member that its user's new node has replaced.
+    remembers_replaced_ids: V10,
+    /// Refuses a client whose only credential, the shared token, has been removed.
+    checks_shared_tokens: V12,
+    /// Cuts off an obstacle before it links the sockets beside it.
+    cuts_obstacles_first: V12,
+    /// Holds no link down whose client had lost its session.
+    forgives_relinks_after_resume: V12,
+    /// Settles a window at each deadline that moves or ends it.
+    settles_at_deadlines: V12,
+}
+
 impl Default for Rules {
     fn default() -> Self {
         Self::FIRST

@@ -216,7 +216,7 @@ pub struct Peer {
     /// When the entry expires.
     pub until: Timestamp,
     /// The rules version that created the entry. Only the test-only version 14 sets it.
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     #[serde(with = "codec::Since::<14>")]
     pub made_by: Option<Rules>,
 }
@@ -277,7 +277,7 @@ pub struct Meta {
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
     /// Counters of the test-only rules version 14.
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     #[serde(with = "codec::Since::<14>")]
     pub marks: super::Marks,
 }
@@ -435,11 +435,32 @@ impl Client {
     }
 }
 
+/// What [`Parting::lasted_ms`] says about a failed link. That field is released and stored, so two
+/// values that are far too large for a hold-down encode the other cases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LinkFailure {
+    /// A relink has failed after this many milliseconds.
+    After(u32),
+    /// The failure causes no hold-down.
+    Harmless,
+    /// The absence of either client explains the failure, so the next link is no relink either.
+    Explained,
+}
+
+impl LinkFailure {
+    pub(super) fn lasted_ms(self) -> u32 {
+        match self {
+            Self::After(ms) => ms,
+            Self::Harmless => u32::MAX,
+            Self::Explained => 1 << 31,
+        }
+    }
+}
+
 impl Parting {
-    /// The value of `lasted_ms` once the absence of either client has explained why the link
-    /// failed. It is far too large to cause a hold-down, and differs from `u32::MAX` so that it can
-    /// be recognised. A flag would be clearer, but a field cannot be added to this released type.
-    pub(super) const EXPLAINED_MS: u32 = 1 << 31;
+    pub(super) fn is_explained(&self) -> bool {
+        self.lasted_ms == LinkFailure::Explained.lasted_ms()
+    }
 
     /// Returns when the hold-down (rule 7) that this report causes ends, if it causes one.
     ///

@@ -8,7 +8,7 @@ use super::{BanTarget, BoundKeys, ProgramRun, SecretHash, Serial, SignIn};
 use crate::base::{
     codec,
     ids::{ChainName, SessionId, Source, Timestamp},
-    room::{Grants, RoomAction, RoomError, StateBytes},
+    room::{Grants, MemberAction, RoomError, StateBytes},
 };
 
 /// The fixed overhead, in bytes, that a room and each of its removals count towards the storage
@@ -264,18 +264,18 @@ pub enum TokenAccess {
 /// A member's request about its room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct RoomCommand {
+pub struct MemberCommand {
     /// The connection of the member.
     pub session: SessionId,
     /// The request's id. The client chooses it, and repeats it in a retry.
     pub id: u64,
     /// The change.
-    pub action: RoomAction,
+    pub action: MemberAction,
 }
 
-impl RoomCommand {
+impl MemberCommand {
     /// Creates a request.
-    pub fn new(session: SessionId, id: u64, action: RoomAction) -> Self {
+    pub fn new(session: SessionId, id: u64, action: MemberAction) -> Self {
         Self { session, id, action }
     }
 }

@@ -1,4 +1,4 @@
-//! A fictitious rules version 14, in test builds only (feature `rules-3`). It adds a command, two
+//! A fictitious rules version 14, in test builds only (feature `test-rules`). It adds a command, two
 //! fields and a changed rule, to test clusters of mixed versions. Its number rises with each real
 //! version.
 

@@ -33,8 +33,8 @@ use crate::{
     },
     net::sequence_map::SequenceMap,
     registry::{
-        AddressedSignal, AfterSend, Certification, Effect, IceEffect, LinkSignal, Message,
-        Notification, RoomNotice, Rules,
+        AddressedSignal, AfterSend, Certification, Effect, LinkSignal, Message, Notification,
+        RoomNotice, Rules, SessionEffect,
     },
     telemetry::metrics::Metrics,
     wire::{
@@ -230,31 +230,31 @@ impl Outbox {
 
     /// Delivers the effects of the `ice` capability and of rooms, after their entry's other
     /// effects.
-    pub fn dispatch_ice(&self, effects: &[IceEffect]) {
+    pub fn dispatch_ice(&self, effects: &[SessionEffect]) {
         for effect in effects {
             let Some(connection) = self.connection(effect.session()) else { continue };
             log::trace!(request = %effect.session(), ?effect, "dispatching an effect");
             let sent = match effect {
                 // Drop the signal. Otherwise a neighbour could overflow a slow reader's buffer and
                 // end its session.
-                IceEffect::Signal(_) if connection.is_congested() => {
+                SessionEffect::Signal(_) if connection.is_congested() => {
                     self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
                     continue;
                 }
-                IceEffect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
+                SessionEffect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
                     self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
                     let line = extensions::signal(*part, link.0, data, *vicinity);
                     connection.send(&line, AfterSend::Stay)
                 }
-                IceEffect::EncryptionRequired(_) => {
+                SessionEffect::EncryptionRequired(_) => {
                     self.metrics.v2_errors.with_label_values(&[ENCRYPTION_REQUIRED]).inc();
                     connection.send(&extensions::encryption_required(), AfterSend::Close)
                 }
-                IceEffect::IdentityRequired(_) => {
+                SessionEffect::IdentityRequired(_) => {
                     self.metrics.v2_errors.with_label_values(&[IDENTITY_REQUIRED]).inc();
                     connection.send(&extensions::identity_required(), AfterSend::Close)
                 }
-                IceEffect::Room(_, notice) => self.send_notice(&connection, notice),
+                SessionEffect::Room(_, notice) => self.send_notice(&connection, notice),
             };
             self.count_overflow(sent);
         }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RoomOptions {
+pub(crate) struct RoomOptions {
     pub(crate) keys: AccessKeys,
     pub(crate) audience: Option<Arc<str>>,
     pub(crate) requires_audience: bool,

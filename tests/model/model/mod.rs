@@ -398,7 +398,7 @@ impl Model {
             | Command::MarkPage(_) => {
                 unreachable!("rooms have a model of their own")
             }
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             Command::Mark(_) => {}
         }
     }

@@ -284,7 +284,7 @@ impl Told {
             Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {
                 return Err("tokens and removals have a model of their own".to_owned());
             }
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             Command::Mark(_) => {}
         }
         Ok(())

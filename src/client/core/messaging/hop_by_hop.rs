@@ -37,8 +37,8 @@ const REFUSED: NodeEvent = NodeEvent::Gap { from: None, messages: 1 };
 pub(crate) struct FlushMark(Sides<u64>);
 
 impl Messaging {
-    /// Queues a broadcast for both neighbours.
-    pub(crate) fn broadcast(&mut self, bytes: &[u8]) {
+    /// Queues a broadcast of the earlier API, which each neighbour acknowledges and passes on.
+    pub(crate) fn broadcast_hop_by_hop(&mut self, bytes: &[u8]) {
         self.broadcast.count += 1;
         let message = ReliableMessage { broadcast: Some(self.broadcast), bytes: bytes.into() };
         let receipt = Some(DeliveryReceipt::default());

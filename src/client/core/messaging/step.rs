@@ -25,7 +25,7 @@ use crate::{
 /// An input that makes messaging act.
 pub(in crate::client::core) enum StepInput<'a> {
     /// The application sends a reliable message to one member, or to all.
-    Multicast(SubmittedMessage),
+    Reliable(SubmittedMessage),
     /// The application sends an unreliable message to one member, or to all if `to` is `None`.
     Unreliable { to: Option<MemberId>, bytes: &'a [u8] },
     /// The node has begun to connect to a neighbour on this side.
@@ -52,7 +52,7 @@ impl Messaging {
             // A new message or connection attempt only needs the current time, to be dated with.
             // Updating the sides' modes and running the timeouts can wait for `LinksReady`, which
             // follows once for a whole batch of inputs.
-            StepInput::Multicast(_) | StepInput::Unreliable { .. } | StepInput::LinkOpened(_) => {
+            StepInput::Reliable(_) | StepInput::Unreliable { .. } | StepInput::LinkOpened(_) => {
                 self.reliable.set_time(self.now);
             }
             // For the other inputs, the sides' modes are updated and the timeouts run first:
@@ -72,7 +72,7 @@ impl Messaging {
         }
         let reliable = &mut self.reliable;
         match input {
-            StepInput::Multicast(message) => reliable.accept(message, links),
+            StepInput::Reliable(message) => reliable.accept(message, links),
             StepInput::Unreliable { to, bytes } => {
                 self.unreliably(links, |turn| turn.send(to, bytes));
             }

@@ -37,7 +37,7 @@ use crate::{
             ticker::Ticker,
         },
     },
-    registry::{Command, Rules},
+    registry::Command,
     storage::{RegistryView, StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -105,7 +105,7 @@ impl<'a> FailureDetector<'a> {
             self.view.read(|registry| {
                 // An instance that is down stays unheard, but soon has no sessions. Checking that
                 // spares every tick a scan of all probed members.
-                registry.rules() >= Rules::V8
+                registry.rules().excuses_unresponsive_instances()
                     && registry.instances_with_sessions().iter().any(|(it, _)| it == id)
                     && registry.probed_at(*id).next().is_some()
             })

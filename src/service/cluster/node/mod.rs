@@ -37,7 +37,7 @@ pub(super) mod start;
 pub(super) mod status;
 mod succession;
 mod tasks;
-#[cfg(feature = "rules-3")]
+#[cfg(feature = "test-rules")]
 mod test_version;
 pub mod watchdog;
 

@@ -16,7 +16,7 @@ impl Cluster {
     /// When Raft stops.
     pub async fn run(self) -> Result<(), WriteError> {
         let marking = async {
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             super::test_version::MarkWriter::new(&self).run().await?;
             Ok(())
         };

@@ -237,7 +237,7 @@ impl MemberNetwork {
     }
 
     /// Asks the leader to write a mark, the command of the test builds' fictitious rules version.
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     pub(in crate::cluster) async fn mark(
         &self,
         leader: InstanceId,

@@ -443,16 +443,16 @@ mod tests {
     fn an_entry_ends_with_the_state_that_fills_a_step() {
         use crate::{
             base::room::StateBytes,
-            registry::{OrderAction, RoomAction, RoomCommand, RoomOrder},
+            registry::{BackEndAction, BackEndCommand, MemberAction, MemberCommand},
         };
         let (instance, incarnation) = (InstanceId(1), Incarnation(1));
         let session = SessionId { instance, incarnation, connection: 1 };
         for (size, expected) in [(0, (128, false)), (1024, (32, true)), (16 * 1024, (2, true))] {
             let data = StateBytes(vec![0; size].into());
-            let order = OrderAction::SetState { version: 1, data: data.clone() };
-            let order = RoomOrder::new(ChainName::default(), 1, order);
-            let action = RoomAction::SetState { epoch: 1, version: 1, data };
-            let request = RoomCommand::new(session, 1, action);
+            let order = BackEndAction::SetState { version: 1, data: data.clone() };
+            let order = BackEndCommand::new(ChainName::default(), 1, order);
+            let action = MemberAction::SetState { epoch: 1, version: 1, data };
+            let request = MemberCommand::new(session, 1, action);
             for command in [Command::Room(Box::new(request)), Command::Order(Box::new(order))] {
                 let batch = Vec::from_iter((0..128).map(|_| command.clone().into()));
                 assert_eq!(fitting(&batch), expected, "{size}");

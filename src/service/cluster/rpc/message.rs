@@ -123,7 +123,7 @@ pub enum RpcRequest {
     Signals(SignalBatch),
     /// Asks the leader to write a mark. It belongs to the fictitious rules version 14 of test
     /// builds.
-    #[cfg(feature = "rules-3")]
+    #[cfg(feature = "test-rules")]
     #[serde(with = "crate::base::codec::Only::<14>")]
     Mark(crate::registry::Mark),
 }
@@ -171,7 +171,7 @@ impl RpcRequest {
             | Self::Announce(_)
             | Self::Digests
             | Self::Signals(_) => return None,
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             Self::Mark(mark) => return Some(mark.by),
         };
         Some(InstanceId(*vote.leader_id.node_id()))

@@ -198,7 +198,7 @@ impl Service {
                 }
                 Response::Announced(self.options.greeter.facts_for(peer))
             }
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             RpcRequest::Mark(mark) => {
                 let marks = vec![Command::Mark(mark)];
                 let written = self.options.proposals.write(None, marks).await;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     cluster::membership::change::{Change, ChangeError},
-    registry::{OrderAction, RoomOrder, StateBytes, queue::Queued},
+    registry::{BackEndAction, BackEndCommand, StateBytes, queue::Queued},
 };
 
 /// Returns three instances, of which the first leads, and the queue of the third's proposer.
@@ -19,8 +19,8 @@ async fn with_proposer(wires: &Wires) -> (Vec<Instance>, mpsc::Sender<Queued>) {
 }
 
 fn first_write(id: u64) -> Command {
-    let action = OrderAction::SetState { version: 0, data: StateBytes::default() };
-    Command::Order(Box::new(RoomOrder::new(ChainName(format!("room{id}").into()), id, action)))
+    let action = BackEndAction::SetState { version: 0, data: StateBytes::default() };
+    Command::Order(Box::new(BackEndCommand::new(ChainName(format!("room{id}").into()), id, action)))
 }
 
 #[tokio::test(start_paused = true)]

@@ -25,8 +25,8 @@ use crate::{
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
     registry::{
-        ChainOperation, Command, Expulsion, JoinPolicy, OperationAction, OperationOutcome,
-        OperationRefusal, OperationVerdict, PolicyFields, Registry, Rules,
+        Command, Expulsion, JoinPolicy, OperationOutcome, OperationRefusal, OperationVerdict,
+        OperatorAction, OperatorCommand, PolicyFields, Registry, Rules,
     },
     server::hash_of,
 };
@@ -65,7 +65,7 @@ async fn create(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
-    operate(&sources, &body.name, |chain| body.fields(chain).map(OperationAction::CreatePolicy))
+    operate(&sources, &body.name, |chain| body.fields(chain).map(OperatorAction::CreatePolicy))
         .await
 }
 
@@ -73,7 +73,7 @@ async fn change(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<JoinPolicyRequest>,
 ) -> Response {
-    operate(&sources, &body.name, |chain| body.fields(chain).map(OperationAction::ChangePolicy))
+    operate(&sources, &body.name, |chain| body.fields(chain).map(OperatorAction::ChangePolicy))
         .await
 }
 
@@ -81,22 +81,21 @@ async fn delete(
     State(sources): State<HttpSources>,
     JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    operate(&sources, &name, |_| Ok(OperationAction::DeletePolicy)).await
+    operate(&sources, &name, |_| Ok(OperatorAction::DeletePolicy)).await
 }
 
 async fn drop_clients(
     State(sources): State<HttpSources>,
     JsonBody(OneChain { name }): JsonBody<OneChain>,
 ) -> Response {
-    operate(&sources, &name, |_| Ok(OperationAction::DropClients)).await
+    operate(&sources, &name, |_| Ok(OperatorAction::DropClients)).await
 }
 
 async fn remove_member(
     State(sources): State<HttpSources>,
     JsonBody(body): JsonBody<RemovalRequest>,
 ) -> Response {
-    operate(&sources, &body.name, |chain| body.order(chain).map(OperationAction::RemoveMember))
-        .await
+    operate(&sources, &body.name, |chain| body.order(chain).map(OperatorAction::RemoveMember)).await
 }
 
 /// Has the registry decide the action that `parse` returns for the chain `name`, and responds with
@@ -104,7 +103,7 @@ async fn remove_member(
 async fn operate(
     sources: &HttpSources,
     name: &str,
-    parse: impl FnOnce(&ChainName) -> Result<OperationAction, JoinPolicyError>,
+    parse: impl FnOnce(&ChainName) -> Result<OperatorAction, JoinPolicyError>,
 ) -> Response {
     let outcome = async {
         let chain = ChainName::parse(name).ok_or(JoinPolicyError::Name)?;
@@ -127,7 +126,7 @@ impl HttpSources {
     async fn verdict_on(
         &self,
         chain: &ChainName,
-        action: &OperationAction,
+        action: &OperatorAction,
     ) -> Result<OperationVerdict, ApiError> {
         let upgraded = || self.replica.as_ref().filter(|it| it.read(Registry::rules) >= Rules::V12);
         if upgraded().is_none() {
@@ -136,7 +135,7 @@ impl HttpSources {
         // Catching up may have brought the upgrade.
         let Some(replica) = upgraded() else { return self.decide_on_replica(chain, action).await };
         let id = runtime::random().map_err(unavailable)? as u64;
-        let operation = ChainOperation::new(chain.clone(), id, action.clone());
+        let operation = OperatorCommand::new(chain.clone(), id, action.clone());
         self.replicate(Command::Operate(Box::new(operation))).await?;
         replica.operation_verdict(id).ok_or_else(|| {
             let why = "this instance had fallen too far behind to see the result";
@@ -150,7 +149,7 @@ impl HttpSources {
     async fn decide_on_replica(
         &self,
         chain: &ChainName,
-        action: &OperationAction,
+        action: &OperatorAction,
     ) -> Result<OperationVerdict, ApiError> {
         let decision = self.read(|look| {
             check_rules(action, look.registry.rules()).map(|()| look.registry.decide(chain, action))
@@ -167,12 +166,12 @@ impl HttpSources {
 }
 
 /// Checks that the rules in force have every feature that an action uses.
-fn check_rules(action: &OperationAction, in_force: Rules) -> Result<(), JoinPolicyError> {
+fn check_rules(action: &OperatorAction, in_force: Rules) -> Result<(), JoinPolicyError> {
     let require = |feature, rules: Rules| {
         if in_force < rules { Err(JoinPolicyError::OldRules(feature, rules.0)) } else { Ok(()) }
     };
     match action {
-        OperationAction::CreatePolicy(fields) | OperationAction::ChangePolicy(fields) => {
+        OperatorAction::CreatePolicy(fields) | OperatorAction::ChangePolicy(fields) => {
             if fields.requires_encryption == Some(true) {
                 require("requiring encryption", Rules::V4)?;
             }
@@ -181,9 +180,9 @@ fn check_rules(action: &OperationAction, in_force: Rules) -> Result<(), JoinPoli
             }
             Ok(())
         }
-        OperationAction::DeletePolicy => Ok(()),
-        OperationAction::DropClients => require("dropping a room", Rules::V3),
-        OperationAction::RemoveMember(_) => require("removing a member", Rules::V7),
+        OperatorAction::DeletePolicy => Ok(()),
+        OperatorAction::DropClients => require("dropping a room", Rules::V3),
+        OperatorAction::RemoveMember(_) => require("removing a member", Rules::V7),
     }
 }
 
@@ -226,11 +225,11 @@ enum JoinPolicyError {
 }
 
 impl JoinPolicyError {
-    fn of(chain: &ChainName, action: &OperationAction, refusal: OperationRefusal) -> Self {
+    fn of(chain: &ChainName, action: &OperatorAction, refusal: OperationRefusal) -> Self {
         let name = quoted(chain);
         match refusal {
             OperationRefusal::PolicyExists => Self::Known(name),
-            OperationRefusal::NoPolicy if *action == OperationAction::DeletePolicy => {
+            OperationRefusal::NoPolicy if *action == OperatorAction::DeletePolicy => {
                 Self::NotMade(name)
             }
             OperationRefusal::NoPolicy => Self::Unknown(name),
@@ -287,13 +286,13 @@ fn is_token(text: &str) -> bool {
 }
 
 /// Returns the words that precede the room's name in the log.
-fn describe_action(action: &OperationAction) -> &'static str {
+fn describe_action(action: &OperatorAction) -> &'static str {
     match action {
-        OperationAction::CreatePolicy(_) => "create the join policy of",
-        OperationAction::ChangePolicy(_) => "change the join policy of",
-        OperationAction::DeletePolicy => "delete the join policy of",
-        OperationAction::DropClients => "remove all clients from",
-        OperationAction::RemoveMember(_) => "remove a member from",
+        OperatorAction::CreatePolicy(_) => "create the join policy of",
+        OperatorAction::ChangePolicy(_) => "change the join policy of",
+        OperatorAction::DeletePolicy => "delete the join policy of",
+        OperatorAction::DropClients => "remove all clients from",
+        OperatorAction::RemoveMember(_) => "remove a member from",
     }
 }
 

@@ -31,8 +31,8 @@ use crate::{
         StateReport, StateWrite, UnbanRequest,
     },
     registry::{
-        BanTarget, Command, Expulsion, Grants, MemberFacts, OrderAction, Registry, RoomError,
-        RoomOrder, Rules, Serial, StateBytes,
+        BackEndAction, BackEndCommand, BanTarget, Command, Expulsion, Grants, MemberFacts,
+        Registry, RoomError, Rules, Serial, StateBytes,
     },
     server::is_user,
     storage::RegistryView,
@@ -165,7 +165,8 @@ async fn write_state(
         if data.len() > ROOM_STATE_BYTES_MAX {
             return Err(refusal(RoomError::TooLarge));
         }
-        let action = OrderAction::SetState { version: body.version, data: StateBytes(data.into()) };
+        let action =
+            BackEndAction::SetState { version: body.version, data: StateBytes(data.into()) };
         Ok(StateReport { version: sources.order(&chain, action).await?, data: body.data })
     })
     .await
@@ -178,7 +179,7 @@ async fn close(
 ) -> Response {
     answer(async {
         let chain = manager.chain(&body.chain)?;
-        sources.order(&chain, OrderAction::SetClosed(true)).await?;
+        sources.order(&chain, BackEndAction::SetClosed(true)).await?;
         Ok(ApiMessage::Done(format!("room {} is closed to newcomers", quoted(&chain))))
     })
     .await
@@ -191,7 +192,7 @@ async fn open(
 ) -> Response {
     answer(async {
         let chain = manager.chain(&body.chain)?;
-        sources.order(&chain, OrderAction::SetClosed(false)).await?;
+        sources.order(&chain, BackEndAction::SetClosed(false)).await?;
         Ok(ApiMessage::Done(format!("room {} is open", quoted(&chain))))
     })
     .await
@@ -208,7 +209,7 @@ async fn ban(
         if !Expulsion::new(0, reason.clone(), ban_ms).is_within_limits() {
             return Err(refusal(RoomError::TooLarge));
         }
-        sources.order(&chain, OrderAction::Ban { target, reason, ban_ms }).await?;
+        sources.order(&chain, BackEndAction::Ban { target, reason, ban_ms }).await?;
         let ban = if seconds > 0 { format!(" for at least {seconds} s") } else { String::new() };
         Ok(ApiMessage::Done(format!("{who} is out of room {}{ban}", quoted(&chain))))
     })
@@ -222,7 +223,7 @@ async fn unban(
 ) -> Response {
     answer(async {
         let (chain, (target, who)) = (manager.chain(&chain)?, target_of(user, member)?);
-        sources.order(&chain, OrderAction::Unban(target)).await?;
+        sources.order(&chain, BackEndAction::Unban(target)).await?;
         Ok(ApiMessage::Done(format!("any ban of {who} from room {} is lifted", quoted(&chain))))
     })
     .await
@@ -340,10 +341,10 @@ impl HttpSources {
         if self.rooms.borrow().is_state_off { Err(refusal(RoomError::Disabled)) } else { Ok(()) }
     }
 
-    async fn order(&self, chain: &ChainName, action: OrderAction) -> Result<u64, ApiError> {
+    async fn order(&self, chain: &ChainName, action: BackEndAction) -> Result<u64, ApiError> {
         let (view, id) =
             (self.replica_at(Rules::V8).await?, runtime::random().map_err(unavailable)? as u64);
-        let command = Command::Order(Box::new(RoomOrder::new(chain.clone(), id, action)));
+        let command = Command::Order(Box::new(BackEndCommand::new(chain.clone(), id, action)));
         self.backend.order(command).await.map_err(|error| command_failure(&error))?;
         // A snapshot may have taken the place of its entry.
         let result = view.order_result(id).ok_or_else(|| refusal(RoomError::Unconfirmed))?;

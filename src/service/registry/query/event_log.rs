@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::{
     base::ids::{Endpoint, SessionId, Timestamp},
-    registry::{IceEffect, Registry, RegistryEvent, RoomNotice},
+    registry::{Registry, RegistryEvent, RoomNotice, SessionEffect},
 };
 
 /// The most recent events, in a ring buffer.
@@ -49,9 +49,9 @@ impl EventLog {
     }
 
     /// Remembers the notices of an entry that end a session.
-    pub(crate) fn record_room_refusals(&mut self, effects: &[IceEffect]) {
+    pub(crate) fn record_room_refusals(&mut self, effects: &[SessionEffect]) {
         for effect in effects {
-            if let IceEffect::Room(session, notice) = effect
+            if let SessionEffect::Room(session, notice) = effect
                 && !matches!(notice, RoomNotice::Done { .. } | RoomNotice::Removed(_))
             {
                 if self.room_refusals.len() >= self.capacity {

@@ -12,7 +12,7 @@ use crate::{
     base::{ids::ChainName, limits::PRESENCE_WALK_MAX},
     registry::{
         BanTarget, BoundKeys, CheckedSignIn, Client, DepartureReason, Grants, ProgramRun, Refusal,
-        Registry, Room, RoomNotice, Rules, SecretHash, Serial, SignIn, TokenAccess,
+        Registry, Room, RoomNotice, SecretHash, Serial, SignIn, TokenAccess,
     },
 };
 
@@ -127,7 +127,7 @@ impl Registry {
         let is_awaited =
             |it: &Client| !self.is_current_incarnation(it.session) && is_recent(it.refreshed);
         let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
-        self.rules() >= Rules::V8
+        self.rules().awaits_members_of_closed_rooms()
             && self.image.meta.recovery_until.is_some_and(is_recent)
             && clients.enumerate().any(|(step, client)| {
                 step == PRESENCE_WALK_MAX || self.client(client).is_some_and(is_awaited)

@@ -23,7 +23,7 @@ impl Registry {
                     source,
                     address: address.to_owned(),
                     until,
-                    #[cfg(feature = "rules-3")]
+                    #[cfg(feature = "test-rules")]
                     made_by: self.mark_peer(),
                 };
                 self.insert(Record::Peer(peer));

@@ -11,7 +11,7 @@ use crate::{
     registry::{
         AfterSend, Cause, Client, CloseReason, DepartureReason, EventKind, LinkedBy, Message,
         Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules,
-        Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS,
+        Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS, record::LinkFailure,
     },
 };
 
@@ -211,7 +211,7 @@ impl Registry {
             Side::Linked { since, .. } if self.was_disrupted_since(*since)
         );
         // A link for which a client has reported a path (rule 26) has evidently worked.
-        let has_path = self.rules() >= Rules::V8
+        let has_path = self.rules().trusts_reported_paths()
             && self.account_of(serial).is_some_and(|it| it.word(part).is_relayed.is_some());
         let parted = |owner, from, is_reported| {
             // Each socket is judged by the protocol of its own client. Otherwise a hostile reporter
@@ -219,7 +219,7 @@ impl Registry {
             let has_worked = (lasted_ms >= SHORT_LINK_V2_MS || is_disrupted || has_path)
                 && self.rules() >= Rules::V3
                 && self.account_of(owner).is_some();
-            let lasted_ms = if has_worked { u32::MAX } else { lasted_ms };
+            let lasted_ms = if has_worked { LinkFailure::Harmless.lasted_ms() } else { lasted_ms };
             match is_report {
                 true => Past::Parted(Parting { from, since: now, lasted_ms, is_reported }),
                 false => Past::Lost,

@@ -83,7 +83,7 @@ impl Registry {
         if !old.is_same_program(new) {
             self.end_membership(client, DepartureReason::Restarted);
             // The old process was absent, although its membership may not have timed out yet.
-            if self.rules() >= Rules::V10 {
+            if self.rules().ends_hold_downs_of_crashed() {
                 self.end_hold_downs(client);
             }
         }
@@ -120,7 +120,7 @@ impl Registry {
                 .image
                 .meta
                 .recovery_until
-                .filter(|end| self.rules() >= Rules::V8 && self.now() < *end)
+                .filter(|end| self.rules().excuses_through_recoveries() && self.now() < *end)
             {
                 return self.extend_excuse(client, end);
             }

@@ -5,8 +5,8 @@
 //! become possible, using `pending` and `run`. The other modules each add one feature.
 //!
 //! Replicas of different releases must apply a log entry identically. So a change of behaviour is
-//! guarded by the rules version that introduced it, as in `self.rules() >= Rules::V8`, and the
-//! older behaviour stays.
+//! guarded by the rules version that introduced it, as in `self.rules().has_receipts()`, and
+//! the older behaviour stays.
 
 pub(super) mod abandoned;
 mod access;

@@ -3,14 +3,14 @@
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
     registry::{
-        ChainOperation, Command, JoinPolicy, OperationAction, OperationOutcome, OperationRefusal,
+        Command, JoinPolicy, OperationOutcome, OperationRefusal, OperatorAction, OperatorCommand,
         PolicyFields, Registry, Serial,
     },
 };
 
 impl Registry {
     /// Checks an operation's condition and executes it in one step, and records the verdict.
-    pub(in crate::registry) fn execute_operation(&mut self, operation: &ChainOperation) {
+    pub(in crate::registry) fn execute_operation(&mut self, operation: &OperatorCommand) {
         let verdict = self.decide(&operation.chain, &operation.action).map(|(command, outcome)| {
             self.execute(&command);
             outcome
@@ -23,26 +23,26 @@ impl Registry {
     pub(crate) fn decide(
         &self,
         chain: &ChainName,
-        action: &OperationAction,
+        action: &OperatorAction,
     ) -> Result<(Command, OperationOutcome), OperationRefusal> {
         let policy = self.terms_of(chain);
         match action {
-            OperationAction::CreatePolicy(_) if policy.is_some() => {
+            OperatorAction::CreatePolicy(_) if policy.is_some() => {
                 Err(OperationRefusal::PolicyExists)
             }
-            OperationAction::CreatePolicy(_) if self.index.terms.len() >= TERMS_MAX => {
+            OperatorAction::CreatePolicy(_) if self.index.terms.len() >= TERMS_MAX => {
                 Err(OperationRefusal::TooManyPolicies)
             }
-            OperationAction::CreatePolicy(fields) => set_policy(&fields.defaults(chain), fields),
-            OperationAction::ChangePolicy(fields) => {
+            OperatorAction::CreatePolicy(fields) => set_policy(&fields.defaults(chain), fields),
+            OperatorAction::ChangePolicy(fields) => {
                 set_policy(policy.ok_or(OperationRefusal::NoPolicy)?, fields)
             }
-            OperationAction::DeletePolicy => {
+            OperatorAction::DeletePolicy => {
                 let deleted = policy.ok_or(OperationRefusal::NoPolicy)?.clone();
                 let command = Command::DropTerms { chain: chain.clone() };
                 Ok((command, OperationOutcome::PolicyDeleted(deleted)))
             }
-            OperationAction::DropClients => {
+            OperatorAction::DropClients => {
                 let (clients, has_policy) = (self.clients_of(chain), policy.is_some());
                 if clients == 0 && self.room(chain).is_none() {
                     return Err(OperationRefusal::EmptyChain);
@@ -50,7 +50,7 @@ impl Registry {
                 let outcome = OperationOutcome::ClientsDropped { clients, has_policy };
                 Ok((Command::DropChain(chain.clone()), outcome))
             }
-            OperationAction::RemoveMember(order) => {
+            OperatorAction::RemoveMember(order) => {
                 let member = Serial(order.member);
                 if self.account_of(member).is_none_or(|account| account.chain != *chain) {
                     return Err(OperationRefusal::NoSuchMember);

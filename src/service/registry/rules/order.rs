@@ -12,7 +12,7 @@ use crate::{
         limits::BANS_MAX,
         room::{Expulsion, RoomError},
     },
-    registry::{Ban, BanTarget, OrderAction, Registry, Removal, RoomOrder, SecretHash},
+    registry::{BackEndAction, BackEndCommand, Ban, BanTarget, Registry, Removal, SecretHash},
 };
 
 /// Returns the source that a room created by a back end is charged to. It is a local address, which
@@ -25,25 +25,25 @@ impl Registry {
     /// Executes an order. Returns the new version if it wrote the state, and 0 for any other order.
     pub(in crate::registry) fn execute_order(
         &mut self,
-        order: &RoomOrder,
+        order: &BackEndCommand,
     ) -> Result<u64, RoomError> {
-        let RoomOrder { chain, id, action } = order;
+        let BackEndCommand { chain, id, action } = order;
         let mut version = 0;
         match action {
-            OrderAction::SetState { version: read, data } => {
+            BackEndAction::SetState { version: read, data } => {
                 if *read != self.room(chain).map_or(0, |room| room.state.version) {
                     return Err(RoomError::Conflict);
                 }
                 version = self.write_state(chain, back_end(), data, *id)?;
             }
-            OrderAction::SetClosed(is_closed) => {
+            BackEndAction::SetClosed(is_closed) => {
                 self.set_closed(chain, back_end(), *is_closed)?;
                 self.edit_room(chain, back_end(), |room| room.is_held = *is_closed);
             }
-            OrderAction::Ban { target, reason, ban_ms } => {
+            BackEndAction::Ban { target, reason, ban_ms } => {
                 self.ban(chain, target, reason, *ban_ms)?
             }
-            OrderAction::Unban(target) => self.unban(chain, target)?,
+            BackEndAction::Unban(target) => self.unban(chain, target)?,
         }
         // Every order restarts the retention of an empty room.
         self.edit_room(chain, back_end(), |room| room.empty_until = None);

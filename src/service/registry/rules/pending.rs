@@ -15,6 +15,7 @@ use crate::{
         LinkedBy, Message, Parting, Past, PendingRef, PendingRequest, Record, Registry,
         RegistryEvent, Request, Rules, Serial, Side,
         policy::{OFFER_AFTER_RESET_MS, OFFER_MS},
+        record::LinkFailure,
     },
 };
 
@@ -223,9 +224,9 @@ impl Registry {
         // failure causes no hold-down. Otherwise a member that returns while its neighbour is
         // briefly silent would be held down.
         let is_explained = self.rules() >= Rules::V11
-            && [&of_a, &of_b].iter().any(|party| {
-                matches!(party.ask.past, Past::Parted(it) if it.lasted_ms == Parting::EXPLAINED_MS)
-            });
+            && [&of_a, &of_b]
+                .iter()
+                .any(|party| matches!(party.ask.past, Past::Parted(it) if it.is_explained()));
         let by = match by {
             _ if is_new => LinkedBy::Join,
             _ if !is_explained && (left(&of_a, b) || left(&of_b, a)) => LinkedBy::Again,
@@ -362,7 +363,8 @@ impl Registry {
     /// absent client.
     pub(in crate::registry) fn remove_if_never_linked(&mut self, serial: Serial) {
         let has_keys = self.account_of(serial).is_some_and(|account| account.keys.is_some());
-        if self.rules() >= Rules::V8 && (has_keys || self.user_of(serial).is_some()) {
+        if self.rules().keeps_unlinked_identities() && (has_keys || self.user_of(serial).is_some())
+        {
             return;
         }
         let leaves = |client: &Client| client.is_idle() && client.is_new();
@@ -393,11 +395,12 @@ impl Registry {
         }
         let since = self.now();
         self.edit_request(at, |ask| {
-            let lasted_ms = match ask.past {
+            let failure = match ask.past {
                 Past::New => return,
-                Past::Parted(before) if before.from == from => OFFER_MS,
-                Past::Lost | Past::Parted(_) => u32::MAX,
+                Past::Parted(before) if before.from == from => LinkFailure::After(OFFER_MS),
+                Past::Lost | Past::Parted(_) => LinkFailure::Harmless,
             };
+            let lasted_ms = failure.lasted_ms();
             ask.past = Past::Parted(Parting { from, since, lasted_ms, is_reported: false });
         });
     }

@@ -58,7 +58,7 @@ impl Registry {
         // A client may be gone without being reported, because its only neighbour may have fallen
         // silent too.
         let is_gone = || {
-            self.rules() >= Rules::V8 && !self.is_present(client)
+            self.rules().sees_unreported_absences() && !self.is_present(client)
                 || self.client(client).is_some_and(|it| it.is_reported())
         };
         let is_silent = self.account_of(client).is_some_and(|account| {
@@ -91,7 +91,7 @@ impl Registry {
         let unknown = along(part).take_while(|it| !is_probed(it) && !is_active(it));
         let is_suspect = |it: &Serial| {
             self.probe_of(*it) == ProbeState::Idle
-                || self.rules() >= Rules::V8
+                || self.rules().suspects_sessionless_members()
                     && self.is_present(*it)
                     && self.session_of(*it).is_none()
         };

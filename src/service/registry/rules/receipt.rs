@@ -8,27 +8,27 @@
 //! client session of section 6.3 of the Raft dissertation.
 
 use crate::{
-    base::{codec, room::RoomAction},
-    registry::{ChangeReceipt, Registry, RoomCommand, Rules, Serial},
+    base::{codec, room::MemberAction},
+    registry::{ChangeReceipt, MemberCommand, Registry, Serial},
 };
 
-fn checksum_of(action: &RoomAction) -> u32 {
+fn checksum_of(action: &MemberAction) -> u32 {
     crc32fast::hash(&codec::encode(action))
 }
 
 impl Registry {
     /// Returns the earlier result, if this request repeats the client's last successful change.
-    pub(super) fn earlier_result(&self, client: Serial, command: &RoomCommand) -> Option<u64> {
+    pub(super) fn earlier_result(&self, client: Serial, command: &MemberCommand) -> Option<u64> {
         let receipt = self.attributes_of(client)?.receipt.as_deref()?;
         let is_retry =
             receipt.request == command.id && receipt.checksum == checksum_of(&command.action);
         is_retry.then_some(receipt.version)
     }
 
-    pub(super) fn keep_receipt(&mut self, client: Serial, command: &RoomCommand, version: u64) {
+    pub(super) fn keep_receipt(&mut self, client: Serial, command: &MemberCommand, version: u64) {
         // Only the client itself sets its data, so repeating that is harmless. Nodes also set it
         // again on each connection, which must not replace the receipt of an unanswered request.
-        if self.rules() < Rules::V10 || matches!(command.action, RoomAction::SetData(_)) {
+        if !self.rules().has_receipts() || matches!(command.action, MemberAction::SetData(_)) {
             return;
         }
         let checksum = checksum_of(&command.action);

@@ -10,7 +10,7 @@ use crate::{
         limits::REMOVALS_MAX,
         room::{Expulsion, RoomError},
     },
-    registry::{ProgramRun, Registry, Removal, RoomNotice, Rules, Serial, SignIn},
+    registry::{ProgramRun, Registry, Removal, RoomNotice, Serial, SignIn},
 };
 
 impl Registry {
@@ -79,7 +79,7 @@ impl Registry {
             banned_until,
             until: banned_until.max(self.now().plus_ms(self.policy().retention_ms)),
             is_by_moderator: by.is_some_and(|by| self.grants_of(by).is_moderator()),
-            run: (self.rules() >= Rules::V8 && may_miss_it).then_some(run),
+            run: (self.rules().remembers_removed_runs() && may_miss_it).then_some(run),
         };
         let notice = self.expulsion_notice(&removal);
         self.edit_room(&chain, source, |room| {

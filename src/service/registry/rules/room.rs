@@ -9,11 +9,11 @@ use crate::{
     base::{
         ids::{ChainName, QuotaKey, SessionId, Source},
         limits::{ROOM_BYTES_MAX, ROOM_BYTES_PER_SOURCE_MAX},
-        room::{RoomAction, RoomError, StateBytes},
+        room::{MemberAction, RoomError, StateBytes},
     },
     registry::{
-        Attributes, FeedEvent, IceEffect, Record, Registry, Room, RoomChange, RoomCommand,
-        RoomNotice, Serial, StoredState, policy::NETWORK_QUOTA_FACTOR,
+        Attributes, FeedEvent, MemberCommand, Record, Registry, Room, RoomChange, RoomNotice,
+        Serial, SessionEffect, StoredState, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -38,8 +38,8 @@ impl Registry {
         (self.index.rooms.by_chain.len() as u64, self.index.rooms.bytes)
     }
 
-    pub(in crate::registry) fn execute_in_room(&mut self, command: &RoomCommand) {
-        let RoomCommand { session, id, action } = command;
+    pub(in crate::registry) fn execute_in_room(&mut self, command: &MemberCommand) {
+        let MemberCommand { session, id, action } = command;
         let Some(account) = self.account_at(*session) else { return };
         let (client, chain) = (account.client, account.chain.clone());
         let Some(source) = self.client(client).map(|it| it.source) else { return };
@@ -51,40 +51,40 @@ impl Registry {
         let is_held = self.room(&chain).is_some_and(|room| room.is_held);
         let state = self.room(&chain).map(|room| &room.state).filter(|state| state.version > 0);
         let result = match action {
-            RoomAction::SetData(data) => {
+            MemberAction::SetData(data) => {
                 self.edit_attributes(client, |it| it.data = Some(data.clone()));
                 Ok(0)
             }
             // The retry of the latest write needs no receipt. Rules before version 10 keep none.
-            RoomAction::SetState { data, .. }
+            MemberAction::SetState { data, .. }
                 if state.is_some_and(|state| state.request == *id && state.data == *data) =>
             {
                 Ok(state.map_or(0, |state| state.version))
             }
-            RoomAction::SetState { epoch: claimed, .. } if epoch != Some(*claimed) => {
+            MemberAction::SetState { epoch: claimed, .. } if epoch != Some(*claimed) => {
                 Err(RoomError::NotHost)
             }
-            RoomAction::SetState { version, .. }
+            MemberAction::SetState { version, .. }
                 if *version != state.map_or(0, |it| it.version) =>
             {
                 Err(RoomError::Conflict)
             }
-            RoomAction::SetState { data, .. } => self.write_state(&chain, source, data, *id),
-            RoomAction::Remove(_) | RoomAction::SetClosed(_) if moderate == Some(false) => {
+            MemberAction::SetState { data, .. } => self.write_state(&chain, source, data, *id),
+            MemberAction::Remove(_) | MemberAction::SetClosed(_) if moderate == Some(false) => {
                 Err(RoomError::Forbidden)
             }
-            RoomAction::Remove(_) | RoomAction::SetClosed(_)
+            MemberAction::Remove(_) | MemberAction::SetClosed(_)
                 if moderate.is_none() && epoch.is_none() =>
             {
                 Err(RoomError::NotHost)
             }
-            RoomAction::Remove(order) => {
+            MemberAction::Remove(order) => {
                 self.expel_by_member((client, source), &chain, order).map(|()| 0)
             }
-            RoomAction::SetClosed(false) if is_held && moderate.is_none() => {
+            MemberAction::SetClosed(false) if is_held && moderate.is_none() => {
                 Err(RoomError::Forbidden)
             }
-            RoomAction::SetClosed(is_closed) => {
+            MemberAction::SetClosed(is_closed) => {
                 self.set_closed(&chain, source, *is_closed).map(|()| 0)
             }
             _ => unreachable!("clippy refuses this arm if it matches a variant"),
@@ -255,6 +255,6 @@ impl Registry {
     }
 
     pub(super) fn notify(&mut self, session: SessionId, notice: RoomNotice) {
-        self.ice_effects.push(IceEffect::Room(session, notice));
+        self.ice_effects.push(SessionEffect::Room(session, notice));
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         ids::ChainName,
         limits::{REMOVALS_MAX, REPLACED_MAX, REPLACED_PER_USER_MAX, REPLACED_RETENTION_MS},
     },
-    registry::{Grants, Record, Registry, ReplacedNode, RoomNotice, Rules, Serial},
+    registry::{Grants, Record, Registry, ReplacedNode, RoomNotice, Serial},
 };
 
 impl Registry {
@@ -60,7 +60,7 @@ impl Registry {
             secret: account.secret,
             run: account.run(),
             until: self.now().plus_ms(REPLACED_RETENTION_MS),
-            client: (self.rules() >= Rules::V10).then_some(client),
+            client: (self.rules().remembers_replaced_ids()).then_some(client),
         };
         let rooms = &self.index.rooms;
         let own = Vec::from_iter(rooms.replaced_of(&node.chain, &node.user));

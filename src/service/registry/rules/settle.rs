@@ -16,9 +16,9 @@
 use crate::{
     base::ids::{ChainName, Part, RepairId, Timestamp},
     registry::{
-        Cause, Client, CloseReason, EventKind, LinkedBy, Parting, Past, PendingRef, PendingRequest,
-        Record, Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
-        policy::SHORT_LINK_MS,
+        Cause, Client, CloseReason, EventKind, LinkedBy, Past, PendingRef, PendingRequest, Record,
+        Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
+        policy::SHORT_LINK_MS, record::LinkFailure,
     },
 };
 
@@ -221,7 +221,7 @@ impl Registry {
         if inner == right {
             // Rule 8 has priority. A change at a distant position also settles this head, possibly
             // before the search for obstacles at the head's own position.
-            if self.rules() >= Rules::V12 && self.cut_obstacle_around(chain, left) {
+            if self.rules().cuts_obstacles_first() && self.cut_obstacle_around(chain, left) {
                 self.unsettle_client(left);
                 return None;
             }
@@ -347,15 +347,18 @@ impl Registry {
     /// Rule 7: ends the hold-downs between a client and its last partners. Its absence explains why
     /// their links have failed.
     pub(in crate::registry) fn end_hold_downs(&mut self, absent: Serial) {
-        if self.rules() < Rules::V8 || self.account_of(absent).is_none() {
+        if !self.rules().ends_hold_downs_of_absent() || self.account_of(absent).is_none() {
             return;
         }
-        let lasted_ms = if self.rules() >= Rules::V11 { Parting::EXPLAINED_MS } else { u32::MAX };
+        let failure =
+            if self.rules() >= Rules::V11 { LinkFailure::Explained } else { LinkFailure::Harmless };
         for part in [Part::Tail, Part::Head] {
             // A crashed client may be cut off before its membership times out. Its last partner is
             // then no longer its neighbour, but becomes its neighbour again when the client returns
             // behind the tip. So that hold-down must end too.
-            let former = self.parted_from(absent, part).filter(|_| self.rules() >= Rules::V10);
+            let former = self
+                .parted_from(absent, part)
+                .filter(|_| self.rules().ends_hold_downs_of_crashed());
             let others = self.neighbour(absent, part).into_iter().chain(former);
             let ends = others.flat_map(|it| [(absent, part, it), (it, part.opposite(), absent)]);
             for (owner, part, from) in ends {
@@ -368,7 +371,7 @@ impl Registry {
                     if let Past::Parted(parting) = past
                         && parting.from == from
                     {
-                        parting.lasted_ms = lasted_ms;
+                        parting.lasted_ms = failure.lasted_ms();
                     }
                 });
                 self.unsettle(PendingRef::Side(owner, part));
@@ -380,7 +383,7 @@ impl Registry {
     /// has resumed on another session. Without the service it could not set a link up, and the
     /// report of that failure may come before or after its return.
     pub(in crate::registry) fn forgive_relinks(&mut self, returned: Serial) {
-        if self.rules() < Rules::V12 {
+        if !self.rules().forgives_relinks_after_resume() {
             return;
         }
         self.end_hold_downs(returned);
@@ -419,8 +422,8 @@ impl Registry {
     fn absent_since(&self, serial: Serial, part: Part) -> Option<Timestamp> {
         let is_v2 = self.rules() >= Rules::V3 && self.account_of(serial).is_some();
         let client = self.client(serial).filter(|_| is_v2)?;
-        let is_absent =
-            client.is_abandoned || self.rules() >= Rules::V8 && !self.is_running(serial);
+        let is_absent = client.is_abandoned
+            || self.rules().sees_unreported_absences() && !self.is_running(serial);
         client.side(part).reported_at().or(is_absent.then_some(client.refreshed))
     }
 

@@ -14,9 +14,9 @@ use crate::{
     base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
         Account, AfterSend, Attributes, BoundKeys, Cause, CheckedSignIn, Client, CloseReason,
-        ConnectionState, EventKind, Grace, Grants, IceEffect, LastSent, LinkedBy, Message,
-        Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record, Refusal, Registry,
-        Serial, Side, SignIn, UnlinkedReason, index::path::Chain,
+        ConnectionState, EventKind, Grace, Grants, LastSent, LinkedBy, Message, Notification,
+        PartnerUpdate, PendingRef, ProbeState, Profile, Record, Refusal, Registry, Serial,
+        SessionEffect, Side, SignIn, UnlinkedReason, index::path::Chain,
     },
 };
 
@@ -89,11 +89,11 @@ impl Registry {
         }
         if self.is_strict(chain) && keys.is_none() {
             self.note_refusal(*session, Refusal::BadToken, sockets);
-            return self.ice_effects.push(IceEffect::IdentityRequired(*session));
+            return self.ice_effects.push(SessionEffect::IdentityRequired(*session));
         }
         if self.requires_encryption(chain) && !request.profile.has_ice {
             self.note_refusal(*session, Refusal::BadToken, sockets);
-            return self.ice_effects.push(IceEffect::EncryptionRequired(*session));
+            return self.ice_effects.push(SessionEffect::EncryptionRequired(*session));
         }
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
             return self.refuse(*session, Refusal::TakenOver { newest }, sockets);

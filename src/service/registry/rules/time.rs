@@ -9,7 +9,7 @@ use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
         Asked, Cause, ConnectionState, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
-        RegistryEvent, Request, Room, Rules, Serial, index::timers::Timer,
+        RegistryEvent, Request, Room, Serial, index::timers::Timer,
     },
 };
 
@@ -56,7 +56,7 @@ impl Registry {
     /// as the clock reaches its end. If the two sockets were not linked until their own deadline's
     /// turn, another deadline of the same time could first tell them that their partner is lost.
     fn unsettle_due_heads(&mut self) {
-        if self.rules() < Rules::V12 {
+        if !self.rules().settles_at_deadlines() {
             return;
         }
         let due = self.index.timers.at(self.now(), Timer::Gather(Serial(0)));
@@ -100,7 +100,7 @@ impl Registry {
     /// Handles the expiry deadline of a record. A client that is evidently alive is refreshed
     /// instead of removed.
     fn expire_record(&mut self, serial: Serial) {
-        if self.rules() >= Rules::V12 {
+        if self.rules().settles_at_deadlines() {
             // A gap's window may count from a client's last refresh (rule 9). A replica that loads
             // an image computes the window anew, so a running replica must do so too.
             self.unsettle_client(serial);

@@ -33,7 +33,7 @@ struct Script {
     /// The last `seq` or request id that the script has generated.
     seq: u64,
     /// The effects that have not been printed yet.
-    ice_effects: Vec<IceEffect>,
+    ice_effects: Vec<SessionEffect>,
     certifications: Vec<Certification>,
 }
 
@@ -170,14 +170,14 @@ impl Script {
         }
     }
 
-    fn ice_effect(&mut self, effect: &IceEffect) -> String {
+    fn ice_effect(&mut self, effect: &SessionEffect) -> String {
         let what = match effect {
-            IceEffect::Signal(LinkSignal { part, link, data, .. }) => {
+            SessionEffect::Signal(LinkSignal { part, link, data, .. }) => {
                 format!("SIGNAL part={} link={} data={data}", part.as_str(), self.link(*link))
             }
-            IceEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
-            IceEffect::IdentityRequired(_) => "IDENTITY_REQUIRED".to_owned(),
-            IceEffect::Room(_, notice) => format!("{notice:?}"),
+            SessionEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
+            SessionEffect::IdentityRequired(_) => "IDENTITY_REQUIRED".to_owned(),
+            SessionEffect::Room(_, notice) => format!("{notice:?}"),
         };
         format!("→ {}: {what}\n", self.sessions[&effect.session()])
     }

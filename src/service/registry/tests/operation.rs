@@ -14,10 +14,10 @@ impl Script {
         let (what, chain) = (args.next_pos().ok_or("what?")?, args.next_pos().ok_or("chain?")?);
         let chain = ChainName(chain.into());
         let action = match what {
-            "create" => OperationAction::CreatePolicy(fields(args)?),
-            "change" => OperationAction::ChangePolicy(fields(args)?),
-            "delete" => OperationAction::DeletePolicy,
-            "drop" => OperationAction::DropClients,
+            "create" => OperatorAction::CreatePolicy(fields(args)?),
+            "change" => OperatorAction::ChangePolicy(fields(args)?),
+            "delete" => OperatorAction::DeletePolicy,
+            "drop" => OperatorAction::DropClients,
             "remove" => {
                 let secret = hash(args.next_pos().ok_or("whom?")?);
                 let mut removals =
@@ -26,7 +26,7 @@ impl Script {
                 let member =
                     self.registry.index.accounts.with(&secret).or(removed).ok_or("who?")?;
                 let seconds: u64 = args.take_key("ban").map_or(Ok(0), str::parse)?;
-                OperationAction::RemoveMember(Expulsion::new(
+                OperatorAction::RemoveMember(Expulsion::new(
                     member.0,
                     String::new(),
                     1000 * seconds,
@@ -48,8 +48,8 @@ impl Script {
         Ok(format!("{}→ operator: {verdict}\n", self.effects(&outcome.applied)))
     }
 
-    fn apply_operation(&mut self, chain: ChainName, action: OperationAction) -> ApplyOutcome {
-        let commands = vec![Command::Operate(Box::new(ChainOperation::new(chain, 0, action)))];
+    fn apply_operation(&mut self, chain: ChainName, action: OperatorAction) -> ApplyOutcome {
+        let commands = vec![Command::Operate(Box::new(OperatorCommand::new(chain, 0, action)))];
         self.registry.apply_all(&Proposal { at: self.registry.now(), batch: None, commands })
     }
 }
@@ -84,20 +84,20 @@ fn at_the_limit_of_join_policies_only_a_creation_is_refused() {
         let mut outcome = script.apply_operation(ChainName(number.to_string().into()), action);
         outcome.operation_verdicts.pop().unwrap().1.err()
     };
-    let create = || OperationAction::CreatePolicy(PolicyFields::default());
+    let create = || OperatorAction::CreatePolicy(PolicyFields::default());
     (0..TERMS_MAX).for_each(|number| assert_eq!(refusal(number, create()), None));
     assert_eq!(refusal(TERMS_MAX, create()), Some(OperationRefusal::TooManyPolicies));
     assert_eq!(refusal(0, create()), Some(OperationRefusal::PolicyExists));
-    assert_eq!(refusal(0, OperationAction::ChangePolicy(PolicyFields::default())), None);
-    assert_eq!(refusal(0, OperationAction::DeletePolicy), None);
+    assert_eq!(refusal(0, OperatorAction::ChangePolicy(PolicyFields::default())), None);
+    assert_eq!(refusal(0, OperatorAction::DeletePolicy), None);
     assert_eq!(refusal(TERMS_MAX, create()), None);
 }
 
 #[test]
 fn an_operation_whose_batch_is_proposed_twice_has_one_verdict() {
     let mut registry = Script::new(Rules::V12).registry;
-    let action = OperationAction::CreatePolicy(PolicyFields::default());
-    let operation = ChainOperation::new(ChainName::default(), 7, action);
+    let action = OperatorAction::CreatePolicy(PolicyFields::default());
+    let operation = OperatorCommand::new(ChainName::default(), 7, action);
     let proposal = Proposal {
         at: registry.now(),
         batch: Some(BatchId { instance: InstanceId(1), incarnation: Incarnation(1), number: 1 }),

@@ -34,19 +34,19 @@ impl Script {
         let (target, data) =
             (BanTarget::User(operand.into()), StateBytes(operand.as_bytes().into()));
         let action = match what {
-            "state" => OrderAction::SetState { version: number("version")?, data },
-            "close" => OrderAction::SetClosed(operand == "yes"),
+            "state" => BackEndAction::SetState { version: number("version")?, data },
+            "close" => BackEndAction::SetClosed(operand == "yes"),
             "ban" => {
-                OrderAction::Ban { target, reason: String::new(), ban_ms: 1000 * number("ban")? }
+                BackEndAction::Ban { target, reason: String::new(), ban_ms: 1000 * number("ban")? }
             }
-            _ => OrderAction::Unban(target),
+            _ => BackEndAction::Unban(target),
         };
         Ok(format!("→ back end: {:?}\n", self.carry_out(action)))
     }
 
-    fn carry_out(&mut self, action: OrderAction) -> Result<u64, RoomError> {
+    fn carry_out(&mut self, action: BackEndAction) -> Result<u64, RoomError> {
         let commands =
-            vec![Command::Order(Box::new(RoomOrder::new(ChainName::default(), 0, action)))];
+            vec![Command::Order(Box::new(BackEndCommand::new(ChainName::default(), 0, action)))];
         let proposal = Proposal { at: self.registry.now(), batch: None, commands };
         self.registry.apply_all(&proposal).order_results[0].1
     }
@@ -63,13 +63,13 @@ impl Script {
         self.seq += 1;
         let id = number("id")?.unwrap_or(self.seq);
         let action = match what {
-            "set-data" => RoomAction::SetData(operand.to_owned()),
-            "set-state" => RoomAction::SetState {
+            "set-data" => MemberAction::SetData(operand.to_owned()),
+            "set-state" => MemberAction::SetState {
                 epoch: number("epoch")?.ok_or("epoch?")?,
                 version: number("version")?.ok_or("version?")?,
                 data: StateBytes(operand.as_bytes().into()),
             },
-            "close" => RoomAction::SetClosed(operand == "yes"),
+            "close" => MemberAction::SetClosed(operand == "yes"),
             _ => {
                 let member = self.registry.index.accounts.with(&hash(operand)).unwrap_or_default();
                 let ban_ms = 1000 * number("ban")?.unwrap_or_default();
@@ -78,11 +78,11 @@ impl Script {
                 if name == "operator" {
                     return Ok(self.apply(Command::Expel(Box::new(order))));
                 }
-                RoomAction::Remove(order)
+                MemberAction::Remove(order)
             }
         };
         let session = self.session(args, name);
-        Ok(self.apply(Command::Room(Box::new(RoomCommand::new(session, id, action)))))
+        Ok(self.apply(Command::Room(Box::new(MemberCommand::new(session, id, action)))))
     }
 
     /// `room [CHAIN]`: its state, and the users and data of its members.
@@ -112,11 +112,11 @@ impl Script {
         (session, self.registry.account_at(session).unwrap().client.0)
     }
 
-    fn ask(&mut self, session: SessionId, action: RoomAction) -> Result<u64, RoomError> {
+    fn ask(&mut self, session: SessionId, action: MemberAction) -> Result<u64, RoomError> {
         self.seq += 1;
-        self.apply(Command::Room(Box::new(RoomCommand::new(session, self.seq, action))));
+        self.apply(Command::Room(Box::new(MemberCommand::new(session, self.seq, action))));
         match std::mem::take(&mut self.ice_effects).pop() {
-            Some(IceEffect::Room(_, RoomNotice::Done { result, .. })) => result,
+            Some(SessionEffect::Room(_, RoomNotice::Done { result, .. })) => result,
             other => panic!("{other:?}"),
         }
     }
@@ -132,7 +132,7 @@ fn room_storage_is_limited_per_address_and_in_total() {
     let mut fill = |script: &mut Script, source| loop {
         let number = rooms.next().unwrap();
         let (session, epoch) = script.join_numbered(number, &format!("r{number}"), source);
-        let write = RoomAction::SetState { epoch, version: 0, data: data.clone() };
+        let write = MemberAction::SetState { epoch, version: 0, data: data.clone() };
         if let Err(why) = script.ask(session, write) {
             return (why, script.registry.room_totals().1 * 100 / ROOM_BYTES_MAX);
         }
@@ -153,7 +153,7 @@ fn a_room_remembers_its_longest_bans() {
         let (_, member) = script.join_numbered(number, "", [10, 0, 0, 1]);
         let ban_ms = if *first.get_or_insert(member) == member { 3_600_000 } else { 0 };
         let order = Expulsion::new(member, String::new(), ban_ms);
-        assert_eq!(script.ask(host, RoomAction::Remove(order)), Ok(0));
+        assert_eq!(script.ask(host, MemberAction::Remove(order)), Ok(0));
     }
     let removals = &script.registry.room(&ChainName::default()).unwrap().removals;
     assert_eq!((removals.len(), Some(removals[0].client.0)), (REMOVALS_MAX, first));
@@ -163,7 +163,7 @@ fn a_room_remembers_its_longest_bans() {
 #[test]
 fn a_back_ends_ban_is_refused_if_it_does_not_fit_and_is_never_pushed_out() {
     let mut script = Script::new(Rules::V8);
-    let ban = |target| OrderAction::Ban { target, reason: String::new(), ban_ms: 1000 };
+    let ban = |target| BackEndAction::Ban { target, reason: String::new(), ban_ms: 1000 };
     for number in 0..=2 * BANS_MAX {
         let (_, member) = script.join_numbered(number as u32, "", [10, 0, 0, 1]);
         let result = script.carry_out(ban(BanTarget::Client(Serial(member))));
@@ -175,7 +175,7 @@ fn a_back_ends_ban_is_refused_if_it_does_not_fit_and_is_never_pushed_out() {
     assert_eq!(script.carry_out(ban(first.clone())), Ok(0), "an extension fits");
     script.apply(numbered_sign_in(0));
     assert_eq!(script.registry.totals().clients, 0);
-    assert_eq!(script.carry_out(OrderAction::Unban(first)), Ok(0));
+    assert_eq!(script.carry_out(BackEndAction::Unban(first)), Ok(0));
     script.join_numbered(0, "", [10, 0, 0, 1]);
 }
 

@@ -12,9 +12,9 @@ use crate::{
     base::{
         ids::{HeadAddr, Incarnation, InstanceId, Socket, Source, TailAddr, Timestamp},
         limits::{MEMBER_PAGE_MAX, MEMBER_PUSH_INTERVAL, MEMBER_SHORT_PAGE_MAX},
-        room::{RoomAction, StateBytes},
+        room::{MemberAction, StateBytes},
     },
-    registry::{AfterSend, Command, Profile, Proposal, Registry, RoomCommand, Rules, SignIn},
+    registry::{AfterSend, Command, MemberCommand, Profile, Proposal, Registry, Rules, SignIn},
     server::{
         connection::{Connection, tests::FakeSocket},
         requests::hash_of,
@@ -95,8 +95,8 @@ impl TestRoom {
         })));
     }
 
-    fn act_as_host(&self, id: u64, action: RoomAction) {
-        self.apply(Command::Room(Box::new(RoomCommand::new(session(0), id, action))));
+    fn act_as_host(&self, id: u64, action: MemberAction) {
+        self.apply(Command::Room(Box::new(MemberCommand::new(session(0), id, action))));
     }
 
     fn set_state(&self, id: u64, data: &[u8]) {
@@ -106,7 +106,7 @@ impl TestRoom {
         drop(registry);
         self.act_as_host(
             id,
-            RoomAction::SetState { epoch, version, data: StateBytes(data.into()) },
+            MemberAction::SetState { epoch, version, data: StateBytes(data.into()) },
         );
     }
 
@@ -186,7 +186,7 @@ async fn a_change_is_encoded_once_and_wakes_no_session() {
     let changes: [(&str, &dyn Fn()); 4] = [
         (r#""MEMBER""#, &|| room.join(LARGE)),
         ("LEFT", &|| room.apply(Command::Leave { session: session(LARGE) })),
-        ("ready", &|| room.act_as_host(1, RoomAction::SetData("ready".into()))),
+        ("ready", &|| room.act_as_host(1, MemberAction::SetData("ready".into()))),
         ("STATE", &|| room.set_state(2, &[7; 5000])),
     ];
     for (expected, change) in changes {
@@ -239,7 +239,7 @@ async fn the_cache_never_serves_outdated_data_or_state() {
     let reader = room.reader(0);
     let _cache = reader.subscription.audience.activity();
     for (id, text, base64) in [(1, "red", "cmVk"), (3, "blue", "Ymx1ZQ")] {
-        room.act_as_host(id, RoomAction::SetData(text.into()));
+        room.act_as_host(id, MemberAction::SetData(text.into()));
         room.set_state(id + 1, text.as_bytes());
         let page = reader.ask(WATCH).await;
         assert!(page.contains(text) && page.contains(base64), "{page}");

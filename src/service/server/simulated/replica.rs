@@ -14,7 +14,7 @@ use crate::{
         mutex,
     },
     registry::{
-        ApplyOutcome, Command, IceEffect, LinkSignal, Proposal, Registry, Serial, queue::Queued,
+        ApplyOutcome, Command, LinkSignal, Proposal, Registry, Serial, SessionEffect, queue::Queued,
     },
     server::{MemberLists, Outbox, RegistryReader, SignalForwarder, dispatch_outcome},
 };
@@ -72,7 +72,7 @@ impl SignalForwarder for InstantReplica {
         let routed = registry.route_signal(signal);
         let routed = routed.and_then(|mut it| registry.refresh_signal(&mut it).then_some(it));
         drop(registry);
-        self.outbox.dispatch_ice(routed.map(IceEffect::Signal).as_slice());
+        self.outbox.dispatch_ice(routed.map(SessionEffect::Signal).as_slice());
     }
 
     fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {

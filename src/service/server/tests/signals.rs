@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     base::limits::{SIGNAL_BURST, SIGNAL_BYTES_MAX, SIGNAL_INTERVAL},
-    registry::{IceEffect, LinkSignal, Rules, Serial},
+    registry::{LinkSignal, Rules, Serial, SessionEffect},
 };
 
 const SIGNAL: &str = r#"{"msg":"SIGNAL","part":"tail","link":5,"data":"x"}"#;
@@ -65,7 +65,8 @@ async fn signals_cannot_end_the_session_of_a_slow_reader() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = ice_client(&mut bench).await;
     let data = "x".repeat(SIGNAL_BYTES_MAX);
-    let effect = [IceEffect::Signal(LinkSignal::new(session, Part::Head, Serial(5), data.clone()))];
+    let effect =
+        [SessionEffect::Signal(LinkSignal::new(session, Part::Head, Serial(5), data.clone()))];
     let is_full = (0..50_000).any(|_| {
         bench.outbox.dispatch_ice(&effect);
         signals(&bench, "slow_reader") >= 20
@@ -83,7 +84,7 @@ async fn signals_cannot_end_the_session_of_a_slow_reader() {
 async fn missing_encryption_is_a_final_error() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = protocol_2::signed_in(&mut bench).await;
-    bench.outbox.dispatch_ice(&[IceEffect::EncryptionRequired(session)]);
+    bench.outbox.dispatch_ice(&[SessionEffect::EncryptionRequired(session)]);
     let error = client.hear().await;
     assert_eq!((&error["code"], &error["retry"]), (&"ENCRYPTION_REQUIRED".into(), &false.into()));
     drop(client);

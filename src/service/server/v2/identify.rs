@@ -76,7 +76,7 @@ impl Session {
         let rules = self.registration.rules();
         let (applicant, secret) = (self.applicant(&request), request.secret);
         let relies_on_shared_token =
-            rules >= Rules::V12 && token.is_none() && request.token.is_some();
+            rules.checks_shared_tokens() && token.is_none() && request.token.is_some();
         let command = match (self.check_access(&request, token, rules), keys) {
             (Err(why), _) => {
                 // If the client was removed or replaced, tell it that instead. After a token error
@@ -90,7 +90,7 @@ impl Session {
                     if why == AccessRefusal::Expired { TOKEN_EXPIRED } else { BAD_ACCESS_TOKEN };
                 return self.send_final_error(code, &why.to_string()).await;
             }
-            (Ok(Some((_, grants))), _) if grants != Grants::default() && rules < Rules::V8 => {
+            (Ok(Some((_, grants))), _) if grants != Grants::default() && !rules.has_grants() => {
                 let text = "the grants of this access token need rules version 8; the operator \
                             must run `EMNetChain cluster upgrade`";
                 return self.reject_with(error_reply(Code::NotReady, None, text)).await;
@@ -113,7 +113,7 @@ impl Session {
         if !self.permit.take_slot(applicant) {
             return self.turn_away(secret).await;
         }
-        let is_page = self.connection.web().is_websocket() && rules >= Rules::V8;
+        let is_page = self.connection.web().is_websocket() && rules.marks_pages();
         match self.submit_connect(command, capabilities, state).await {
             Next::Continue if is_page => {
                 self.submit_with_timeout(Command::MarkPage(self.session()).into()).await
@@ -140,7 +140,7 @@ impl Session {
             // registry must learn that the client has no other credential, which rules before
             // version 12 cannot express.
             None if has_shared_token() == Some(true) => {
-                return Ok(resume_only.filter(|_| rules >= Rules::V12));
+                return Ok(resume_only.filter(|_| rules.checks_shared_tokens()));
             }
             None => Err(AccessRefusal::Missing),
         };

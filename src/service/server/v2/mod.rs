@@ -174,7 +174,8 @@ impl Session {
         let is_excused = state.is_welcomed
             && last != Some(FinalMessage::Leave)
             && (state.is_sent_away || state.is_overdue() || self.registration.is_unavailable());
-        let has_read_welcome = state.has_read_welcome && self.registration.rules() >= Rules::V8;
+        let has_read_welcome =
+            state.has_read_welcome && self.registration.rules().ends_handshakes();
         drop(state);
         if is_excused {
             return self.disconnect_after_outage();
@@ -502,7 +503,7 @@ impl Session {
         let announced = Capabilities::announced_in(first)?;
         let ice = announced.ice && self.registration.rules() >= Rules::V4;
         let identity = ice && announced.identity && self.read_replica(Registry::issuer).is_some();
-        let receipts = announced.room && self.registration.rules() >= Rules::V10;
+        let receipts = announced.room && self.registration.rules().has_receipts();
         Some(Capabilities { ice, identity, receipts, ..announced })
     }
 

@@ -5,10 +5,10 @@ use crate::{
     base::{
         clock,
         limits::{ROOM_MESSAGE_RATE, ROOM_STATE_BYTES_MAX},
-        room::{RoomAction, RoomActionExt as _, RoomError, StateBytes},
+        room::{MemberAction, MemberActionExt as _, RoomError, StateBytes},
     },
     net::ratelimit::TokenBucket,
-    registry::{Command, RoomCommand, Rules},
+    registry::{Command, MemberCommand, Rules},
     server::session::{Next, Session},
     wire::room::{RoomRequest, done_line},
 };
@@ -28,7 +28,7 @@ impl Session {
         if !is_admitted || has_more && draft.is_ok() && !self.server.rooms.admit_part() {
             draft = Err(RoomError::Busy);
         }
-        if let RoomAction::SetState { data, .. } = &mut action {
+        if let MemberAction::SetState { data, .. } = &mut action {
             draft = draft.and_then(|bytes| self.append_part(bytes, data));
             if let (Ok(bytes), false) = (&draft, has_more) {
                 *data = StateBytes(bytes.as_slice().into());
@@ -50,7 +50,7 @@ impl Session {
             self.server.metrics.room_requests.with_label_values(&[why.as_str()]).inc();
             return self.send(&done_line(id, Err(why))).await;
         }
-        let command = Command::Room(Box::new(RoomCommand::new(self.session(), id, action)));
+        let command = Command::Room(Box::new(MemberCommand::new(self.session(), id, action)));
         self.submit_with_timeout(state.after_connect(command)).await
     }
 

@@ -77,7 +77,7 @@ pub(super) fn record(old: Record) -> Option<registry::Record> {
             source: Source::of(Ipv4Addr::UNSPECIFIED.into()), // 0.2.0 stored no source
             address,
             until,
-            #[cfg(feature = "rules-3")]
+            #[cfg(feature = "test-rules")]
             made_by: None,
         }),
     })

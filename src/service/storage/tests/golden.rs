@@ -245,7 +245,7 @@ fn golden_bytes_of_version_3() {
 #[test]
 fn golden_bytes_of_version_12() {
     use crate::registry::{
-        ChainOperation, CheckedSignIn, Expulsion, OperationAction, PolicyFields, TokenAccess,
+        CheckedSignIn, Expulsion, OperatorAction, OperatorCommand, PolicyFields, TokenAccess,
     };
 
     let mut page = crate::golden::Page::open("../rules-12/storage.txt");
@@ -259,13 +259,13 @@ fn golden_bytes_of_version_12() {
     let some = PolicyFields { token: Some(None), is_strict: Some(true), ..PolicyFields::default() };
     let removal = Expulsion::new(300, "idle".to_owned(), 60_000);
     for (name, action) in [
-        ("create-policy", OperationAction::CreatePolicy(all)),
-        ("change-policy", OperationAction::ChangePolicy(some)),
-        ("delete-policy", OperationAction::DeletePolicy),
-        ("drop-clients", OperationAction::DropClients),
-        ("remove-member", OperationAction::RemoveMember(removal)),
+        ("create-policy", OperatorAction::CreatePolicy(all)),
+        ("change-policy", OperatorAction::ChangePolicy(some)),
+        ("delete-policy", OperatorAction::DeletePolicy),
+        ("drop-clients", OperatorAction::DropClients),
+        ("remove-member", OperatorAction::RemoveMember(removal)),
     ] {
-        let operation = ChainOperation::new(terms().chain, 4711, action);
+        let operation = OperatorCommand::new(terms().chain, 4711, action);
         page.holds(&format!("command-{name}"), &Command::Operate(Box::new(operation)));
     }
     let mut checked = CheckedSignIn::new(sign_in(), None, TokenAccess::ResumeOnly);
@@ -325,8 +325,8 @@ fn golden_bytes_of_version_9() {
 #[test]
 fn golden_bytes_of_version_8() {
     use crate::registry::{
-        Attributes, Ban, BanTarget, CheckedSignIn, Grants, OrderAction, ProgramRun, Removal,
-        ReplacedNode, Room, RoomOrder, StateBytes, TokenAccess,
+        Attributes, BackEndAction, BackEndCommand, Ban, BanTarget, CheckedSignIn, Grants,
+        ProgramRun, Removal, ReplacedNode, Room, StateBytes, TokenAccess,
     };
 
     let mut page = crate::golden::Page::open("../rules-8/storage.txt");
@@ -371,12 +371,12 @@ fn golden_bytes_of_version_8() {
     page.holds("record-replaced", &(Serial(302), Record::Replaced(Box::new(node))));
     let target = BanTarget::User(Arc::clone(&user));
     for (name, action) in [
-        ("order-state", OrderAction::SetState { version: 299, data: StateBytes([1, 2].into()) }),
-        ("order-closed", OrderAction::SetClosed(true)),
-        ("order-ban", OrderAction::Ban { target, reason: reason(), ban_ms: 60_000 }),
-        ("order-unban", OrderAction::Unban(BanTarget::Client(client))),
+        ("order-state", BackEndAction::SetState { version: 299, data: StateBytes([1, 2].into()) }),
+        ("order-closed", BackEndAction::SetClosed(true)),
+        ("order-ban", BackEndAction::Ban { target, reason: reason(), ban_ms: 60_000 }),
+        ("order-unban", BackEndAction::Unban(BanTarget::Client(client))),
     ] {
-        page.holds(name, &Command::Order(Box::new(RoomOrder::new(chain.clone(), 77, action))));
+        page.holds(name, &Command::Order(Box::new(BackEndCommand::new(chain.clone(), 77, action))));
     }
     let access = TokenAccess::Granted { user, size: None };
     let request = CheckedSignIn { grants, ..CheckedSignIn::new(sign_in(), None, access) };
@@ -409,8 +409,8 @@ fn golden_bytes_of_version_7() {
 #[test]
 fn golden_bytes_of_rooms() {
     use crate::registry::{
-        Attributes, CheckedSignIn, Expulsion, Removal, Room, RoomAction, RoomCommand, StateBytes,
-        StoredState, TokenAccess,
+        Attributes, CheckedSignIn, Expulsion, MemberAction, MemberCommand, Removal, Room,
+        StateBytes, StoredState, TokenAccess,
     };
 
     let mut page = crate::golden::Page::open("../rules-7/rooms.txt");
@@ -452,12 +452,12 @@ fn golden_bytes_of_rooms() {
         page.holds(name, &Command::SignInChecked(Box::new(request)));
     }
     for (name, action) in [
-        ("set-data", RoomAction::SetData("ready".into())),
-        ("set-state", RoomAction::SetState { epoch: 12, version: 299, data }),
-        ("remove", RoomAction::Remove(order.clone())),
-        ("set-closed", RoomAction::SetClosed(true)),
+        ("set-data", MemberAction::SetData("ready".into())),
+        ("set-state", MemberAction::SetState { epoch: 12, version: 299, data }),
+        ("remove", MemberAction::Remove(order.clone())),
+        ("set-closed", MemberAction::SetClosed(true)),
     ] {
-        page.holds(name, &Command::Room(Box::new(RoomCommand::new(session(), 77, action))));
+        page.holds(name, &Command::Room(Box::new(MemberCommand::new(session(), 77, action))));
     }
     page.holds("expel", &Command::Expel(Box::new(order)));
     page.close();

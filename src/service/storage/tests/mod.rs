@@ -125,7 +125,7 @@ fn peer(bytes: usize, until: Timestamp) -> Peer {
         source: Source::of([192, 0, 2, 1].into()),
         address: "p".repeat(bytes),
         until,
-        #[cfg(feature = "rules-3")]
+        #[cfg(feature = "test-rules")]
         made_by: None,
     }
 }

@@ -32,10 +32,11 @@ pub struct Declaration {
 }
 
 /// Declares the struct, its registration and the table for the documentation from one list.
+/// Mark each new metric `@crate`, because the other fields are frozen API.
 macro_rules! metrics {
     ($(
         $(#[doc = $help:literal])+
-        $field:ident: $kind:ident = $name:literal $([$($label:literal),*])?;
+        $(@$scope:tt)? $field:ident: $kind:ident = $name:literal $([$($label:literal),*])?;
     )+) => {
         /// Every metric of one instance; clones share them.
         #[derive(Clone, Debug)]
@@ -45,7 +46,7 @@ macro_rules! metrics {
         #[derive(Debug)]
         pub struct All {
             registry: prometheus::Registry,
-            $($(#[doc = $help])+ pub $field: $kind,)+
+            $($(#[doc = $help])+ pub $(($scope))? $field: $kind,)+
         }
 
         impl Deref for Metrics {
@@ -464,7 +465,7 @@ metrics! {
     snapshot_timestamp: IntGauge = "emnetchain_snapshot_timestamp_seconds";
     /// The share of a snapshot that has arrived at its recipient, from 0 to 1, by the recipient's
     /// instance id. The leader and the recipient report it, only while the snapshot is needed.
-    snapshot_progress: GaugeVec = "emnetchain_snapshot_progress_ratio" ["recipient"];
+    @crate snapshot_progress: GaugeVec = "emnetchain_snapshot_progress_ratio" ["recipient"];
     /// Snapshots installed, by origin: built (locally), received (from the leader).
     snapshots: IntCounterVec = "emnetchain_snapshots_total" ["origin"];
     /// Duration in seconds of building a snapshot.
@@ -488,10 +489,11 @@ metrics! {
     /// Unix time after which the expiry of the raft certificate or its CA deserves a warning: a
     /// sixth of its lifetime before, or 30 days if that is less; 0 if there is no TLS between
     /// instances.
-    raft_certificate_warning: IntGauge = "emnetchain_raft_certificate_warning_timestamp_seconds";
+    @crate raft_certificate_warning: IntGauge =
+        "emnetchain_raft_certificate_warning_timestamp_seconds";
     /// Unix time after which the expiry of the TLS certificate for client connections deserves a
     /// warning, by the same rule; 0 if there is no such certificate.
-    client_certificate_warning: IntGauge =
+    @crate client_certificate_warning: IntGauge =
         "emnetchain_client_certificate_warning_timestamp_seconds";
     /// Log lines dropped because standard error was not read or could not be written. The service
     /// drops lines rather than block on logging.

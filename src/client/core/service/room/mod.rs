@@ -14,7 +14,7 @@ use crate::{
     base::{
         clock::Instant,
         limits::ROOM_MESSAGE_RATE,
-        room::{RoomAction, RoomActionExt as _, RoomError},
+        room::{MemberAction, MemberActionExt as _, RoomError},
     },
     client::{
         core::action::{Action, RoomCallId},
@@ -42,7 +42,7 @@ enum LostAttempt {
 #[derive(Debug)]
 struct RoomCall {
     id: RoomCallId,
-    action: RoomAction,
+    action: MemberAction,
     deadline: Instant,
     /// Whether it was sent on the current connection.
     is_sent: bool,
@@ -68,7 +68,7 @@ impl RoomCall {
             RoomError::Unconfirmed
         } else if is_unsupported {
             RoomError::Unsupported
-        } else if matches!(self.action, RoomAction::SetData(_)) {
+        } else if matches!(self.action, MemberAction::SetData(_)) {
             // The node sets the data when the service is back, so the call may still take effect.
             RoomError::Unconfirmed
         } else {
@@ -107,7 +107,7 @@ impl RoomCalls {
         }
     }
 
-    fn push(&mut self, id: RoomCallId, action: RoomAction, now: Instant) {
+    fn push(&mut self, id: RoomCallId, action: MemberAction, now: Instant) {
         let is_full = self.queue.len() >= CALLS_MAX;
         if let Some(why) = action.check_limits().err().or(is_full.then_some(RoomError::Busy)) {
             return self.answers.push((id, Err(why)));
@@ -117,7 +117,7 @@ impl RoomCalls {
     }
 
     fn is_data_queued(&self) -> bool {
-        self.queue.iter().any(|call| matches!(call.action, RoomAction::SetData(_)))
+        self.queue.iter().any(|call| matches!(call.action, MemberAction::SetData(_)))
     }
 
     /// A new connection has begun. The service may have missed the data, or forgotten the node, so
@@ -160,12 +160,12 @@ impl RoomCalls {
             waiting.deadline = now + QUERY_TIMEOUT;
         }
         self.finish(&call, result.map_err(|why| call.error_after_refusal(why)));
-        let RoomAction::SetState { data, .. } = call.action else { return None };
+        let MemberAction::SetState { data, .. } = call.action else { return None };
         Some(RoomState { version: result.ok()?, data: data.0 })
     }
 
     fn finish(&mut self, call: &RoomCall, result: Result<u64, RoomError>) {
-        if let RoomAction::SetData(data) = &call.action
+        if let MemberAction::SetData(data) = &call.action
             && matches!(result, Ok(_) | Err(RoomError::Unconfirmed))
         {
             self.data = Some(data.clone());
@@ -193,7 +193,7 @@ impl RoomCalls {
         if let Some(id) = self.data_request.take_if(|_| may_set_data)
             && let Some(data) = self.data.clone()
         {
-            self.push(id, RoomAction::SetData(data), now);
+            self.push(id, MemberAction::SetData(data), now);
         }
         if self.due_at()? > now {
             return None;
@@ -216,8 +216,8 @@ impl RoomCalls {
     }
 }
 
-fn messages_of(action: &RoomAction) -> u32 {
-    if let RoomAction::SetState { data, .. } = action {
+fn messages_of(action: &MemberAction) -> u32 {
+    if let MemberAction::SetState { data, .. } = action {
         state_parts(data.0.len()) as u32
     } else {
         1
@@ -231,7 +231,7 @@ fn call_id(random: u128) -> RoomCallId {
 
 impl ServiceClient {
     /// Starts a change, which [`Action::AnswerCall`] ends.
-    pub(crate) fn change_room(&mut self, action: RoomAction) -> RoomCallId {
+    pub(crate) fn change_room(&mut self, action: MemberAction) -> RoomCallId {
         let id = call_id((self.rng)());
         self.room.push(id, action, self.now);
         id

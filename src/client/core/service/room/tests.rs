@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::*;
 use crate::base::{clock, limits::ROOM_STATE_BYTES_MAX, room::StateBytes};
 
-fn write(bytes: usize) -> RoomAction {
-    RoomAction::SetState { epoch: 1, version: 0, data: StateBytes(vec![7; bytes].into()) }
+fn write(bytes: usize) -> MemberAction {
+    MemberAction::SetState { epoch: 1, version: 0, data: StateBytes(vec![7; bytes].into()) }
 }
 
 fn connected(now: Instant) -> RoomCalls {
@@ -31,7 +31,7 @@ fn the_refusal_of_a_retry_is_definite_only_if_the_service_has_looked_for_a_recei
         let mut calls = RoomCalls::new(now);
         calls.handle_hello(true, had_receipts, || RoomCallId(0));
         calls.push(RoomCallId(1), write(3), now);
-        calls.push(RoomCallId(2), RoomAction::SetClosed(true), now);
+        calls.push(RoomCallId(2), MemberAction::SetClosed(true), now);
         let first = calls.poll_request(true, false, now).unwrap();
         assert_eq!(calls.poll_request(true, false, now), None, "one at a time");
         calls.handle_hello(true, true, || RoomCallId(0));
@@ -53,7 +53,7 @@ fn a_timeout_says_whether_the_change_may_take_effect_and_data_is_set_later_all_t
     let now = clock::now();
     let mut calls = connected(now);
     calls.push(RoomCallId(1), write(3), now);
-    calls.push(RoomCallId(2), RoomAction::SetData("ready".into()), now);
+    calls.push(RoomCallId(2), MemberAction::SetData("ready".into()), now);
     calls.push(RoomCallId(4), write(3), now);
     calls.poll_request(true, false, now).unwrap();
     let later = now + QUERY_TIMEOUT;
@@ -96,7 +96,7 @@ fn refused_data_is_never_set_later() {
     let now = clock::now();
     let mut calls = connected(now);
     for (id, data, answer) in [(1, "accepted", Ok(0)), (2, "refused", Err(RoomError::Busy))] {
-        calls.push(RoomCallId(id), RoomAction::SetData(data.into()), now);
+        calls.push(RoomCallId(id), MemberAction::SetData(data.into()), now);
         calls.poll_request(true, false, now).unwrap();
         calls.handle_done(id, answer, now);
     }

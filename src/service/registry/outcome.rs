@@ -1,0 +1,56 @@
+//! The result of applying a proposal.
+
+use super::{
+    Applied, Certification, FeedEvent, LinkSignal, MemberChange, RoomChange, RoomError, RoomNotice,
+};
+use crate::base::ids::SessionId;
+
+/// The whole result of applying a proposal. It wraps [`Applied`], because adding fields or variants
+/// to that type and its parts would break the public API.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ApplyOutcome {
+    /// The verdict, the events and the other effects.
+    pub applied: Applied,
+    /// Effects to execute after [`Applied::effects`], so that a signal never arrives before the
+    /// update that announces its link.
+    pub ice_effects: Vec<SessionEffect>,
+    /// The memberships that began or ended, in order.
+    pub member_changes: Vec<MemberChange>,
+    /// The events for watchers, in order.
+    pub feed: Vec<FeedEvent>,
+    /// The id and the result of each [`super::BackEndCommand`]. A success holds the new version if the
+    /// order wrote the state, and 0 otherwise.
+    pub order_results: Vec<(u64, Result<u64, RoomError>)>,
+    /// The id of each [`super::OperatorCommand`], and the verdict on it.
+    pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,
+    pub(crate) room_changes: Vec<RoomChange>,
+    /// The contents of the certificate for each WELCOME of a client with keys, in order.
+    pub(crate) certifications: Vec<Certification>,
+}
+
+/// An effect on a session that the released [`Effect`](super::Effect) has no variant for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SessionEffect {
+    /// Deliver a signal from the partner.
+    Signal(LinkSignal),
+    /// Refuse a CONNECT without the capability, because its chain requires encryption.
+    EncryptionRequired(SessionId),
+    /// Refuse a CONNECT without keys, because its chain is strict.
+    IdentityRequired(SessionId),
+    /// Send a notice about the room.
+    Room(SessionId, RoomNotice),
+}
+
+impl SessionEffect {
+    /// Returns the session that it concerns.
+    pub fn session(&self) -> SessionId {
+        match self {
+            Self::Signal(LinkSignal { session, .. })
+            | Self::EncryptionRequired(session)
+            | Self::IdentityRequired(session)
+            | Self::Room(session, _) => *session,
+        }
+    }
+}
