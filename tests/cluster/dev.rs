@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::support::{
     eventually,
     net::{Access, Net},
-    process::{Process, signal_pid},
+    process::{Terminal, signal_pid},
 };
 
 /// A machine with an empty working directory.
@@ -36,11 +36,11 @@ impl Laptop {
         command
     }
 
-    fn run(&self, arguments: &[&str]) -> Process {
-        Process::start(&arguments.join(" "), &mut self.command(arguments))
+    fn run(&self, arguments: &[&str]) -> Terminal {
+        Terminal::named(&arguments.join(" "), &mut self.command(arguments))
     }
 
-    fn start_cluster(&self) -> Process {
+    fn start_cluster(&self) -> Terminal {
         let dev = self.run(&["dev"]);
         dev.expect("Press Ctrl-C");
         dev
@@ -52,7 +52,7 @@ impl Laptop {
 }
 
 /// Returns the instance and the process id of each line that names both and contains `text`.
-fn announced(dev: &Process, text: &str) -> Vec<(u64, u32)> {
+fn announced(dev: &Terminal, text: &str) -> Vec<(u64, u32)> {
     let parse = |line: &str| {
         let id = line.strip_prefix("instance ")?.split(' ').next()?.parse().ok()?;
         Some((id, line.split_once("(pid ")?.1.split_once(')')?.0.parse().ok()?))
@@ -60,17 +60,17 @@ fn announced(dev: &Process, text: &str) -> Vec<(u64, u32)> {
     dev.output().lines().filter(|line| line.contains(text)).filter_map(parse).collect()
 }
 
-fn pid_of(dev: &Process, instance: u64) -> u32 {
+fn pid_of(dev: &Terminal, instance: u64) -> u32 {
     announced(dev, "started").into_iter().rfind(|(id, _)| *id == instance).unwrap().1
 }
 
-fn leader(dev: &Process) -> (u64, u32) {
+fn leader(dev: &Terminal) -> (u64, u32) {
     announced(dev, "is the leader").pop().unwrap()
 }
 
 /// An orphan that has exited stays a zombie in a container whose first process does not reap. Its
 /// main thread becomes a zombie while other threads may still hold its ports, so all threads count.
-fn is_any_instance_running(dev: &Process) -> bool {
+fn is_any_instance_running(dev: &Terminal) -> bool {
     announced(dev, "started").iter().any(|(_, pid)| {
         let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
         let mut stats = threads.flat_map(|it| fs::read_to_string(it.path().join("stat")));
@@ -150,7 +150,7 @@ fn the_settings_and_the_data_of_a_normal_instance_are_left_alone() {
         ("EMNETCHAIN_ADMIN_TOKEN_FILE", "missing.token"),
         ("EMNETCHAIN_GATHER", "nonsense"),
     ]);
-    let dev = Process::spawn(&mut command);
+    let dev = Terminal::spawn(&mut command);
     dev.expect("The cluster is ready");
     let created = fs::read_dir(&laptop.dir).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(Vec::from_iter(created), ["emnetchain-dev"]);
@@ -176,7 +176,7 @@ fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
 
     laptop.run(&["dev"]).exits(71, &["TCP port 7181 is in use", "another `EMNetChain dev`"]);
 
-    dev.terminate();
+    dev.signal("TERM");
     dev.expect_exit(0);
     drop((tcp, udp));
     let dev = laptop.start_cluster();
@@ -193,7 +193,7 @@ fn an_instance_that_keeps_failing_is_restarted_ever_later_and_prevents_the_next_
     signal_pid(pid_of(&dev, 3), "KILL");
     fs::write(laptop.path("emnetchain-dev/instance-3/identity.json"), "damaged").unwrap();
     dev.expect("instance 3 exited (exit status: 78); restarting it in 6 s\n  ./emnetchain-dev/");
-    dev.terminate();
+    dev.signal("TERM");
     dev.expect_exit(0);
 
     let mut dev = laptop.run(&["dev"]);

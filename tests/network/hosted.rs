@@ -204,7 +204,7 @@ impl Hosted {
     pub(crate) fn follow(&mut self, id: u8, commands: &str) -> String {
         // The braces make the shell read all commands first, which leaves its input to `read`.
         let script = format!("{WAITING_SYSTEMCTL}{{\n{commands}\n}}; exit");
-        let mut terminal = Terminal::shell(self.net.host(id), &self.home(id), &script);
+        let terminal = crate::terminal::open_shell(self.net.host(id), &self.home(id), &script);
         let mut offset = 0;
         loop {
             let marked = eventually(&format!("these commands proceed:\n{commands}"), || {
@@ -247,7 +247,7 @@ impl Hosted {
     /// Runs commands as root on an instance's host.
     pub(crate) fn run(&self, id: u8, commands: &str) -> Terminal {
         let script = format!("{STAND_INS}{commands}");
-        Terminal::shell(self.net.host(id), &self.home(id), &script).succeed()
+        crate::terminal::open_shell(self.net.host(id), &self.home(id), &script).succeed()
     }
 
     /// Starts an instance as the installed unit says: its command, user and state directory.
@@ -339,7 +339,11 @@ impl Hosted {
 
     /// Starts the page's own chat command at a site, behind the start of a pipeline.
     pub(crate) fn pipe_into_chat(&self, site: u8, source: &str) -> Terminal {
-        Terminal::shell(self.net.host(site), self.dir.path(), &format!("{source} | {}", self.chat))
+        crate::terminal::open_shell(
+            self.net.host(site),
+            self.dir.path(),
+            &format!("{source} | {}", self.chat),
+        )
     }
 }
 

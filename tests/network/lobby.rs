@@ -127,7 +127,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
             command.args(["token", "game", user, "--access-keys-file"]).arg(&private).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     });
-    let (mut host, _) = join_with(&hosted, 0, &ada);
+    let (host, _) = join_with(&hosted, 0, &ada);
     let mut players = [join_with(&hosted, 1, &bob), join_with(&hosted, 2, &cy)];
     let (cheat, id) = join_with(&hosted, 3, &eve);
     ["\"bob\"", "\"cy\""].into_iter().for_each(|user| _ = host.expect(user));

@@ -31,7 +31,7 @@ fn the_readme_works_from_top_to_bottom() {
     wheel_python();
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
-    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let open = |typed: &str| crate::terminal::open_shell(host, dir.path(), typed);
     let readme = page("README.md");
     let [run, test, dev, chat, connects, reconnects] = quick_start();
     // CI runs this command.
@@ -66,7 +66,7 @@ fn the_netcat_steps_of_the_readme_work_a_second_time() {
     require(&["nc", "curl"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
-    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let open = |typed: &str| crate::terminal::open_shell(host, dir.path(), typed);
     let [_, _, dev, _, connects, reconnects] = quick_start();
     let cluster = open(&format!("exec {dev}"));
     cluster.expect("The cluster is ready");
@@ -84,7 +84,7 @@ fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
     require(&["nc", "curl"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
-    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let open = |typed: &str| crate::terminal::open_shell(host, dir.path(), typed);
     let [run, ..] = quick_start();
     let by_hand = blocks(&page("proto-docs/plain-json.md"), "shell");
     let [cluster, at_first, failover] = blocks(&page("deploy/local-cluster.md"), "shell");
@@ -93,9 +93,9 @@ fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
 
     follow_by_hand(host, open, &by_hand);
 
-    let mut instances = open(&cluster);
+    let instances = open(&cluster);
     instances.expect("leader");
-    let mut ada = open(&at_first);
+    let ada = open(&at_first);
     ada.expect(Language::Rust.welcomed());
     instances.type_line(failover.trim_end());
     ada.expect("* bob ");
@@ -109,7 +109,7 @@ fn the_first_command_serves_a_node_and_a_legacy_client() {
     require(&["nc"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
-    let open = |typed: &str| Terminal::shell(host, dir.path(), typed);
+    let open = |typed: &str| crate::terminal::open_shell(host, dir.path(), typed);
     let [run, _, _, chat, connects, _] = quick_start();
     let service = open(&run);
     service.expect("HTTP Server listening");
@@ -120,7 +120,7 @@ fn the_first_command_serves_a_node_and_a_legacy_client() {
 }
 
 fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat: &str) {
-    let [mut first, middle, last] = [1, 2, 3].map(|count| {
+    let [first, middle, last] = [1, 2, 3].map(|count| {
         let terminal = open(chat);
         wait_for_clients(host, count);
         terminal
@@ -158,9 +158,9 @@ fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat:
 
 /// Chats before, during and after the death of the leader.
 fn follow_failover(host: &Host, open: impl Fn(&str) -> Terminal, cluster: &Terminal, chat: &str) {
-    let [mut ada, mut bob] = ["ada", "bob"].map(|name| open(&chat.replace("ada", name)));
+    let [ada, bob] = ["ada", "bob"].map(|name| open(&chat.replace("ada", name)));
     wait_for_clients(host, 2);
-    let mut talk = |line: &str| {
+    let talk = |line: &str| {
         ada.type_line(line);
         bob.expect(&format!("ada: {line}"));
         bob.type_line(line);
@@ -239,7 +239,7 @@ fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
         let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
         let host = net.add(1, Access::Server);
         let _other = host.within(|| std::net::UdpSocket::bind(("0.0.0.0", taken))).unwrap();
-        let service = Terminal::shell(host, dir.path(), &run);
+        let service = crate::terminal::open_shell(host, dir.path(), &run);
         service.expect("HTTP Server listening");
         let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {
             Terminal::start(language.chat(net.add(site, Access::Home), "host1.test", "node"))

@@ -9,18 +9,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     Version::{self, Current},
-    support::{PATIENCE, privileged::slow_clock, process::Process},
+    support::{PATIENCE, privileged::slow_clock, process::Terminal},
 };
 
 /// In this time, a clock that is 5 % slow loses 12 s.
 const AGE: Duration = Duration::from_secs(240);
 
-fn join(version: Version, url: &str, name: &str, is_slow: bool) -> (Version, Process) {
+fn join(version: Version, url: &str, name: &str, is_slow: bool) -> (Version, Terminal) {
     let mut command = version.chat(url, name);
     if is_slow {
         slow_clock(&mut command);
     }
-    let node = Process::start(name, &mut command);
+    let node = Terminal::named(name, &mut command);
     node.expect("knows this node");
     (version, node)
 }

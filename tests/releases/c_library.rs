@@ -12,7 +12,7 @@ use crate::{
     Version::{Current, Released},
     support::{
         privileged::require,
-        process::Process,
+        process::Terminal,
         python::{PAGES, run_build, run_build_command},
     },
 };
@@ -67,7 +67,7 @@ fn the_released_games_play_on_the_current_library_through_either_service() {
             [("ada", Command::new(&old_header)), ("bob", Command::new(&new_header)), ("cy", mono)];
         let mut players = games.map(|(name, mut game)| {
             let player =
-                Process::start(name, game.env("LD_LIBRARY_PATH", &library).args([&url, name]));
+                Terminal::named(name, game.env("LD_LIBRARY_PATH", &library).args([&url, name]));
             player.expect("the host is");
             let output = player.output();
             let id = output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(" is "));

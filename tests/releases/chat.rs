@@ -2,7 +2,7 @@
 
 use crate::{
     Version::{self, Current, Released},
-    support::{privileged::require, process::Process, python::python},
+    support::{privileged::require, process::Terminal, python::python},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -16,20 +16,20 @@ use Program::{Python, Rust};
 
 impl Program {
     /// Starts it as the node with this number.
-    fn start(self, url: &str, number: usize) -> Process {
+    fn start(self, url: &str, number: usize) -> Terminal {
         let name = format!("node{number}");
         match self {
-            Rust(version) => Process::start(&name, &mut version.chat(url, &name)),
+            Rust(version) => Terminal::named(&name, &mut version.chat(url, &name)),
             Python(release, client) => {
                 let mut command = python();
                 command.env("PYTHONPATH", client.python_dir()).arg(release.example("chat.py"));
-                Process::start(&name, command.args([url, &name]))
+                Terminal::named(&name, command.args([url, &name]))
             }
         }
     }
 }
 
-fn assert_all_reach_all(nodes: &[Process], text: &str) {
+fn assert_all_reach_all(nodes: &[Terminal], text: &str) {
     for sender in nodes {
         sender.type_line(text);
         for receiver in nodes.iter().filter(|node| node.name != sender.name) {
@@ -118,7 +118,7 @@ pub(crate) fn keep_encryption_long_messages_and_members(old: Version) {
         for (index, version) in versions.into_iter().enumerate() {
             let name = format!("node{index}");
             let mut command = version.chat(&url, &name);
-            let node = Process::start(&name, command.args(["--members", "--require-encryption"]));
+            let node = Terminal::named(&name, command.args(["--members", "--require-encryption"]));
             node.expect(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
             nodes.push(node);
         }
@@ -134,7 +134,10 @@ pub(crate) fn keep_encryption_long_messages_and_members(old: Version) {
         nodes.remove(3);
         nodes[2].expect("head linked with node4");
         let remaining = versions[..3].iter().chain(&versions[4..]);
-        nodes.iter().zip(remaining).for_each(|(node, it)| node.expect(&it.departure_line("node3")));
+        nodes
+            .iter()
+            .zip(remaining)
+            .for_each(|(node, it)| _ = node.expect(&it.departure_line("node3")));
         assert_all_reach_all(&nodes, &"repaired".repeat(500));
     }
 }

@@ -31,7 +31,7 @@ use crate::{
         build_example,
         cluster::Cluster,
         eventually, free_address, is_soak,
-        process::Process,
+        process::Terminal,
         slow::{Syncs, make_library},
     },
 };
@@ -102,7 +102,7 @@ pub(crate) fn count_through_kills(host_program: &Path) {
     // With slow commits, most kills fall between a write and its answer.
     syncs.take(Duration::from_millis(40));
     let url = format!("emnet://{}/game", chain[0]);
-    let mut host = Process::start("host", Command::new(host_program).arg(url));
+    let mut host = Terminal::named("host", Command::new(host_program).arg(url));
     let back_ends = [0, 1, 2].map(|number| {
         let ((sender, running), chance) = (channel(), chance.fork());
         (sender, thread::spawn(move || back_end(2 + number, http[number], chance, &running)))

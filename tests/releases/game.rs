@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, process::Command};
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Service, build_example, process::Process},
+    support::{Service, build_example, process::Terminal},
 };
 
 /// Starts the players in order, and waits until their chain is whole. The players at the places
@@ -16,24 +16,24 @@ fn players(
     count: usize,
     (old, released): (Version, &[usize]),
     has_links: bool,
-) -> Vec<Process> {
+) -> Vec<Terminal> {
     let old = old.prepared("target/debug/examples/player").unwrap();
     let new = build_example("player");
     let url = format!("emnet://{}/game{count}-{}", service.chain(), released[0]);
     let players = Vec::from_iter((0..count).map(|place| {
         let mut command = Command::new(if released.contains(&place) { &old } else { &new });
         command.arg(&url).arg(place.to_string()).arg(has_links.to_string());
-        let player = Process::start(&format!("player {place}"), &mut command);
+        let player = Terminal::named(&format!("player {place}"), &mut command);
         player.expect("joined");
         player
     }));
     players[0].type_line("ready");
-    players[1..].iter().for_each(|player| player.expect("ready"));
+    players[1..].iter().for_each(|player| _ = player.expect("ready"));
     players
 }
 
 /// Returns the frames of a sender that a player has got, in the order of their arrival.
-fn frames(player: &Process, kind: &str, sender: usize) -> Vec<u32> {
+fn frames(player: &Terminal, kind: &str, sender: usize) -> Vec<u32> {
     let prefix = format!("verified {kind} {sender} ");
     let frame = |line: &str| line.strip_prefix(&prefix)?.strip_suffix(';')?.parse().ok();
     player.output().lines().filter_map(frame).collect()
@@ -54,7 +54,7 @@ pub(crate) fn play_in_any_position(old: Version) {
     play(&players(&service, 17, (old, &[9]), true), &[0, 16]);
 }
 
-fn play(players: &[Process], senders: &[usize]) {
+fn play(players: &[Terminal], senders: &[usize]) {
     senders.iter().for_each(|sender| players[*sender].type_line("20"));
     for &sender in senders {
         players[sender].expect_times("flushed", if sender == 0 { 2 } else { 1 });

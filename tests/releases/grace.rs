@@ -2,7 +2,7 @@
 
 use crate::{
     Version::{self, Current, Released},
-    support::process::Process,
+    support::process::Terminal,
 };
 
 pub(crate) fn freeze_both_ends(server: Version, old: Version) {
@@ -13,7 +13,7 @@ pub(crate) fn freeze_both_ends(server: Version, old: Version) {
     for (index, version) in [old, Current, old, Current].into_iter().enumerate() {
         let name = format!("node{index}");
         let mut command = version.chat(&url, &name);
-        let node = Process::start(&name, command.args(["--members", "--grace", "30s"]));
+        let node = Terminal::named(&name, command.args(["--members", "--grace", "30s"]));
         node.expect(if index == 0 { "is the host" } else { "tail link: direct, encrypted" });
         nodes.push(node);
     }
@@ -24,11 +24,11 @@ pub(crate) fn freeze_both_ends(server: Version, old: Version) {
 
     ends.iter().for_each(|node| node.signal("STOP"));
     watchers.iter().for_each(|node| node.type_line("while you were away"));
-    watchers.iter().for_each(|node| node.expect_times("is away", 2));
+    watchers.iter().for_each(|node| _ = node.expect_times("is away", 2));
     ends.iter().for_each(|node| node.signal("CONT"));
-    watchers.iter().for_each(|node| node.expect_times("is back", 2));
+    watchers.iter().for_each(|node| _ = node.expect_times("is back", 2));
 
-    ends.iter().for_each(|node| node.expect_times("while you were away", 2));
+    ends.iter().for_each(|node| _ = node.expect_times("while you were away", 2));
     for node in &nodes {
         let output = node.output();
         assert!(!output.contains("has left") && !output.contains(" left (n"), "{output}");

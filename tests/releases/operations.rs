@@ -2,7 +2,7 @@
 
 use crate::{
     Version::{Current, Released},
-    support::{Finish as _, process::Process},
+    support::{Finish as _, process::Terminal},
 };
 
 #[test]
@@ -21,7 +21,7 @@ fn the_room_commands_of_one_version_manage_a_service_of_the_other() {
         assert!(room("change red --max 2"));
         let url = format!("emnet://{}/red", service.chain());
         let nodes = [("old", Released), ("new", Current)].map(|(name, version)| {
-            let node = Process::start(name, &mut version.chat(&url, name));
+            let node = Terminal::named(name, &mut version.chat(&url, name));
             node.expect("knows this node");
             node
         });

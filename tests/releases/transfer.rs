@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{TestRng, process::Process},
+    support::{TestRng, process::Terminal},
 };
 
 /// The first receiver gets the file through the second, which is of the other version.
@@ -12,7 +12,7 @@ pub(crate) fn transfer(server: Version, sender: Version, receivers: [Version; 2]
     let (service, dir) = server.serve_alone();
     let url = format!("emnet://{}/files", service.chain());
     let start = |name, version: Version, arguments: &[&str]| {
-        Process::start(name, version.command().current_dir(&dir).args(arguments))
+        Terminal::named(name, version.command().current_dir(&dir).args(arguments))
     };
     let mut chance = TestRng::new();
     // Several blocks, of which the last is short.
@@ -59,7 +59,7 @@ pub(crate) fn send_an_odd_name_and_a_folder(old: Version) {
     let (service, dir) = Current.serve_alone();
     let url = format!("emnet://{}/files", service.chain());
     let start = |name, version: Version, arguments: &[&str]| {
-        Process::start(name, version.command().current_dir(&dir).args(arguments))
+        Terminal::named(name, version.command().current_dir(&dir).args(arguments))
     };
     fs::create_dir(dir.path().join("folder")).unwrap();
     fs::write(dir.path().join("folder/14:00"), "x").unwrap();

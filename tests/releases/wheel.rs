@@ -4,12 +4,12 @@ use std::process::Command;
 
 use crate::{
     Version::{Current, Released},
-    support::{process::Process, python::wheel_python},
+    support::{process::Terminal, python::wheel_python},
 };
 
-fn example(file: &str, arguments: &[&str]) -> Process {
+fn example(file: &str, arguments: &[&str]) -> Terminal {
     let mut command = Command::new(wheel_python());
-    Process::start(file, command.arg("-IBu").arg(Released.example(file)).args(arguments))
+    Terminal::named(file, command.arg("-IBu").arg(Released.example(file)).args(arguments))
 }
 
 #[test]
@@ -18,7 +18,7 @@ fn the_released_examples_talk_with_a_released_node() {
     let (service, _dir) = Current.serve_alone();
     for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
         let url = format!("emnet://{}/{}", service.chain(), file.trim_end_matches(".py"));
-        let ada = Process::start("ada", &mut Released.chat(&url, "ada"));
+        let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
         ada.expect("knows this node");
         let program = example(file, &[&[&url[..]], more].concat());
         // The others greet by themselves, and read no input.
@@ -37,7 +37,7 @@ fn the_released_ledger_commits_the_entries_of_each_node() {
     let nodes = [(); 2].map(|()| example("ledger.py", &[&url]));
     for (node, entry) in nodes.iter().zip(["first entry", "second entry"]) {
         node.type_line(entry);
-        nodes.iter().for_each(|node| node.expect(entry));
+        nodes.iter().for_each(|node| _ = node.expect(entry));
     }
 }
 
@@ -64,7 +64,7 @@ fn the_released_device_sends_its_file() {
     let (url, file) = (format!("emnet://{}", service.chain()), dir.path().join("file"));
     std::fs::write(&file, "the readings").unwrap();
     let device = example("device.py", &[&url, file.to_str().unwrap()]);
-    let page = Process::start("page", Command::new(wheel_python()).args(["-IBc", DOWNLOAD, &url]));
+    let page = Terminal::named("page", Command::new(wheel_python()).args(["-IBc", DOWNLOAD, &url]));
     page.expect("data the readings");
     device.expect("has 12 of 12 bytes");
 }

@@ -13,7 +13,7 @@ use emnetchain::client::{BlockingNode, Chain, MemberId, NodeEvent};
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
 
-use crate::support::{PATIENCE, Service, mount::Mount, privileged::require, process::Process};
+use crate::support::{PATIENCE, Service, mount::Mount, privileged::require, process::Terminal};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
 
@@ -56,24 +56,24 @@ impl Scene {
     }
 
     /// Starts a command line. The URL is put after its first word.
-    fn start(&self, line: &str) -> Process {
+    fn start(&self, line: &str) -> Terminal {
         self.start_with(Command::new(PROGRAM), line)
     }
 
-    fn start_with(&self, mut command: Command, line: &str) -> Process {
+    fn start_with(&self, mut command: Command, line: &str) -> Terminal {
         let (verb, rest) = line.split_once(' ').unwrap();
         command.args([verb, &self.url()]).args(rest.split(' ')).current_dir(&self.dir);
-        Process::spawn(&mut command)
+        Terminal::spawn(&mut command)
     }
 
     /// Starts a command line through a shell script, which finds it in `"$@"`.
-    fn start_in_shell(&self, script: &str, line: &str) -> Process {
+    fn start_in_shell(&self, script: &str, line: &str) -> Terminal {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", script, "sh", PROGRAM]);
         self.start_with(shell, line)
     }
 
-    fn start_on(&self, disk: &Mount, line: &str) -> Process {
+    fn start_on(&self, disk: &Mount, line: &str) -> Terminal {
         let wrapper = disk.wrapper(&[PROGRAM]);
         let mut command = Command::new(wrapper[0]);
         command.args(&wrapper[1..]);
@@ -81,7 +81,7 @@ impl Scene {
     }
 
     /// Writes a file, and sends its first blocks from a peer. Returns once they have been stored.
-    fn send_part(&self, receiver: &Process, name: &str, blocks: u8, of: usize) -> BlockingNode {
+    fn send_part(&self, receiver: &Terminal, name: &str, blocks: u8, of: usize) -> BlockingNode {
         let (peer, bytes) = (self.peer(), vec![name.as_bytes()[0]; of * BLOCK]);
         fs::write(self.path(name), &bytes).unwrap();
         peer.broadcast(true_offer(0, name, &bytes)).unwrap();
@@ -91,7 +91,7 @@ impl Scene {
         peer
     }
 
-    fn receiver(&self, arguments: &str) -> Process {
+    fn receiver(&self, arguments: &str) -> Terminal {
         let receiver = self.start(&format!("receive {arguments}"));
         receiver.expect("waiting for files");
         receiver
@@ -171,7 +171,7 @@ fn a_receiver_takes_file_after_file_and_overwrites_none() {
     }
     scene.start("send large").exits(0, &["uploaded 0 B", "bob (n"]);
     scene.start("send xyz --save-as abc").exits(69, &["a different file has that name", "0 of 1"]);
-    receiver.terminate();
+    receiver.signal("TERM");
     receiver.exits(0, &["saved empty", "already have large", "refused abc"]);
     assert_eq!(scene.names("in"), ["abc", "empty", "large"]);
     for name in scene.names("in") {
@@ -206,7 +206,7 @@ fn a_latecomer_gets_what_was_sent_before_it_joined() {
     assert!(scene.names("busy").is_empty());
     peer.broadcast(message(0, b"\x02")).unwrap();
     sender.exits(0, &["3 of 3 receivers confirmed"]);
-    busy.terminate();
+    busy.signal("TERM");
     busy.exits(0, &["discarded the incomplete f0", "discarded the incomplete f3"]);
     assert_eq!(scene.names("busy"), ["abc"]);
 }
@@ -245,7 +245,7 @@ fn a_sender_that_breaks_the_rules_creates_nothing() {
         peer.broadcast(message(transfer, b"\x01\0x")).unwrap();
     }
     receiver.expect_times("refused", names.len() + 2);
-    receiver.terminate();
+    receiver.signal("TERM");
     receiver.exits(0, &["too little free space", "does not match its digest"]);
     assert_eq!([scene.names("outer"), scene.names("outer/in")], [["in"], ["link"]]);
 }
@@ -281,7 +281,7 @@ fn an_interrupted_sender_tells_its_receivers() {
     let receiver = scene.receiver("in --once --timeout 5min");
     let sender = scene.start("send abc --receivers 2");
     receiver.expect("receiving abc");
-    sender.terminate();
+    sender.signal("TERM");
     sender.exits(69, &["interrupted"]);
     receiver.exits(69, &["has stopped sending"]);
     assert!(scene.names("in").is_empty());
@@ -445,7 +445,7 @@ fn files_arrive_whatever_their_names() {
         assert_eq!(scene.read(&format!("in/all/{saved}")), name);
     }
     assert_eq!(scene.names("in"), ["%2Eenv", "Why?.mp3", "all", "caf%E8", "caf%E9"]);
-    receiver.terminate();
+    receiver.signal("TERM");
     receiver.exits(0, &["saved %2Eenv (", "), sent as .env\n", "saved all/caf%E9 ("]);
 }
 

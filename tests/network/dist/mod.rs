@@ -21,7 +21,6 @@ use crate::{
         net::{Access, Net},
         python::run_build_command,
     },
-    terminal::Terminal,
     web::tutorial::follow_after_install,
 };
 
@@ -72,6 +71,6 @@ fn the_files_of_a_release_run_the_tutorial() {
         ls program/{EMNetChain.1,completions/_EMNetChain,deploy/systemd/emnetchain.service}
         [ $(command -v EMNetChain) = /usr/local/bin/EMNetChain ]";
     let commands = format!("sudo() {{ \"$@\"; }}\n{install}{check}");
-    Terminal::shell(host, dir.path(), &commands).succeed();
+    crate::terminal::open_shell(host, dir.path(), &commands).succeed();
     follow_after_install(host, dir.path());
 }

@@ -38,7 +38,7 @@ impl LoneService {
 
     fn start(&mut self) {
         let run = "exec EMNetChain -dis-addr [::]:8080 -chain-addr [::]:8081 --web-origins '*'";
-        let instance = Terminal::shell(self.net.host(1), self.dir.path(), run);
+        let instance = crate::terminal::open_shell(self.net.host(1), self.dir.path(), run);
         self.instance.insert(instance).expect("HTTP Server listening");
     }
 }

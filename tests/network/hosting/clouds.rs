@@ -55,7 +55,7 @@ fn start_instance(net: &Net, dir: &Path, settings: &str) -> Service {
 
 /// Links two nodes in networks of this kind, and expects a message over this path.
 fn expect_link(net: &mut Net, access: Access, url: &str, path: &str) {
-    let [mut ada, bob] = [(10, "ada"), (11, "bob")]
+    let [ada, bob] = [(10, "ada"), (11, "bob")]
         .map(|(site, name)| start_node(net.add(site, access), &[url], name));
     for node in [&ada, &bob] {
         node.expect(&format!(r#""path":"{path}""#));

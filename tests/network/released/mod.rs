@@ -15,7 +15,7 @@ use crate::{
     program,
     support::{
         net::{Access, Host, Net},
-        process::Process,
+        process::Terminal,
         python::run_build_command,
     },
     web::browser::{Browser, PACKAGE, SITE, build_package},
@@ -71,7 +71,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         let mut command = host.command(&server);
         command.args(["-dis-addr", "127.0.0.1:8080", "-chain-addr"]);
         command.arg(format!("127.0.0.1:8081,{public}:8081"));
-        let service = Process::spawn(command.arg("--data-dir").arg(data.path()));
+        let service = Terminal::spawn(command.arg("--data-dir").arg(data.path()));
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());
 

@@ -15,7 +15,6 @@ use crate::{
     manual::{blocks, page},
     program,
     support::{Finish as _, eventually, net::Access, privileged::require},
-    terminal::Terminal,
 };
 
 /// The origin of the manual's page: its browser serves it.
@@ -126,7 +125,7 @@ fn pages_join_by_tls_directly_and_behind_nginx() {
         let host = hosted.net.host(id);
         host.nft("insert rule inet firewall in tcp dport 443 accept");
         let nginx = "exec /usr/sbin/nginx -e stderr -p $PWD -c nginx.conf";
-        let nginx = Terminal::shell(host, &hosted.home(id), nginx);
+        let nginx = crate::terminal::open_shell(host, &hosted.home(id), nginx);
         eventually("nginx listens", || host.shell("ss -ltn").contains(":443").then_some(()));
         nginx
     });

@@ -53,7 +53,7 @@ fn a_node_sends_a_page_more_than_4_gib_after_a_break() {
     let id = page.run(&format!("({RECEIVER})({url:?})"));
     let mut command = hosted.net.host(11).command(python);
     command.args(["-Ic", SENDER, &native, id.as_str().unwrap(), &MIB.to_string()]);
-    let mut sender = Terminal::start(command);
+    let sender = Terminal::start(command);
     let is_direct = "[...(await node.linkStats()).values()][0]?.path === 'direct'";
     page.expect(is_direct);
     sender.type_line("");

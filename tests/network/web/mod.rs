@@ -52,7 +52,7 @@ impl Desk {
         let [run, ..] = quick_start();
         let run = run.replacen("EMNetChain", &format!("'{}'", program.display()), 1);
         let command = format!("{} {flags}", run.trim_end());
-        let service = Terminal::shell(net.add(1, Access::Home), dir.path(), &command);
+        let service = crate::terminal::open_shell(net.add(1, Access::Home), dir.path(), &command);
         service.expect("HTTP Server listening");
         Self { _service: service, net, dir }
     }

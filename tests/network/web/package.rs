@@ -81,7 +81,7 @@ fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
     };
     let text = |id| format!("document.getElementById('{id}').textContent");
     let [bob, cy] = ["bob", "cy"].map(open);
-    let mut ada = Terminal::shell(host, desk.dir.path(), &chat);
+    let ada = crate::terminal::open_shell(host, desk.dir.path(), &chat);
     ada.expect("you joined as ada");
     bob.ask("show", ());
     bob.expect(&format!("{} === 'bobjoinedcyjoinedadajoined'", text("chat")));

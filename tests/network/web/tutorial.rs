@@ -40,7 +40,7 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
     let host = net.add(1, Access::Home);
     let [_, install] = blocks(&page("proto-docs/install.md"), "shell");
     let rest = install.strip_prefix(BUILDS).expect("the test knows the builds");
-    Terminal::shell(host, &dir, rest).succeed();
+    crate::terminal::open_shell(host, &dir, rest).succeed();
     follow_after_install(host, &dir);
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     let url = tutorial.split_once("Open <").unwrap().1.split_once('>').unwrap().0;
     fs::write(dir.join("bot.py"), program).unwrap();
     fs::write(dir.join("index.html"), &html).unwrap();
-    let open = |typed: &str| Terminal::shell(host, dir, typed);
+    let open = |typed: &str| crate::terminal::open_shell(host, dir, typed);
     let _site = open(&serve);
     eventually("the page is served", || (fetch(host, url) == html).then_some(()));
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::support::{
-    Finish as _, TestRng, backend::HttpConnection, cluster::Cluster, process::Process,
+    Finish as _, TestRng, backend::HttpConnection, cluster::Cluster, process::Terminal,
 };
 
 const CHAINS: [&str; 3] = ["blue", "default", "red"];
@@ -226,7 +226,8 @@ fn chain_watch_fails_over_and_a_leaderless_instance_ends_its_streams() {
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::start(&["--access-keys-file", &keys_file(dir.path())]);
     let all = [1, 2, 3].map(|id| cluster.at(id).address("HTTP").to_string()).join(",");
-    let watcher = Process::spawn(program().args(["chain", "watch", "--json", "--http-addr", &all]));
+    let watcher =
+        Terminal::spawn(program().args(["chain", "watch", "--json", "--http-addr", &all]));
     watcher.expect("listed");
     let _ada = join(cluster.at(2), 1, "blue", "ada").unwrap();
     cluster.kill(1);

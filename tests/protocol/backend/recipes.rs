@@ -7,7 +7,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 
 use super::*;
 use crate::support::{
-    Finish as _, eventually_eq, privileged::require, process::Process, python::PAGES,
+    Finish as _, eventually_eq, privileged::require, process::Terminal, python::PAGES,
 };
 
 const RUNNING: &str = r#"{"scores": {"ada": 1}, "is_over": false}"#;
@@ -21,9 +21,9 @@ fn example(dir: &TempDir, words: &[&str]) -> Command {
     command
 }
 
-fn start_watching(service: &Service, dir: &TempDir) -> Process {
+fn start_watching(service: &Service, dir: &TempDir) -> Terminal {
     let url = format!("http://{}", service.address("HTTP"));
-    let backend = Process::spawn(&mut example(dir, &["watch", &url]));
+    let backend = Terminal::spawn(&mut example(dir, &["watch", &url]));
     backend.expect("games");
     backend
 }
@@ -40,7 +40,7 @@ fn results(dir: &TempDir) -> Vec<String> {
 }
 
 /// Waits until the example has handled every earlier event.
-fn catch_up(service: &Service, backend: &Process) {
+fn catch_up(service: &Service, backend: &Terminal) {
     let _player = join(service, 9999, "marker", "latecomer").unwrap();
     backend.expect("latecomer");
 }

@@ -11,11 +11,12 @@ use std::{
 use tempfile::TempDir;
 
 use super::{
-    program::Program,
     replay::{Host, replay},
+    stage::start_program,
     tell,
     transcript::{Script, Server},
 };
+use crate::support::process::Terminal;
 use crate::support::{SILENCE, eventually, free_address};
 
 /// A server, its name in a command, and the variable with its address.
@@ -34,7 +35,7 @@ pub(crate) struct Elsewhere {
     addresses: Vec<(Server, &'static str, SocketAddr)>,
     /// The command that starts them, if the caller has not.
     command: Option<String>,
-    running: Option<Program>,
+    running: Option<Terminal>,
     /// Data of the running ones.
     data: TempDir,
 }
@@ -114,11 +115,11 @@ impl Elsewhere {
         eventually("no other program has the addresses", || {
             (!listeners().any(|(.., address)| listens(address))).then_some(())
         });
-        let mut program = Program::start(&command, &named);
+        let mut program = start_program(&command, &named);
         for (_, name, address) in listeners() {
             eventually(&format!("the {name} server listens on {address}"), || {
-                let status = program.ended();
-                assert!(status.is_none(), "{command}: {status:?}\n{}", program.last_words());
+                let status = program.exited();
+                assert!(status.is_none(), "{command}: {status:?}\n{}", program.output());
                 listens(address).then_some(())
             });
             let _ = await_service(*address);

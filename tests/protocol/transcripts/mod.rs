@@ -4,7 +4,6 @@
 
 mod elsewhere;
 mod part;
-mod program;
 mod replay;
 mod stage;
 mod transcript;

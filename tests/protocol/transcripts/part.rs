@@ -8,10 +8,11 @@ use emnetchain::clock;
 use serde_json::{Deserializer, Value};
 
 use super::{
-    program::Program,
+    stage::start_program,
     stage::{Call, Stage, Words},
     transcript::{Piece, Script, Server, Step},
 };
+use crate::support::process::Terminal;
 use crate::support::{PATIENCE, SILENCE};
 
 /// How long a client may take to send its new partner something.
@@ -33,7 +34,7 @@ const LEGACY: &str = "it does not ask for protocol 2 by \"v\":2; legacy clients 
 /// Plays a transcript, with a program in the part of these connections. Says where it differs.
 pub(crate) fn play(script: &Script, part: &[String], command: &str) -> Result<(), String> {
     let stage = Stage::new();
-    let program = Program::start(command, &stage.addresses());
+    let program = start_program(command, &stage.addresses());
     let mut play = Play {
         stage,
         program,
@@ -46,12 +47,12 @@ pub(crate) fn play(script: &Script, part: &[String], command: &str) -> Result<()
         has_left: false,
     };
     let outcome = play.take_all(script, part);
-    outcome.map_err(|why| format!("{why}\n--- {command}\n{}", play.program.last_words()))
+    outcome.map_err(|why| format!("{why}\n--- {command}\n{}", play.program.output()))
 }
 
 struct Play {
     stage: Stage,
-    program: Program,
+    program: Terminal,
     /// The connections of this part.
     roles: BTreeMap<String, Role>,
     /// Numbers that the service gives out, by their names.
@@ -209,14 +210,14 @@ impl Play {
         let wanted: Words = serde_json::from_str(expected).map_err(|error| error.to_string())?;
         let is_last = wanted["msg"] == "LEAVE";
         if is_last {
-            self.program.terminate();
+            self.program.signal("TERM");
         }
         self.nearly = None;
         let heard = self.look_for(PATIENCE, |play| {
             if let Some(outcome) = play.find(name, &wanted) {
                 return Some(outcome);
             }
-            let status = play.program.ended();
+            let status = play.program.exited();
             // A program that is stopped need not give up its place.
             play.has_left = is_last && (status.is_some() || play.call(name).is_err());
             if play.has_left {

@@ -11,6 +11,7 @@ use emnetchain::{ids::Endpoint, wire::reflector};
 use serde_json::{Deserializer, Value};
 
 use super::transcript::Server;
+use crate::support::process::Terminal;
 
 /// A message of the client.
 pub(crate) type Words = Value;
@@ -217,4 +218,14 @@ fn suits_an_original(said: &[u8]) -> Result<(), String> {
         }
         _ => Ok(()),
     }
+}
+
+/// Starts a shell command, in which each `{name}` stands for that address.
+pub(crate) fn start_program(command: &str, addresses: &[(&str, SocketAddr)]) -> Terminal {
+    let fill = |text: String, (name, address): &(&str, SocketAddr)| {
+        text.replace(&format!("{{{name}}}"), &address.to_string())
+    };
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.args(["-c", &addresses.iter().fold(command.to_owned(), fill)]);
+    Terminal::start(shell)
 }

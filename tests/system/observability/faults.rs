@@ -14,7 +14,7 @@ use crate::support::{
     free_address,
     net::{Access, Net},
     privileged::require,
-    process::Process,
+    process::Terminal,
 };
 
 const NAMESPACE: &str = "games";
@@ -195,7 +195,7 @@ fn expect_full_relay([flag, limit]: [&str; 2], bound: &str, relay_tile: &str) {
     let url = format!("emnet://{}/room", net.ip(1));
     let nodes = [2, 3].map(|site| {
         let mut command = net.host(site).command(env!("CARGO_BIN_EXE_EMNetChain"));
-        Process::start("a node", command.args(["node", &url, "--stdin", "--details"]))
+        Terminal::named("a node", command.args(["node", &url, "--stdin", "--details"]))
     });
     nodes[0].expect("relay");
     (0..200).for_each(|_| nodes[0].type_line(&"x".repeat(1000)));

@@ -12,7 +12,7 @@ use crate::support::{
     eventually,
     net::{Access, Host, Net},
     privileged::require,
-    process::Process,
+    process::Terminal,
 };
 
 const WITHOUT_PATH: &str = "emnetchain_longest_without_path_seconds";
@@ -99,9 +99,9 @@ fn processor_time_has_fractions_of_a_second() {
     });
 }
 
-fn start_node(host: &Host, service: SocketAddr) -> Process {
+fn start_node(host: &Host, service: SocketAddr) -> Terminal {
     let mut command = host.command(env!("CARGO_BIN_EXE_EMNetChain"));
-    Process::spawn(command.args(["node", &format!("emnet://{service}/room")]))
+    Terminal::spawn(command.args(["node", &format!("emnet://{service}/room")]))
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{
     docker::task,
     files::commands,
     machine::Machine,
-    process::{PROGRAM, Process, get},
+    process::{PROGRAM, Terminal, get},
     room::Room,
 };
 use crate::support::{
@@ -55,10 +55,10 @@ fn page_commands_and_failover_work_from_the_host() {
     let is_local = |line: &str| line.split_whitespace().nth(4).unwrap().starts_with("127.");
     assert!(listeners.lines().all(is_local), "{listeners}");
 
-    let on_host = Process::node(host.command(PROGRAM), "127.0.0.1", "host");
-    let middle = Process::node(host.command(PROGRAM), "127.0.0.1", "middle");
+    let on_host = Terminal::node(host.command(PROGRAM), "127.0.0.1", "host");
+    let middle = Terminal::node(host.command(PROGRAM), "127.0.0.1", "middle");
     let container = machine.command(r#"docker run --network host emnetchain "$0" "$@""#);
-    let contained = Process::node(container, "127.0.0.1", "contained");
+    let contained = Terminal::node(container, "127.0.0.1", "contained");
     on_host.wait_for_link("middle");
     contained.wait_for_link("middle");
     // The only instance that the nodes were given dies, so the repair needs a failover.

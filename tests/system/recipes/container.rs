@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use super::{
     image::{Image, ImageConfig},
-    process::{Process, shell},
+    process::{Terminal, shell},
 };
 use crate::support::net::Host;
 
@@ -63,7 +63,7 @@ impl Container {
         command
     }
 
-    pub(crate) fn start(&self) -> Process {
-        Process::spawn(self.exec().args(&self.config.command))
+    pub(crate) fn start(&self) -> Terminal {
+        Terminal::spawn(self.exec().args(&self.config.command))
     }
 }

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use super::{
     files::{commands, deploy, repository, scripts},
     machine::Machine,
-    process::{PROGRAM, Process, shell},
+    process::{PROGRAM, Terminal, shell},
     room::Room,
 };
 use crate::support::net::{Access, Net};
@@ -36,7 +36,7 @@ fn the_image_builds_serves_checks_and_backs_up() {
     machine.wait_for("docker ps --filter health=healthy | grep emnetchain");
 
     let mut node = |site, access, url: &str, name| {
-        Process::node(net.add(site, access).command(PROGRAM), url, name)
+        Terminal::node(net.add(site, access).command(PROGRAM), url, name)
     };
     let first = node(2, Access::Home, "198.18.1.2", "first");
     let _second = node(3, Access::Home, "198.18.1.2", "second");
@@ -129,9 +129,9 @@ fn three_hosts_serve_one_name_through_an_upgrade_and_power_cuts() {
     hosts[0].cut_power();
     room.expect_intact(&hosts[1]);
     let relayed = [(5, Access::Symmetric), (6, Access::NoUdp)].map(|(site, access)| {
-        Process::node(net.add(site, access).command(PROGRAM), "chain.test", "node")
+        Terminal::node(net.add(site, access).command(PROGRAM), "chain.test", "node")
     });
-    relayed.iter().for_each(Process::wait_for_relayed_link);
+    relayed.iter().for_each(Terminal::wait_for_relayed_link);
 
     hosts.iter_mut().for_each(Machine::cut_power);
     hosts.iter_mut().for_each(Machine::power_on);

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use super::{
     files::{commands, items, repository, text, yaml, yaml_documents},
     pods::{StatefulSet, copy_all, user},
-    process::{Process, shell},
+    process::{Terminal, shell},
 };
 use crate::support::eventually;
 
@@ -129,7 +129,7 @@ impl Operator {
 
     fn exec(&mut self, pod: &str, command: &[&str]) -> String {
         let ordinal = pod.strip_prefix("emnetchain-").unwrap().parse().unwrap();
-        let mut process = Process::spawn(self.set.pods[&ordinal].container.exec().args(command));
+        let mut process = Terminal::spawn(self.set.pods[&ordinal].container.exec().args(command));
         let status = eventually("the command ends", || {
             self.set.reconcile();
             process.exited()

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{
     files::{deploy, items, text, yaml, yaml_documents},
     kubectl::Operator,
-    process::{PROGRAM, Process, shell},
+    process::{PROGRAM, Terminal, shell},
     replace::voters,
 };
 use crate::support::{eventually, net::Access};
@@ -17,7 +17,11 @@ fn install() -> Operator {
     let mut operator = Operator::new();
     operator.follow("Install");
     let [first, _second] = [(8, "first"), (9, "second")].map(|(site, name)| {
-        Process::node(operator.set.net.add(site, Access::Home).command(PROGRAM), "host2.test", name)
+        Terminal::node(
+            operator.set.net.add(site, Access::Home).command(PROGRAM),
+            "host2.test",
+            name,
+        )
     });
     first.wait_for_link("second");
     operator
@@ -120,8 +124,8 @@ fn clients_of_different_pods_meet_at_one_relay_behind_load_balancers() {
     let commands = [(8, Access::Symmetric), (9, Access::NoUdp)]
         .map(|(site, access)| operator.set.net.add(site, access).command(PROGRAM));
     balance(&operator);
-    let nodes = commands.map(|command| Process::node(command, SHARED_ADDRESS, "node"));
-    nodes.iter().for_each(Process::wait_for_relayed_link);
+    let nodes = commands.map(|command| Terminal::node(command, SHARED_ADDRESS, "node"));
+    nodes.iter().for_each(Terminal::wait_for_relayed_link);
     eventually("the service shows the link as relayed", || {
         let page = operator.run("kubectl exec emnetchain-3 -- EMNetChain chain show");
         page.contains("relayed, encrypted").then_some(())

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     files::repository,
-    process::{PROGRAM, Process, succeed},
+    process::{PROGRAM, Terminal, succeed},
 };
 use crate::support::{Finish as _, eventually, net::Host, privileged::require};
 
@@ -54,7 +54,7 @@ fn installed(name: &str) -> PathBuf {
 
 /// Commands run in `/src`, which looks like a checkout after `cargo build --release`.
 pub(crate) struct Machine {
-    running: Option<(Process, Cgroup)>,
+    running: Option<(Terminal, Cgroup)>,
     network: [String; 4],
     disk: TempDir,
 }
@@ -84,7 +84,7 @@ impl Machine {
         boot.args(["--ro-bind", PROGRAM, "/src/target/release/EMNetChain"]);
         boot.args(["--ro-bind", "/usr/bin/prometheus", "/opt/prometheus"]);
         boot.arg("--ro-bind").arg(installed("base-image")).arg("/opt/base-image");
-        let sandbox = Process::spawn(&mut boot);
+        let sandbox = Terminal::spawn(&mut boot);
         // Before this line is printed, a command could land outside the machine.
         sandbox.expect("booting");
         self.running = Some((sandbox, cgroup));

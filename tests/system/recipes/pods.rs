@@ -14,7 +14,7 @@ use super::{
     container::Container,
     files::{items, text},
     image::Image,
-    process::{Process, get, shell},
+    process::{Terminal, get, shell},
 };
 use crate::support::{
     eventually,
@@ -27,7 +27,7 @@ const PODS_MAX: u8 = 4;
 const RESTART_BACKOFF: Duration = Duration::from_secs(2);
 
 pub(crate) struct Pod {
-    pub(crate) process: Process,
+    pub(crate) process: Terminal,
     pub(crate) container: Container,
     started: Instant,
 }

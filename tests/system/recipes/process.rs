@@ -3,7 +3,7 @@
 use std::{env, path::Path, process::Command};
 
 use crate::support::Finish as _;
-pub(crate) use crate::support::process::Process;
+pub(crate) use crate::support::process::Terminal;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_EMNetChain");
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     files::items,
     machine::Machine,
-    process::{PROGRAM, Process},
+    process::{PROGRAM, Terminal},
 };
 use crate::support::{eventually_eq, net::Host};
 
@@ -13,7 +13,7 @@ use crate::support::{eventually_eq, net::Host};
 const ADMIN: &str = "--http-addr 127.0.0.1:9180,127.0.0.1:9181";
 
 pub(crate) struct Room {
-    nodes: [Process; 2],
+    nodes: [Terminal; 2],
     ids: Vec<Value>,
 }
 
@@ -21,7 +21,7 @@ impl Room {
     pub(crate) fn open(server: &Machine, clients: &Host, service: &str) -> Self {
         server.wait_for(&format!("EMNetChain chain create kept --max 7 {ADMIN}"));
         let url = format!("{service}/kept");
-        let nodes = ["ada", "bob"].map(|name| Process::node(clients.command(PROGRAM), &url, name));
+        let nodes = ["ada", "bob"].map(|name| Terminal::node(clients.command(PROGRAM), &url, name));
         nodes[0].wait_for_link("bob");
         eventually_eq("the number of members", || member_ids(server).len(), 2);
         Self { nodes, ids: member_ids(server) }

@@ -1,6 +1,6 @@
 //! `deploy/single-server.md`, with the ACME server Pebble in place of Let's Encrypt.
 
-use super::{files::scripts, machine::Machine, process::Process, room::Room};
+use super::{files::scripts, machine::Machine, process::Terminal, room::Room};
 use crate::support::{
     eventually,
     net::{Access, Net},
@@ -49,7 +49,7 @@ systemctl restart nginx";
 
 /// A server with the files of step 1 and a CA, and a visitor who trusts that CA.
 struct Scene {
-    _ca: Process,
+    _ca: Terminal,
     server: Machine,
     visitor: Machine,
     net: Net,
@@ -67,7 +67,7 @@ impl Scene {
         let visitor = Machine::boot(net.add(2, Access::Home));
         net.name(&[1]);
         net.host(1).nft(FIREWALL);
-        let ca = Process::spawn(&mut server.command(RUN_CA));
+        let ca = Terminal::spawn(&mut server.command(RUN_CA));
         ca.expect("ACME directory available");
         let root =
             server.run("curl -fsS --retry 5 --retry-all-errors https://127.0.0.1:15000/roots/0");

@@ -13,7 +13,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::process::Process;
+use super::process::Terminal;
 use crate::support::{
     self, Finish as _, PATIENCE, cluster::Cluster, eventually, process::ChildGuard,
 };
@@ -26,7 +26,7 @@ fn readiness_and_keep_alives_are_sent_to_an_abstract_socket_too() {
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut command = support::command(&[], dir.path(), &[]);
     command.env("NOTIFY_SOCKET", format!("@{name}")).env("WATCHDOG_USEC", "600000");
-    let _instance = Process::spawn(&mut command);
+    let _instance = Terminal::spawn(&mut command);
     let next = |key: &str| {
         eventually(&format!("{key} is sent"), || {
             let mut message = [0; 4096];

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::{
     files::{commands, items, scripts},
     machine::Machine,
-    process::{PROGRAM, Process, shell},
+    process::{PROGRAM, Terminal, shell},
     room::Room,
 };
 use crate::support::{
@@ -64,12 +64,12 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
     let machine = Machine::boot(net.add(1, Access::Server));
     machine.run(&commands("systemd.md", "Install").join("\n"));
     machine.run("EMNetChain health; systemctl reload emnetchain");
-    let first = Process::node(net.add(2, Access::Home).command(PROGRAM), "host1.test", "first");
-    let _second = Process::node(net.add(3, Access::Home).command(PROGRAM), "host1.test", "second");
+    let first = Terminal::node(net.add(2, Access::Home).command(PROGRAM), "host1.test", "first");
+    let _second = Terminal::node(net.add(3, Access::Home).command(PROGRAM), "host1.test", "second");
     first.wait_for_link("second");
     // The second has only IPv4 and the third only IPv6, so they need the relay.
     let url = format!("emnet://[{}]", net.ipv6(1));
-    let third = Process::node(net.add(4, Access::Ipv6Only).command(PROGRAM), &url, "third");
+    let third = Terminal::node(net.add(4, Access::Ipv6Only).command(PROGRAM), &url, "third");
     third.wait_for_relayed_link();
     // Asked over IPv4, the relay knows its IPv6 address only if the sandbox allows getifaddrs(3).
     let udp = &relay_grant((net.ip(1), 8081).into())["udp"];
@@ -96,7 +96,7 @@ fn port_443_needs_the_drop_in_of_the_hosting_guide() {
             "table inet strict { chain out { type filter hook output priority 0; \
              tcp dport != 443 drop; }; }",
         );
-        Process::node(host.command(PROGRAM), "host1.test:443", name)
+        Terminal::node(host.command(PROGRAM), "host1.test:443", name)
     });
     first.wait_for_relayed_link();
 }
@@ -133,7 +133,7 @@ fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
     second.run("systemctl stop emnetchain; rm -r /var/lib/emnetchain");
     thread::sleep(LOST_AFTER);
     let replace = &commands("instances.md", "Replace a lost instance")[0];
-    let mut replace = Process::spawn(&mut first.command(replace));
+    let mut replace = Terminal::spawn(&mut first.command(replace));
     replace.expect("waiting for 1000002");
     second.run("systemctl start emnetchain");
     replace.expect_exit(0);

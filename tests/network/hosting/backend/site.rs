@@ -166,7 +166,7 @@ fn start_nginx(hosted: &Hosted, id: u8) -> Terminal {
         install -D fullchain.pem /etc/nginx/emnetchain/cert.pem
         install -D privkey.pem /etc/nginx/emnetchain/key.pem
         exec /usr/sbin/nginx -e stderr -p $PWD -c nginx.conf";
-    let nginx = Terminal::shell(host, &hosted.home(id), commands);
+    let nginx = crate::terminal::open_shell(host, &hosted.home(id), commands);
     eventually("nginx listens", || host.shell("ss -ltn").contains(":9443").then_some(()));
     nginx
 }

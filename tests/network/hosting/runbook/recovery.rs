@@ -57,7 +57,7 @@ fn a_backup_is_restored_under_live_nodes() {
     [10, 11, 12].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let (ca, url) = (hosted.enable_tls(), format!("emnets://{SERVICE_NAME}"));
     let arguments = [&url, "--ca", ca.to_str().unwrap()];
-    let mut ada = start_node(hosted.net.host(10), &arguments, "ada");
+    let ada = start_node(hosted.net.host(10), &arguments, "ada");
     eventually("ada has joined", || (hosted.metric(1, "clients") == 1.0).then_some(()));
     let bob = start_node(hosted.net.host(11), &arguments, "bob");
     [&ada, &bob].iter().for_each(|node| _ = node.expect(r#""path":"direct""#));
