@@ -6,27 +6,27 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
 
+mod bootstrap;
 mod chains;
 mod changes;
+mod corrupt_registry;
 mod deaths;
+mod delayed_requests;
 #[cfg(feature = "extra-tests")]
 mod dev;
-mod differing;
 #[cfg(feature = "extra-tests")]
 mod disks;
-mod founding;
+mod divergence;
 mod identity;
-mod late;
 mod membership;
+mod moved_members;
 mod online_backup;
 mod operations;
 mod outages;
-mod places;
 mod runbook;
-mod stopping;
+mod shutdown;
 #[cfg(feature = "test-rules")]
 mod upgrade;
-mod wrong;
 
 use emnetchain_test_support as support;
 use support::{cluster as replicas, strangers};

@@ -3,15 +3,18 @@
 //!
 //! Each seed generates a sequence of commands. After each command, the registry must agree with the
 //! model, and with a replica that is rebuilt from the image at random points. The answers to
-//! sessions must also satisfy the invariants in `told`. At the end, a replay of the whole log must
-//! give the same registry. A failure prints its seed, and a minimised sequence that reproduces it.
+//! sessions must also satisfy the invariants in `answer_checks`. At the end, a replay of the whole
+//! log must give the same registry. A failure prints its seed, and a minimised sequence that
+//! reproduces it.
 //!
 //! A quarter of the sequences stay at rules version 2. A quarter are raised to a later version at a
 //! random step, and the rest at the start. The `Weights` choose that version.
 //!
 //! - `EMNETCHAIN_TEST_SEED=7 cargo harness --test model` starts at that seed instead of 0.
-//! - `EMNETCHAIN_SEQUENCES=1000000 cargo harness --test model` runs that many sequences of each kind.
+//! - `EMNETCHAIN_SEQUENCES=1000000 cargo harness --test model` runs that many sequences of each
+//! kind.
 
+mod answer_checks;
 mod client_sim;
 mod generate;
 mod liveness;
@@ -21,7 +24,6 @@ mod model;
 mod restore;
 mod rooms;
 mod run;
-mod told;
 
 use client_sim::Scenario;
 use emnetchain::registry::{Registry, Rules};

@@ -17,9 +17,9 @@ use emnetchain::{
 };
 
 use crate::{
+    answer_checks::{Seen, Told},
     generate::{Generator, Step, Weights},
     model::{Model, ModelOutcome, Planted, view_of},
-    told::{Seen, Told},
 };
 
 /// The registry under test, and everything that it is compared with during one sequence.

@@ -17,6 +17,8 @@
 mod c_library;
 mod calibration;
 mod churn;
+#[path = "../cluster/corrupt_registry.rs"]
+mod corrupt_registry;
 mod crowds;
 mod dist;
 mod faults;
@@ -28,7 +30,6 @@ mod hosting;
 mod joining;
 mod ledger;
 mod links;
-mod lives;
 mod lobby;
 mod manual;
 mod partial;
@@ -38,14 +39,13 @@ mod regions;
 mod released;
 mod sealed;
 mod soak;
+mod soak_oracle;
 mod terminal;
 mod thin;
 mod timeline;
 mod uses;
 mod web;
 mod webkit;
-#[path = "../cluster/wrong.rs"]
-mod wrong;
 
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 

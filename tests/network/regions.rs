@@ -100,8 +100,7 @@ fn nodes_behind_three_routers_pipe_lines_while_each_instance_is_killed() {
         // Established links need no service. A sender that joins, sends and exits now does.
         let (site, name) = (20 + id, format!("visitor{id}"));
         hosted.add_client(site, Access::Home);
-        let visitor =
-            hosted.chat(site, Language::BOTH[usize::from(id % 2)], SERVICE_NAME, &name);
+        let visitor = hosted.chat(site, Language::BOTH[usize::from(id % 2)], SERVICE_NAME, &name);
         all.iter().for_each(|number| visitor.type_line(&number.to_string()));
         visitor.succeed();
         hosted.start(id);

@@ -4,14 +4,14 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-#[cfg(feature = "extra-tests")]
-mod awkward;
 mod backup;
 mod basics;
 mod cli;
 mod commands;
 mod doctor;
 mod durability;
+#[cfg(feature = "extra-tests")]
+mod misbehaving_clients;
 mod operator;
 #[cfg(feature = "otlp")]
 mod otlp;

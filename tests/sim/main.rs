@@ -7,7 +7,8 @@
 //! - `EMNETCHAIN_TEST_SEED=7 cargo harness --test sim seeds -- --ignored` runs one seed. With
 //!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long, and with
 //!   `EMNETCHAIN_SIM_SEEDS=1000` until it has run that many.
-//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --features extra-tests --test sim seeds -- --ignored` runs
+//! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --features extra-tests --test sim seeds
+//! -- --ignored` runs
 //!   seeds for an hour. With `--nocapture`, it prints statistics.
 //!
 //! To read the code, start with `run.rs` (one run), `world.rs` (the event loop) and `oracle.rs`
@@ -26,14 +27,16 @@
 )]
 
 mod aftermath;
+#[path = "../model/answer_checks/mod.rs"]
+mod answer_checks;
 mod bootstrap;
 mod client_stream;
 mod clients;
+mod delayed_requests;
 mod disk;
 mod faults;
 mod health;
 mod instance;
-mod late;
 mod leaders;
 mod line;
 mod log_store;
@@ -50,18 +53,16 @@ mod outages;
 mod partial;
 mod pipe;
 mod planted;
-mod plays;
 mod protocol_2;
 mod recovery;
 mod replay;
 mod restore;
 mod rooms;
 mod run;
+mod scenarios;
 mod sim_client;
 mod sim_disk;
 mod strangers;
-#[path = "../model/told/mod.rs"]
-mod told;
 mod trace;
 mod transfers;
 mod watcher;

@@ -4,7 +4,7 @@
 //! An entry counts as committed when the first instance applies it. The oracle then applies it to a
 //! reference registry, which every instance must agree with. The messages that instances send to
 //! their sessions must match the reference registry's effects. Those effects in turn must satisfy
-//! the invariants in `tests/model/told`.
+//! the invariants in `tests/model/answer_checks`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,12 +23,12 @@ use emnetchain::{
 use openraft::{EntryPayload, vote::RaftLeaderId as _};
 
 use crate::{
+    answer_checks::{Seen, Told},
     bootstrap::{BootstrapCheck, Loss},
     disk::Disk,
     leaders::{Boot, Leaders},
     mailbox::{Mailbox, Notice},
     members::Members,
-    told::{Seen, Told},
     trace::{Trace, digest},
     watcher::Watcher,
 };

@@ -13,8 +13,8 @@ use crate::{
     now,
     pipe::Impairment,
     planted::Planted,
-    plays::ms,
     run::{Scenario, run},
+    scenarios::ms,
     sim_disk::Pace,
     world::{Event, World},
 };

@@ -13,9 +13,8 @@ use emnetchain::{
 use crate::{
     TestRng,
     aftermath::Aftermath,
-    begin_time,
+    begin_time, delayed_requests,
     instance::Shared,
-    late,
     lost_disks::{self, Case},
     mailbox::Mailbox,
     mixed,
@@ -25,7 +24,7 @@ use crate::{
     outages,
     partial::{self, PartialFailure},
     planted::Planted,
-    plays, replay, restore, rooms,
+    replay, restore, rooms, scenarios,
     strangers::{self, Stranger},
     transfers::{self, Transfer},
     world::{Event, World},
@@ -41,7 +40,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// One in this many random runs has large entries amid its faults.
 pub(crate) const STATES_EVERY: u64 = 4;
 
-/// What happens to the cluster in a run. `plays.rs` describes most scenarios in detail.
+/// What happens to the cluster in a run. `scenarios.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
     /// Random faults of every kind, for 15 to 40 s. Every third run ends with lasting partial
@@ -157,24 +156,24 @@ async fn simulate(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
     match scenario {
         Scenario::Wild => wild(&mut world, seed).await,
         Scenario::Partial(failure) => partial::play(&mut world, failure).await,
-        Scenario::LeaderComesBack => plays::leader_comes_back(&mut world).await,
-        Scenario::SlowDisks => plays::slow_disks(&mut world).await,
-        Scenario::FarApart => plays::far_apart(&mut world).await,
-        Scenario::OlderCopy => plays::older_copy(&mut world).await,
-        Scenario::Stranger => plays::stranger(&mut world).await,
-        Scenario::Damaged => plays::damaged(&mut world).await,
-        Scenario::LeaderCutOff => plays::leader_cut_off(&mut world).await,
+        Scenario::LeaderComesBack => scenarios::leader_comes_back(&mut world).await,
+        Scenario::SlowDisks => scenarios::slow_disks(&mut world).await,
+        Scenario::FarApart => scenarios::far_apart(&mut world).await,
+        Scenario::OlderCopy => scenarios::older_copy(&mut world).await,
+        Scenario::Stranger => scenarios::stranger(&mut world).await,
+        Scenario::Damaged => scenarios::damaged(&mut world).await,
+        Scenario::LeaderCutOff => scenarios::leader_cut_off(&mut world).await,
         Scenario::BareQuorum { followers_connected } => {
-            plays::bare_quorum(&mut world, followers_connected).await;
+            scenarios::bare_quorum(&mut world, followers_connected).await;
         }
-        Scenario::Moves => plays::moves(&mut world).await,
-        Scenario::AllSleep => plays::all_sleep(&mut world).await,
-        Scenario::AnswersLost => plays::answers_lost(&mut world).await,
-        Scenario::GivenUp => plays::given_up(&mut world).await,
-        Scenario::LeaderHangs => plays::leader_hangs(&mut world).await,
-        Scenario::HandsOver => plays::hands_over(&mut world).await,
-        Scenario::Forgotten => plays::forgotten(&mut world).await,
-        Scenario::LateRequest => late::play(&mut world).await,
+        Scenario::Moves => scenarios::moves(&mut world).await,
+        Scenario::AllSleep => scenarios::all_sleep(&mut world).await,
+        Scenario::AnswersLost => scenarios::answers_lost(&mut world).await,
+        Scenario::GivenUp => scenarios::given_up(&mut world).await,
+        Scenario::LeaderHangs => scenarios::leader_hangs(&mut world).await,
+        Scenario::HandsOver => scenarios::hands_over(&mut world).await,
+        Scenario::Forgotten => scenarios::forgotten(&mut world).await,
+        Scenario::LateRequest => delayed_requests::play(&mut world).await,
         Scenario::LostDisks => {
             let case = Case::drawn(&mut world.rng);
             lost_disks::play(&mut world, &case).await;

@@ -16,8 +16,8 @@ use crate::{
     mailbox::Mailbox,
     now,
     oracle::Oracle,
-    plays::ms,
     run::Scenario,
+    scenarios::ms,
     world::World,
 };
 

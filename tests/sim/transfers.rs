@@ -19,8 +19,8 @@ use crate::{
     partial::Direction,
     pipe::Impairment,
     planted::Planted,
-    plays::ms,
     run::Scenario,
+    scenarios::ms,
     world::{Event, World},
 };
 

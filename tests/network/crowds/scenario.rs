@@ -14,7 +14,7 @@ use super::{
     talkers::{Delivery, Talkers},
     watch::Watch,
 };
-use crate::{exclusive, is_soak, lives::Life, web::browser::build_package};
+use crate::{exclusive, is_soak, soak_oracle::Life, web::browser::build_package};
 
 const ROOM_SIZE: usize = 4;
 

@@ -15,8 +15,8 @@ use super::{baseline, instances::Instances};
 use crate::{
     is_soak,
     links::{FIRST_SITE, node::Node, poll},
-    lives::{Life, check_lives},
     program,
+    soak_oracle::{Life, check_lives},
     support::{backend::sign, net::Access, proofs::write_token},
     web::browser::{Browser, SITE, Tab},
 };

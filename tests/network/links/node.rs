@@ -12,9 +12,9 @@ use serde_json::Value;
 use super::{Sites, can_be_direct, poll};
 use crate::{
     hosted::Hosted,
-    lives::Life,
     manual::ROOT,
     program,
+    soak_oracle::Life,
     support::{
         net::{Host, SERVICE_NAME},
         python::wheel_python,

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     hosted::{Hosted, INSTANCES},
     is_soak,
-    lives::{check_lives, hosts},
+    soak_oracle::{check_lives, hosts},
     support::{TestRng, python::wheel_python},
 };
 

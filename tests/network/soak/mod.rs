@@ -38,7 +38,7 @@ use crate::{
     faults::name::Name,
     hosted::{Hosted, INSTANCES},
     is_soak,
-    lives::check_lives,
+    soak_oracle::check_lives,
     support::{
         Member, TestRng, crowd::Crowd, eventually, history::History, net::Access,
         python::wheel_python,

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::{
     hosted::{Hosted, INSTANCES},
     links::{FIRST_SITE, node::Node, poll},
-    lives::Life,
+    soak_oracle::Life,
     support::{
         TestRng,
         backend::sign,

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use super::room::CHAIN;
 use crate::{
     hosted::Hosted,
-    lives::Life,
     program,
+    soak_oracle::Life,
     support::{
         backend::sign,
         eventually, eventually_eq,

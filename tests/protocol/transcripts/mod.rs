@@ -2,8 +2,8 @@
 //! project's own clients play their parts in them. `proto-docs/protocol/conformance.md` tells how
 //! the same transcripts judge servers and clients of other makes.
 
-mod elsewhere;
-mod part;
+mod client_under_test;
+mod other_servers;
 mod replay;
 mod stage;
 mod transcript;
@@ -21,7 +21,7 @@ use std::{
     thread,
 };
 
-use elsewhere::Elsewhere;
+use other_servers::Elsewhere;
 use replay::{Host, replay};
 use tempfile::TempDir;
 use transcript::{Script, Server};
@@ -73,7 +73,7 @@ fn assert_conforms(client: &str) {
     }
     assert!(!plays.is_empty(), "no client has a part in these transcripts");
     let faults = all_at_once(&plays, |(name, script, part)| {
-        let outcome = part::play(script, part, client);
+        let outcome = client_under_test::play(script, part, client);
         let name = format!("{name}, as {}", part[0]);
         tell(&format!("{name}: {}", if outcome.is_ok() { "holds" } else { "DIFFERS" }));
         outcome.map_err(|fault| format!("{name}: {fault}"))
@@ -178,7 +178,8 @@ fn transcripts_detect_planted_bugs_in_the_python_client() {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("emnetchain.py"), right.replace(old, new)).unwrap();
         let part = scripts[*name].parts.iter().find(|part| part[0] == *role).unwrap();
-        let outcome = part::play(&scripts[*name], part, &python(dir.path().to_str().unwrap()));
+        let outcome =
+            client_under_test::play(&scripts[*name], part, &python(dir.path().to_str().unwrap()));
         let is_found = outcome.as_ref().is_err_and(|fault| fault.contains(sign));
         if is_found { Ok(()) } else { Err(format!("{new}: {outcome:?}")) }
     });

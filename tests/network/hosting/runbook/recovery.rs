@@ -7,13 +7,13 @@ use super::{
     expect_voters, section, start_with_chain, status,
 };
 use crate::{
+    corrupt_registry::make_registry_wrong,
     hosted::{Hosted, INSTANCES, on_host},
     support::{
         Member, chain, eventually,
         net::{Access, SERVICE_NAME},
         operator::read_status,
     },
-    wrong::make_registry_wrong,
 };
 
 impl Hosted {

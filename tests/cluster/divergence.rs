@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use crate::{
+    corrupt_registry::make_registry_wrong,
     replicas::{Cluster, chain_through},
     support::{Client, Member, eventually, told},
-    wrong::make_registry_wrong,
 };
 
 const DIFFERS: &str = "emnetchain_replicas_differ";
