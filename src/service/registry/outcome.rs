@@ -19,8 +19,8 @@ pub struct ApplyOutcome {
     pub member_changes: Vec<MemberChange>,
     /// The events for watchers, in order.
     pub feed: Vec<FeedEvent>,
-    /// The id and the result of each [`super::BackEndCommand`]. A success holds the new version if the
-    /// order wrote the state, and 0 otherwise.
+    /// The id and the result of each [`super::BackEndCommand`]. A success holds the new version if
+    /// the order wrote the state, and 0 otherwise.
     pub order_results: Vec<(u64, Result<u64, RoomError>)>,
     /// The id of each [`super::OperatorCommand`], and the verdict on it.
     pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,

@@ -1,6 +1,6 @@
-//! A fictitious rules version 14, in test builds only (feature `test-rules`). It adds a command, two
-//! fields and a changed rule, to test clusters of mixed versions. Its number rises with each real
-//! version.
+//! A fictitious rules version 14, in test builds only (feature `test-rules`). It adds a command,
+//! two fields and a changed rule, to test clusters of mixed versions. Its number rises with each
+//! real version.
 
 use serde::{Deserialize, Serialize};
 

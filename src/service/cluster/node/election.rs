@@ -12,7 +12,7 @@
 //!
 //! The jitter does not include round trips. Of two candidates in one term openraft lets the higher
 //! id win, so a collision in flight seldom costs a term: with round trips of 300 ms a new leader is
-//! elected after about four of them (`far_apart` in `tests/sim/plays.rs`).
+//! elected after about four of them (`far_apart` in `tests/sim/scenarios.rs`).
 //!
 //! An instance whose address differs from its address in the membership votes but does not
 //! campaign: the other members would receive its heartbeats, but could not forward writes to it.
