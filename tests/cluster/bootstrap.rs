@@ -1,4 +1,4 @@
-//! How a cluster begins, and which instances are kept out.
+//! Bootstrapping a cluster, and refusing instances that do not belong to it.
 
 use std::{fs, process::ExitStatus};
 
@@ -8,7 +8,7 @@ use crate::{
 };
 
 #[test]
-fn three_found_the_cluster_in_any_order_of_starts() {
+fn three_instances_bootstrap_a_cluster_in_any_start_order() {
     let mut cluster = Cluster::new(&[]);
     cluster.start_these(&[3, 1]);
     cluster.start_these(&[2]);
@@ -46,7 +46,7 @@ fn an_instance_of_another_cluster_is_refused_and_counted() {
 }
 
 #[test]
-fn an_instance_that_lost_its_disk_is_refused_and_told_the_way_out() {
+fn an_instance_that_lost_its_disk_is_refused_with_a_remedy() {
     let mut cluster = Cluster::start(&[]);
     let lost = cluster.followers()[0];
     cluster.kill(lost);
@@ -75,7 +75,7 @@ fn a_non_loopback_raft_address_needs_tls_or_the_insecure_flag() {
 }
 
 #[test]
-fn with_certificates_only_those_that_have_one_are_members() {
+fn raft_tls_refuses_an_instance_without_a_certificate() {
     let mut cluster = Cluster::new(&[]);
     let plain = cluster.arguments(3);
     cluster.make_certificates();

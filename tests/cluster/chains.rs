@@ -1,11 +1,11 @@
-//! Clients that come to any instance are one chain.
+//! Clients form a single chain, whichever instances they connect to.
 
 use crate::{
     replicas::{Cluster, chain_through},
     support::{Client, Member, Service, TestRng, reconnect, repaired, told},
 };
 
-/// Two neighbours of a lost client ask at these instances, and are told each other.
+/// Requests a repair for both neighbours of a lost client, and expects them to be linked.
 fn expect_repair(at: [&Service; 2], ids: [&str; 2], before: Member, after: Member) {
     let mut one = Client::say(at[0].repair(), reconnect(ids[0], &before.head()));
     let mut other = Client::say(at[1].repair(), reconnect(ids[1], &after.tail()));
@@ -13,15 +13,15 @@ fn expect_repair(at: [&Service; 2], ids: [&str; 2], before: Member, after: Membe
     assert_eq!(other.rest(), repaired(&before.head()));
 }
 
-/// A client that comes back is told its neighbours, and closed if it has both or is the first.
+/// Reconnects a linked client, and expects its neighbours' addresses and a closed connection.
 pub(super) fn expect_neighbours(at: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(at.chain(), member.connect());
     let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
     assert_eq!(client.rest(), tail + &told("head", &head.tail()));
 }
 
-/// Five clients of random instances are linked, the third is lost, and its neighbours ask at
-/// different instances.
+/// Links five clients at random instances, and drops the third. Its neighbours request the repair
+/// at different instances, with the repair ids in `ids`.
 fn the_third_of_five_is_lost(ids: [&str; 2]) {
     let cluster = Cluster::start(&[]);
     let mut chance = TestRng::new();
@@ -40,7 +40,7 @@ fn the_third_of_five_is_lost(ids: [&str; 2]) {
 }
 
 #[test]
-fn clients_of_all_instances_are_one_chain_and_a_leave_is_repaired() {
+fn clients_of_all_instances_form_one_chain_that_is_repaired_after_a_leave() {
     the_third_of_five_is_lost(["given at parting", "given at parting"]);
 }
 

@@ -1,5 +1,5 @@
-//! Changes of the cluster while one of its members is away, and members that move, join late or
-//! were removed: an operator is told what is the case, and what to do.
+//! Membership changes while a member is down, and members that move, join late or were removed.
+//! Each refusal must tell the operator the cause and the remedy.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// Starts a cluster whose member list says that a member is not heard.
+/// Starts a cluster and kills a follower. The ids are the leader, the dead and the live follower.
 fn with_a_dead_follower() -> (Cluster, usize, usize, usize) {
     let mut cluster = Cluster::start(&[]);
     let dead = cluster.followers()[0];
@@ -30,7 +30,7 @@ fn with_a_dead_follower() -> (Cluster, usize, usize, usize) {
 fn leadership_is_transferred_only_to_a_responsive_member() {
     let (cluster, leader, dead, living) = with_a_dead_follower();
     let leads = format!("instance {leader} keeps the leadership");
-    // A busy machine may take its time now and then; a wait for the dead one would be there always.
+    // A busy machine can slow some attempts, but a timeout on the dead member would slow them all.
     let is_told_at_once = (0..5).any(|_| {
         let begun = clock::now();
         let words = ["transfer-leader", &dead.to_string()];
@@ -46,7 +46,7 @@ fn leadership_is_transferred_only_to_a_responsive_member() {
     });
 }
 
-/// With one of three gone, taking out another one would leave no majority.
+/// With one of three voters down, removing a live voter would leave no quorum.
 #[test]
 fn a_removal_that_leaves_no_majority_is_refused() {
     let (cluster, leader, dead, living) = with_a_dead_follower();
@@ -83,10 +83,10 @@ fn a_member_that_moves_is_found_at_its_new_address_and_serves_clients_there() {
     let (cluster, leader, moved, living) = with_a_dead_follower();
     let members = [0, 1].map(Member);
     let mut tip = chain_through(&members, || cluster.at(living));
-    // A member that is well is not sent to an address where it is not.
+    // A healthy member cannot be moved to an address at which it does not listen.
     let nowhere = format!("{living}={}", free_address());
     refused(cluster.at(leader), &["add", &nowhere], &["runs and is reached at", "stop it first"]);
-    // Nor is any sent to the address of another one.
+    // No member can be moved to another member's address.
     let taken = format!("{moved}={}", cluster.raft(living));
     let another = format!("is the address of instance {living}");
     refused(cluster.at(leader), &["add", &taken], &[&another]);
@@ -102,7 +102,7 @@ fn a_member_that_moves_is_found_at_its_new_address_and_serves_clients_there() {
         arguments.iter().map(|word| if *word == raft { address.to_string() } else { word.clone() });
     let service = Service::try_start(&cluster.data_dir(moved), arguments.collect()).unwrap();
     eventually("it serves", || is_ready(&service));
-    // It votes, and what its clients say gets to the leader.
+    // The moved member can become the leader, and links a new client to the existing chain.
     let hand_over = ["transfer-leader", &moved.to_string()];
     eventually("it is heard", || (operate(cluster.at(leader), &hand_over).0 == 0).then_some(()));
     eventually("it leads", || (cluster.status(leader)["leader"] == moved as u64).then_some(()));
@@ -112,9 +112,8 @@ fn a_member_that_moves_is_found_at_its_new_address_and_serves_clients_there() {
     assert_eq!(tip.rest(), told("head", &newcomer.tail()));
 }
 
-/// One address has many spellings, and the members look at what it stands for.
 #[test]
-fn an_address_is_the_same_however_it_is_spelled() {
+fn different_spellings_of_an_address_count_as_the_same_address() {
     let cluster = Cluster::start(&[]);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let port = |id: usize| cluster.raft(id).port();
@@ -123,7 +122,7 @@ fn an_address_is_the_same_however_it_is_spelled() {
         let another = format!("is the address of instance {}", followers[1]);
         refused(cluster.at(leader), &["add", &taken], &[&another]);
     }
-    // A member that runs may move to another spelling of its own address; so may the leader.
+    // A running member, even the leader, may move to another spelling of its own address.
     for id in [followers[0], leader] {
         let said = done(cluster.at(leader), &["add", &format!("{id}=LocalHost:0{}", port(id))]);
         assert!(said.contains(&format!("is now reached at localhost:{}", port(id))), "{said}");
@@ -135,7 +134,7 @@ fn an_address_is_the_same_however_it_is_spelled() {
     drop(chain_through(&[0, 1].map(Member), || cluster.at(followers[0])));
 }
 
-/// That it was heard a moment ago does not mean that it is there.
+/// A recent heartbeat does not prove that the member is still running.
 #[test]
 fn a_member_that_was_stopped_just_now_can_be_moved_at_once() {
     let mut cluster = Cluster::start(&[]);
@@ -145,9 +144,9 @@ fn a_member_that_was_stopped_just_now_can_be_moved_at_once() {
     assert!(said.contains("with its data directory as it is"), "{said}");
 }
 
-/// `--cluster-id` without a list: the leader finds the newcomer, so it needs to know no member.
+/// `--cluster-id` is enough without `--initial-cluster`, because the leader calls the new instance.
 #[test]
-fn an_instance_without_a_list_gets_in_once_it_is_added() {
+fn an_instance_without_a_member_list_joins_once_it_is_added() {
     let dir = TempDir::new().unwrap();
     let first = free_address().to_string();
     let alone = Service::start(&dir.path().join("1"), &["--raft-addr", &first]);
@@ -163,9 +162,9 @@ fn an_instance_without_a_list_gets_in_once_it_is_added() {
     eventually("it serves", || is_ready(&second));
 }
 
-/// It can answer no client any more, and an operator may stop it late.
+/// A removed member can no longer serve clients, and the operator may not stop it at once.
 #[test]
-fn a_removed_member_that_runs_on_sends_its_clients_away() {
+fn a_removed_member_that_keeps_running_disconnects_its_clients() {
     let cluster = Cluster::start(&[]);
     let (leader, removed) = (cluster.leader(), cluster.followers()[0]);
     let mut waiting = Client::say(cluster.at(removed).chain(), Member(0).connect());
@@ -182,7 +181,7 @@ fn a_removed_member_that_runs_on_sends_its_clients_away() {
 }
 
 #[test]
-fn a_removed_member_that_starts_again_says_so() {
+fn a_restarted_removed_member_reports_its_removal() {
     let mut cluster = Cluster::start(&[]);
     let (leader, removed) = (cluster.leader(), cluster.followers()[0]);
     cluster.kill(removed);

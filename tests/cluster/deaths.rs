@@ -1,4 +1,4 @@
-//! Instances that die or freeze, one of three.
+//! One of three instances is killed or frozen.
 
 use std::{thread, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{
     support::{Client, Member, PATIENCE, eventually, reconnect, repaired, told},
 };
 
-/// Sockets of strangers that wait for each other with an id of their own.
+/// Returns the shared repair id and the sockets of two callers that belong to no chain.
 fn strangers(number: usize) -> [(String, String); 2] {
     let socket = |part: usize| format!("127.0.0.9:{}", 2000 + 2 * number + part);
     [0, 1].map(|part| (format!("id {number}"), socket(part)))
@@ -79,7 +79,7 @@ fn clients_of_a_dead_instance_are_not_linked_until_they_return() {
     newest.expect_silence();
     alone.expect_silence();
 
-    // But they may come back as late as they like.
+    // The clients may still reconnect after the resume grace has ended.
     let mut back = Client::say(cluster.at(living).chain(), dead.connect());
     let linked = told("tail", &first.head()) + &told("head", &newcomer.tail());
     assert_eq!(back.rest(), linked);
@@ -89,7 +89,7 @@ fn clients_of_a_dead_instance_are_not_linked_until_they_return() {
     cluster.assert_equal_registries();
 }
 
-/// Stops an instance until the others have given it up, and lets it go on.
+/// Freezes an instance until the other instances presume that it has failed, and then resumes it.
 fn an_instance_is_frozen(leads: bool) {
     let cluster = Cluster::start(&["--resume-grace", "10min"]);
     let [frozen, other] = match (leads, &cluster.followers()[..]) {
@@ -108,7 +108,7 @@ fn an_instance_is_frozen(leads: bool) {
     assert_eq!(tip.hear_for(PATIENCE), "", "it is closed");
     cluster.wait_ready();
 
-    // Between its two lives, a client that comes is sent away once more.
+    // Until the instance's new incarnation begins, it may close new connections, so retry.
     let (mut back, answer) = eventually("it serves", || {
         let mut back = Client::say(cluster.at(frozen).chain(), members[2].connect());
         let answer = back.object_or_end()?;
@@ -123,18 +123,18 @@ fn an_instance_is_frozen(leads: bool) {
 }
 
 #[test]
-fn a_frozen_follower_wakes_and_sends_its_clients_away() {
+fn a_frozen_follower_disconnects_its_clients_when_it_resumes() {
     an_instance_is_frozen(false);
 }
 
 #[test]
-fn a_frozen_leader_wakes_and_sends_its_clients_away() {
+fn a_frozen_leader_disconnects_its_clients_when_it_resumes() {
     an_instance_is_frozen(true);
 }
 
 #[test]
 #[ignore = "long"]
-fn clients_of_a_dead_instance_have_the_grace_to_come_back() {
+fn clients_of_a_dead_instance_are_still_linked_during_the_resume_grace() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let [dying, living] = cluster.followers()[..] else { panic!("there are two followers") };
     let [first, second, third] = [0, 1, 2].map(Member);
@@ -157,15 +157,15 @@ fn a_leader_without_a_quorum_warns_of_a_dead_instance_once() {
     followers.into_iter().for_each(|id| cluster.kill(id));
     let warning = "is presumed failed";
     cluster.at(leader).expect_log(warning);
-    // Four further checks, which show in nothing else.
+    // Sleep through four more runs of the failure detector, which has no signal to wait for.
     thread::sleep(Duration::from_secs(2));
     assert_eq!(cluster.at(leader).log().matches(warning).count(), 1);
 }
 
-/// What it sent to others may not have reached its own disk. If it led in the same term again, it
-/// would give the same places in the log to other entries, and replicas would differ.
+/// A killed leader may have replicated entries that never reached its own disk. If it led again in
+/// the same term, it would reuse their log indexes for new entries, and replicas would diverge.
 #[test]
-fn a_leader_that_was_killed_does_not_go_on_in_its_old_term() {
+fn a_killed_leader_does_not_resume_its_old_term() {
     let mut cluster = Cluster::start(&[]);
     for _ in 0..3 {
         let leader = cluster.leader();
@@ -179,7 +179,7 @@ fn a_leader_that_was_killed_does_not_go_on_in_its_old_term() {
     }
 }
 
-/// A leader that was stopped itself has heard no instance, and is not one to judge.
+/// A leader that was paused itself has missed all heartbeats, so it must not presume any failure.
 #[test]
 #[ignore = "long"]
 fn a_pause_of_all_instances_ends_no_incarnation() {
@@ -192,7 +192,7 @@ fn a_pause_of_all_instances_ends_no_incarnation() {
     thread::sleep(Duration::from_secs(5));
     signal("CONT");
     cluster.wait_ready();
-    // The leader looks twice a second.
+    // Give the leader's failure detector, which runs twice a second, time to act.
     thread::sleep(Duration::from_secs(2));
     cluster.wait_ready();
     let ended = |id: usize| cluster.at(id).metric("emnetchain_lives_ended_total");
@@ -200,8 +200,8 @@ fn a_pause_of_all_instances_ends_no_incarnation() {
     waiting.iter_mut().for_each(Client::expect_silence);
 }
 
-/// A batch that was passed on to a leader is passed on to the next one as soon as there is one,
-/// and does not wait for the answer of the first. One of three tries may be slow for other reasons.
+/// A batch that was forwarded to a frozen leader is sent to the new leader right after the
+/// election, without waiting for a timeout. The best of three tries counts, to allow for noise.
 #[test]
 fn a_request_does_not_wait_for_a_leader_that_was_replaced() {
     let cluster = Cluster::start(&["--resume-grace", "10min"]);
@@ -220,6 +220,6 @@ fn a_request_does_not_wait_for_a_leader_that_was_replaced() {
         cluster.wait_ready();
     }
     println!("a frozen leader costs {times:?}");
-    // The leader had 6 s to answer.
+    // Waiting for the old leader's response would take the whole timeout of 6 s.
     assert!(times.iter().min() < Some(&Duration::from_millis(4500)), "{times:?}");
 }

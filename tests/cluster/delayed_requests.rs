@@ -1,4 +1,4 @@
-//! Legacy requests that wait in the kernel of a frozen follower.
+//! Plain JSON requests that wait in the socket buffers of a frozen follower.
 
 use std::{thread, time::Duration};
 
@@ -23,7 +23,7 @@ fn assert_stale_request_changes_nothing(retry_id: &str) {
 
     follower.signal("STOP");
     drop(Client::say(follower.repair(), reconnect("x", &members[1].head())));
-    // The client's timeout.
+    // Simulate the client's timeout before it retries at the leader.
     thread::sleep(Duration::from_millis(500));
     repair(leader, retry_id, members[1], members[3]);
     repair(leader, "y", members[1], members[4]);

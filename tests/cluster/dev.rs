@@ -119,7 +119,7 @@ fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn no_instance_outlives_the_command_and_the_data_does() {
+fn instances_end_with_the_command_but_their_data_is_kept() {
     let laptop = Laptop::new();
     for name in ["KILL", "INT", "TERM"] {
         let mut dev = laptop.start_cluster();
@@ -187,7 +187,7 @@ fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn an_instance_that_keeps_failing_is_restarted_ever_later_and_prevents_the_next_start() {
+fn a_failing_instance_is_restarted_with_backoff_and_fails_the_next_start() {
     let laptop = Laptop::new();
     let mut dev = laptop.start_cluster();
     signal_pid(pid_of(&dev, 3), "KILL");

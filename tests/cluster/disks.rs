@@ -1,5 +1,4 @@
-//! Disks that are slow, and disks that do not answer at all. They need `cc`, for the library that
-//! holds up syncs.
+//! Slow and hung disks. These tests need `cc` to build the library that delays syncs.
 
 use std::{
     path::Path,
@@ -20,11 +19,10 @@ use crate::{
     },
 };
 
-/// After how long an instance ends whose disk does not answer, and how much later than that it may
-/// be seen to.
+/// An instance exits after its disk has hung for 30 s. The test allows 10 s more.
 const ENDS_WITHIN: Duration = Duration::from_secs(30 + 10);
 
-/// Instances whose syncs take as long as the test says.
+/// A cluster in which the test controls each instance's sync latency.
 struct Slowed {
     cluster: Cluster,
     syncs: Vec<Syncs>,
@@ -32,13 +30,13 @@ struct Slowed {
 }
 
 impl Slowed {
-    /// Three instances that serve, and each of whose syncs has been slow from the first.
+    /// Starts three instances whose every sync lasts `takes`, and waits until they are ready.
     fn start(takes: Duration) -> Self {
         let library = TempDir::new().unwrap();
         make_library(library.path());
         let mut cluster = Cluster::new(&[]);
         let syncs: Vec<Syncs> = cluster.ids().map(|id| slow(&library, &id.to_string())).collect();
-        // A start takes twenty syncs.
+        // Start the instances in parallel, because each start needs about twenty syncs.
         let started: Vec<Service> = thread::scope(|scope| {
             let starting = cluster.ids().zip(&syncs).map(|(id, syncs)| {
                 syncs.take(takes);
@@ -53,8 +51,8 @@ impl Slowed {
         Self { cluster, syncs, _library: library }
     }
 
-    /// Has the syncs of one instance hang, of those files only whose path contains `files`, while
-    /// strangers ask at the two others. Returns the longest time without an answer.
+    /// Blocks one instance's syncs of the files whose path contains `files`, while clients request
+    /// repairs at the other two instances. Returns the longest time without a response.
     fn longest_wait_while_hung(
         &self,
         hung: usize,
@@ -73,7 +71,7 @@ impl Slowed {
     }
 }
 
-/// Syncs whose library is in the same folder.
+/// Creates the sync controls of one instance, in a subfolder of the library's folder.
 fn slow(library: &TempDir, name: &str) -> Syncs {
     let dir = library.path().join(name);
     std::fs::create_dir(&dir).unwrap();
@@ -87,10 +85,10 @@ fn start(syncs: &Syncs, dir: &Path, arguments: Vec<String>) -> Service {
     started.unwrap_or_else(|(status, log)| panic!("{status}:\n{log}"))
 }
 
-/// Kills the leader, and returns after how long another one leads.
+/// Kills the leader, and returns the time until both survivors are ready under a new leader.
 fn time_to_another_leader(cluster: &mut Cluster) -> Duration {
     let leader = cluster.leader();
-    // Both copies of the votes are made by then, as in a cluster that has run for a while.
+    // Wait until the second copy of each vote is on disk, as in a long-running cluster.
     thread::sleep(Duration::from_secs(3));
     let killed = clock::now();
     cluster.kill(leader);
@@ -162,7 +160,7 @@ fn says_that_it_hangs(service: &Service) {
     service.expect_metric("emnetchain_ready", 0.0);
 }
 
-/// Waits for the end of an instance whose disk does not answer since then.
+/// Expects an instance whose disk has hung since `since` to exit with code 74 in time.
 fn ends_with_74(service: &mut Service, since: Instant) {
     let status = service.wait_within((since + ENDS_WITHIN).duration_since(clock::now()));
     let log = service.log();
@@ -172,7 +170,7 @@ fn ends_with_74(service: &mut Service, since: Instant) {
 
 #[test]
 #[ignore = "needs cc"]
-fn a_leader_whose_disk_hangs_hands_over_and_ends() {
+fn a_leader_whose_disk_hangs_hands_over_and_exits() {
     require(&["cc"]);
     let mut slowed = Slowed::start(Duration::ZERO);
     let leader = slowed.cluster.leader();
@@ -198,7 +196,7 @@ fn a_leader_whose_disk_hangs_hands_over_and_ends() {
 
 #[test]
 #[ignore = "needs cc"]
-fn a_follower_whose_disk_hangs_says_so_and_holds_up_no_other() {
+fn a_follower_whose_disk_hangs_reports_it_and_delays_no_other_instance() {
     require(&["cc"]);
     let slowed = Slowed::start(Duration::ZERO);
     let follower = slowed.cluster.followers()[0];
@@ -216,7 +214,7 @@ fn an_idle_leader_whose_disk_hangs_hands_over() {
     let slowed = Slowed::start(Duration::ZERO);
     let leader = slowed.cluster.leader();
     let other = slowed.cluster.followers()[0];
-    // Nothing is left to write, and no client asks for anything.
+    // Let pending writes finish, so that the instance is idle when its disk hangs.
     thread::sleep(Duration::from_secs(3));
     slowed.syncs[leader - 1].take(FOR_EVER);
     let began = clock::now();
@@ -235,7 +233,7 @@ fn an_idle_leader_whose_disk_hangs_hands_over() {
 
 #[test]
 #[ignore = "needs cc"]
-fn an_image_that_hangs_holds_up_no_client() {
+fn hung_syncs_of_the_registry_image_delay_no_client() {
     require(&["cc"]);
     let slowed = Slowed::start(Duration::ZERO);
     for hung in [slowed.cluster.leader(), slowed.cluster.followers()[0]] {
@@ -255,7 +253,7 @@ fn an_image_that_hangs_holds_up_no_client() {
 
 #[test]
 #[ignore = "needs cc"]
-fn a_sole_instance_whose_disk_hangs_says_so_and_ends() {
+fn a_single_instance_whose_disk_hangs_reports_it_and_exits() {
     require(&["cc"]);
     let (library, data) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     make_library(library.path());
@@ -264,7 +262,7 @@ fn a_sole_instance_whose_disk_hangs_says_so_and_ends() {
     eventually("it is ready", || (service.get("/readyz").0 == 200).then_some(()));
     let mut client = Client::say(service.chain(), Member(0).connect());
     eventually("it is counted", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
-    // Nothing is left to write, and no client asks for anything.
+    // Let pending writes finish, so that the instance is idle when its disk hangs.
     thread::sleep(Duration::from_secs(3));
     syncs.take(FOR_EVER);
     let began = clock::now();

@@ -1,4 +1,4 @@
-//! A replica whose registry is not that of the others.
+//! A replica whose registry has diverged from the other replicas.
 
 use std::process::Command;
 
@@ -10,13 +10,13 @@ use crate::{
 
 const DIFFERS: &str = "emnetchain_replicas_differ";
 
-/// Stops an instance and gives it a registry that its log does not say.
+/// Stops an instance and alters its registry, so that the registry no longer matches the log.
 fn damage(cluster: &mut Cluster, id: usize, source: [u8; 4]) {
     cluster.take(id).stop();
     make_registry_wrong(&cluster.data_dir(id), id, source.into());
 }
 
-/// Waits until an instance has left service because of this.
+/// Waits until an instance reports that it is not ready because of a divergence, for reason `why`.
 fn expect_out_of_service(cluster: &Cluster, id: usize, why: &str) {
     eventually("it has left service", || {
         let (status, said) = cluster.at(id).get("/readyz");
@@ -43,7 +43,7 @@ fn a_replica_that_differs_from_the_majority_serves_no_clients() {
     let log = cluster.at(wrong).expect_log("leaving service");
     assert_eq!(log.matches("leaving service").count(), 1, "{log}");
 
-    // It is still a voter: with it and one more, entries are written and clients are told.
+    // The diverged replica still votes: with one healthy instance, it forms a quorum.
     let other = cluster.ids().find(|id| *id != wrong && *id != leader_of(&cluster)).unwrap();
     cluster.kill(other);
     let healthy = cluster.ids().find(|id| *id != wrong && *id != other).unwrap();
@@ -53,13 +53,13 @@ fn a_replica_that_differs_from_the_majority_serves_no_clients() {
     drop(tip);
     expect_out_of_service(&cluster, wrong, "differs from that of a majority");
 
-    // It cannot keep the leadership either.
+    // The diverged replica cannot stay the leader.
     cluster.start_these(&[other]);
     expect_in_service(&cluster, other);
     let mut transfer = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     transfer.args(["cluster", "transfer-leader", &wrong.to_string()]).env_clear();
     transfer.args(["--http-addr", &cluster.at(healthy).address("HTTP").to_string()]);
-    // It may have lost the leadership before the command sees that it had it.
+    // Ignore the result: the replica may step down before the command sees that it leads.
     drop(transfer.output().unwrap());
     eventually("another one leads, and all of them know", || {
         let leader = |id: &usize| cluster.status(*id)["leader"].as_u64();

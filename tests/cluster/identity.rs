@@ -1,5 +1,5 @@
-//! What becomes of disks that are lost, exchanged or put back from an older copy: no acknowledged
-//! answer is ever contradicted. Each test is told from the side of a client and of an operator.
+//! Data directories that are lost, swapped or rolled back to an older copy. The cluster must never
+//! contradict a response that a client has received, and must tell the operator what is wrong.
 
 use std::{fs, path::Path, process::Command};
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Starts an instance that ends by itself; its exit code and its log.
+/// Starts an instance that is expected to exit, and returns its exit code and its log.
 fn start_and_end(cluster: &Cluster, id: usize) -> (Option<i32>, String) {
     match cluster.try_start(id) {
         Ok(mut service) => (service.wait().code(), service.log()),
@@ -20,7 +20,7 @@ fn start_and_end(cluster: &Cluster, id: usize) -> (Option<i32>, String) {
     }
 }
 
-/// Waits until an instance that is not ready says something.
+/// Waits until `/readyz` fails with a reason that contains all `words`, and returns the reason.
 fn wait_until_it_says(service: &Service, words: &[&str]) -> String {
     eventually(&format!("it says {words:?}"), || {
         let (code, why) = service.get("/readyz");
@@ -33,7 +33,7 @@ fn empty(cluster: &Cluster, id: usize) {
 }
 
 #[test]
-fn two_of_three_do_not_found_a_cluster_and_name_the_third() {
+fn two_of_three_instances_do_not_bootstrap_and_name_the_missing_instance() {
     let mut cluster = Cluster::new(&[]);
     cluster.start_these(&[1, 2]);
     let third = cluster.raft(3).to_string();
@@ -67,7 +67,7 @@ fn differing_initial_member_lists_are_reported() {
     wait_until_it_says(&first, &["a different --initial-cluster", &two.to_string()]);
 }
 
-/// An instance with a list of its own, in its data directory.
+/// Starts an instance in its usual data directory, with `list` as its `--initial-cluster`.
 fn start_with(cluster: &Cluster, id: usize, list: &str) -> Service {
     let (number, raft) = (id.to_string(), cluster.raft(id).to_string());
     let arguments = ["--node-id", &number, "--raft-addr", &raft, "--initial-cluster", list];
@@ -75,7 +75,7 @@ fn start_with(cluster: &Cluster, id: usize, list: &str) -> Service {
     Service::start(&cluster.data_dir(id), &arguments)
 }
 
-/// A lost disk waits for the others; with a shorter list it is another cluster, not theirs again.
+/// With the full member list, a wiped instance waits. Listed alone, it bootstraps a new cluster.
 #[test]
 fn a_wiped_instance_that_bootstraps_alone_does_not_block_the_old_majority() {
     let mut cluster = Cluster::start(&[]);
@@ -97,15 +97,15 @@ fn a_wiped_instance_that_bootstraps_alone_does_not_block_the_old_majority() {
     expect_neighbours(cluster.at(2), members[1], Some(members[0]), members[2]);
 }
 
-/// What was never founded has promised nothing, so a list that was wrong can be corrected.
+/// Before the bootstrap completes, no state depends on the member list, so the list may change.
 #[test]
-fn a_list_with_a_mistake_can_be_corrected_while_nothing_was_founded() {
+fn a_wrong_member_list_can_be_corrected_before_the_bootstrap() {
     correct_a_list(|_| {});
 }
 
-/// It may have been killed before its image was finished.
+/// The instance may have been killed while it was creating its registry image.
 #[test]
-fn a_list_with_a_mistake_can_be_corrected_beside_an_image_that_was_never_finished() {
+fn a_wrong_member_list_can_be_corrected_despite_an_unfinished_image() {
     correct_a_list(|registry| {
         fs::remove_dir_all(registry).unwrap();
         drop(sled::open(registry).unwrap());
@@ -126,7 +126,7 @@ fn correct_a_list(killed: impl Fn(&Path)) {
 }
 
 #[test]
-fn a_data_directory_of_another_cluster_than_the_named_one_is_refused() {
+fn a_data_directory_with_a_different_cluster_id_is_refused() {
     let dir = tempfile::TempDir::new().unwrap();
     let named = |id: u8| ["--cluster-id".to_owned(), format!("{id:032x}")];
     let start = |id: u8| {
@@ -147,9 +147,9 @@ fn a_data_directory_of_another_cluster_than_the_named_one_is_refused() {
     assert!(log.contains("belongs to cluster 00"), "{log}");
 }
 
-/// With all three founded, 2 down and 3 emptied, 2 and 3 must not answer without 1.
+/// Instance 2 missed the writes and 3 lost its disk, so they must not serve without instance 1.
 #[test]
-fn a_member_that_lost_its_disk_does_not_make_a_majority_with_one_that_was_away() {
+fn a_wiped_member_and_an_outdated_member_do_not_form_a_quorum() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     cluster.kill(2);
     cluster.wait_ready();
@@ -172,9 +172,8 @@ fn a_member_that_lost_its_disk_does_not_make_a_majority_with_one_that_was_away()
     cluster.assert_equal_registries();
 }
 
-/// Two emptied disks never make a second history.
 #[test]
-fn two_members_that_lost_their_disks_do_not_found_a_second_history() {
+fn two_wiped_members_do_not_bootstrap_a_second_cluster() {
     let mut cluster = Cluster::start(&[]);
     let members = [0, 1, 2].map(Member);
     drop(chain_through(&members, || cluster.at(1)));
@@ -196,7 +195,7 @@ fn two_members_that_lost_their_disks_do_not_found_a_second_history() {
 }
 
 #[test]
-fn two_histories_under_one_cluster_id_do_not_mix() {
+fn two_clusters_bootstrapped_with_the_same_id_do_not_merge() {
     let (dir, cluster) = (tempfile::TempDir::new().unwrap(), Cluster::new(&[]));
     let [one, two] = [1, 2].map(|id| cluster.raft(id).to_string());
     let path = |id: &str| dir.path().join(id);
@@ -228,7 +227,7 @@ fn two_histories_under_one_cluster_id_do_not_mix() {
     assert_eq!(first.get("/readyz").0, 200);
 }
 
-/// An older copy of a data directory is put back, of a follower and of a leader.
+/// Rolls back the data directory of a follower, and then of a former leader, in a second cluster.
 #[test]
 #[ignore = "long"]
 fn a_rolled_back_data_directory_is_refused() {
@@ -252,7 +251,7 @@ fn a_rolled_back_data_directory_is_refused() {
         let members = [0, 1, 2].map(Member);
         drop(chain_through(&members, || cluster.at(other)));
         if leads {
-            // It hands over, and so acknowledges what another one leads.
+            // Transfer the leadership away, so that the instance acknowledges a leader's entries.
             eventually("it leads no longer", || {
                 let id = other.to_string();
                 (operate(cluster.at(leader), &["transfer-leader", &id]).0 == 0).then_some(())
@@ -270,7 +269,7 @@ fn a_rolled_back_data_directory_is_refused() {
             let logs = cluster.at(leader).log() + &cluster.at(other).log();
             logs.contains("its data directory is an older copy").then_some(())
         });
-        // Those that remember it may be gone by the next start.
+        // The refusal must persist even if the members that detected the rollback are down.
         cluster.ids().filter(|id| *id != goes_back).for_each(|id| cluster.kill(id));
         let (code, log) = start_and_end(&cluster, goes_back);
         assert!(code == Some(78) && log.contains("is an older copy"), "{code:?}: {log}");
@@ -281,9 +280,9 @@ fn a_rolled_back_data_directory_is_refused() {
     }
 }
 
-/// The logs of two instances are exchanged, with all members of one cluster.
+/// Two members of the same cluster have their `raft` folders swapped.
 #[test]
-fn a_raft_log_of_another_instance_is_refused_and_checked() {
+fn another_instances_raft_log_fails_the_check_and_the_start() {
     let mut cluster = Cluster::start(&[]);
     drop(chain_through(&[0, 1].map(Member), || cluster.at(1)));
     cluster.ids().for_each(|id| cluster.kill(id));
@@ -307,7 +306,7 @@ fn a_raft_log_of_another_instance_is_refused_and_checked() {
     }
 }
 
-/// One backup, restored three times, all started with one list.
+/// One backup is restored into three directories, which all get the same `--initial-cluster`.
 #[test]
 fn a_restored_instance_refuses_a_list_with_unknown_members() {
     let dir = tempfile::TempDir::new().unwrap();

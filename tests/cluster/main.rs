@@ -1,6 +1,6 @@
-//! Three instances as real processes: what clients are promised when they come to any of them, and
-//! when instances are killed, frozen, stopped, started again and founded. The networks in between
-//! are whole; `tests/network/faults` breaks them as well.
+//! Tests with three instances as real processes. They check the guarantees to clients while
+//! instances are bootstrapped, killed, frozen, stopped and restarted. The network stays healthy
+//! here: `tests/network/faults` injects network faults.
 
 #![cfg(unix)]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]

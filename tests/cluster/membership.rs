@@ -1,5 +1,5 @@
-//! A cluster that changes while it serves: it grows from one instance to five, loses some for good
-//! and gets others, all by the commands of an operator.
+//! Membership changes in a running cluster, made with the operator's commands: growing from one
+//! instance to five, removing an instance, and draining an instance.
 
 use std::{net::TcpStream, path::Path, process::Command};
 
@@ -15,7 +15,7 @@ fn status(service: &Service) -> serde_json::Value {
     read_status(service, "/status")
 }
 
-/// Starts an instance that is to be taken in, by the flags that `cluster add` prints.
+/// Adds a learner with `cluster add`, and starts it with the flags that the command prints.
 fn join(by: &Service, id: u64, dir: &Path) -> Service {
     let said = done(by, &["add", &format!("{id}={}", free_address())]);
     let flags = said.lines().last().unwrap().split_whitespace().collect::<Vec<_>>();
@@ -24,7 +24,7 @@ fn join(by: &Service, id: u64, dir: &Path) -> Service {
     joined
 }
 
-/// Lets an instance vote, once it has caught up.
+/// Promotes a learner to a voter, retrying until it has caught up.
 fn promote(by: &Service, id: u64) {
     eventually("it may vote", || (operate(by, &["promote", &id.to_string()]).0 == 0).then_some(()));
 }
@@ -54,8 +54,8 @@ fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
     let third = join(&second, 3, dir.path());
     promote(&third, 2);
     promote(&second, 3);
-    // A client that comes back is told the same anywhere; one that waits is told by the instance
-    // that it asked.
+    // A reconnecting client gets the same neighbours at any instance. The waiting tip gets its
+    // response from the instance that it is connected to.
     let mut again = Client::say(third.chain(), members[2].connect());
     let partners = told("tail", &members[1].head()) + &told("head", &members[3].tail());
     assert_eq!(again.rest(), partners);
@@ -67,13 +67,13 @@ fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
     let fourth = join(&second, 4, dir.path());
     let fifth = join(&fourth, 5, dir.path());
     promote(&fifth, 4);
-    // A leader that is new has heard no member yet, and knows that this says nothing.
+    // Below, a new leader must promote the fifth even though it has heard from no member yet.
     let sees_no_lag = |service: &Service| {
         let status = status(service);
         let members = status["members"].as_array().unwrap();
         members.iter().any(|member| member["node"] == 5 && member["lag"] == 0)
     };
-    // Only the leader knows, and on a busy machine any voter may have become that.
+    // Only the leader knows the lag, and on a busy machine any voter may have become the leader.
     eventually("the fifth has caught up", || {
         [&alone, &second, &third, &fourth].into_iter().any(sees_no_lag).then_some(())
     });
@@ -90,7 +90,7 @@ fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
         eventually_eq("the number of clients", || status(service)["chains"]["clients"].take(), 7);
     }
 
-    // The first one is taken out and stopped; its number is gone for good.
+    // Remove and stop the first instance. Its node id can never be used again.
     assert!(done(&second, &["remove", "1"]).contains("never reuse its node id"));
     drop(alone);
     refused(&second, &["add", &format!("1={}", free_address())], &["a node id is never reused"]);
@@ -109,7 +109,7 @@ fn a_cluster_grows_from_one_to_five_and_survives_losing_its_first_instance() {
 #[test]
 fn invalid_membership_changes_are_refused_with_a_remedy() {
     let dir = TempDir::new().unwrap();
-    // No instance can come to one that does not listen for others.
+    // An instance without a Raft address cannot add members.
     let unreached = Service::start(&dir.path().join("0"), &[]);
     eventually("it serves", || is_ready(&unreached));
     refused(&unreached, &["add", "2=127.0.0.1:9"], &["it has no --raft-addr: start it again with"]);
@@ -176,7 +176,7 @@ fn a_drained_instance_takes_no_clients_and_keeps_the_data() {
         (code == 503 && why.contains("drained")).then_some(())
     });
     eventually("it is closed", || TcpStream::connect(first.chain()).is_err().then_some(()));
-    // It gave the leadership away, and goes on replicating; a client that waits there is told.
+    // The drained instance hands over the leadership, but still replicates and serves its tip.
     eventually("another leads", || (status(&second)["leader"] != 1).then_some(()));
     let mut next = Client::say(third.chain(), Member(2).connect());
     assert_eq!(next.object(), told("tail", &members[1].head()));

@@ -1,4 +1,4 @@
-//! Members that are started at another address than the one at which the others look for them.
+//! Members that restart at a Raft address other than the address that the cluster has stored.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Starts a member again, at another address and with its old list.
+/// Restarts a member at a new Raft address, with its original `--initial-cluster`.
 fn start_elsewhere(cluster: &mut Cluster, id: usize, address: &str) {
     let raft = cluster.raft(id).to_string();
     let there = |word: String| if word == raft { address.to_owned() } else { word };
@@ -21,7 +21,7 @@ fn start_elsewhere(cluster: &mut Cluster, id: usize, address: &str) {
     cluster.put(id, service);
 }
 
-/// Waits until an instance that is not ready says all of these words.
+/// Waits until `/readyz` fails with a reason that contains all `words`.
 fn wait_until_it_says(service: &Service, words: &[&str]) {
     eventually(&format!("it says {words:?}"), || {
         let (code, why) = service.get("/readyz");
@@ -44,7 +44,7 @@ fn a_moved_member_neither_leads_nor_serves_until_its_address_is_updated() {
     let log = cluster.at(moved).expect_log("no member has called this instance yet");
     assert!(!log.contains("its heartbeats do not arrive"), "nor does another sentence: {log}");
 
-    // It reaches the other voter that is left, and could win its vote.
+    // The moved member can still call the remaining voter, so it could win an election.
     cluster.kill(leader);
     let unreached = format!("{moved} ({old})");
     wait_until_it_says(cluster.at(left), &["no majority", &unreached]);
@@ -66,7 +66,7 @@ fn a_moved_member_neither_leads_nor_serves_until_its_address_is_updated() {
     cluster.wait_ready();
 }
 
-/// The members call it, so an older list in its flags proves nothing: it votes and leads.
+/// The cluster stores the new addresses, so the old addresses in `--initial-cluster` do not matter.
 #[test]
 fn moved_members_elect_a_leader_despite_an_outdated_initial_list() {
     let mut cluster = Cluster::start(&[]);

@@ -1,5 +1,4 @@
-//! Backups of instances that go on serving: what is in them, and what becomes of those that cannot
-//! be had, or not whole.
+//! Backups of running instances: their contents, and the handling of failed or partial downloads.
 
 #![allow(clippy::print_stderr, reason = "figures are for people")]
 
@@ -26,10 +25,10 @@ use crate::support::{
     told,
 };
 
-/// The node id of an instance that is restored.
+/// The node id of a restored instance.
 const NEW_NODE: [&str; 2] = ["--node-id", "11"];
 
-/// `EMNetChain backup FILE`, asked of this address, and more.
+/// Returns the command `EMNetChain backup FILE` for the instance at `at`, with `more` arguments.
 fn backup(at: SocketAddr, file: &Path, more: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.arg("backup").arg(file).args(["--http-addr", &at.to_string()]).args(more);
@@ -37,7 +36,7 @@ fn backup(at: SocketAddr, file: &Path, more: &[&str]) -> Command {
     command
 }
 
-/// The line on standard output, without the file's name.
+/// Asserts that the command succeeded, and returns its output line without the file name.
 #[track_caller]
 fn done(output: &Output) -> String {
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -46,7 +45,7 @@ fn done(output: &Output) -> String {
     line.trim_end().split_once(": ").expect("a name and what it holds").1.to_owned()
 }
 
-/// Asserts that it ended with this code, and one line that contains all of these.
+/// Asserts that the command exited with `code`, and printed one error line with all `words`.
 #[track_caller]
 fn refused(output: &Output, code: i32, words: &[&str]) {
     let line = std::str::from_utf8(&output.stderr).unwrap();
@@ -57,7 +56,7 @@ fn refused(output: &Output, code: i32, words: &[&str]) {
     }
 }
 
-/// A new cluster out of a backup, and the line that told how much was in it.
+/// Restores a backup and starts it. Returns the instance and the summary that `restore` printed.
 fn restore(file: &Path, dir: &Path) -> (Service, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.arg("restore").arg(file).arg("--data-dir").arg(dir).args(NEW_NODE).env_clear();
@@ -90,7 +89,7 @@ fn a_backup_under_load_contains_all_earlier_answers() {
         }
     };
     let (_, _tip) = crowd.work_while(&mut chance, || {
-        // Enough clients that some have the same neighbours to the end.
+        // Wait for so many clients that some keep their neighbours until the end of the test.
         wait_for_answers(300);
         for (round, from) in [follower, leader, follower].into_iter().enumerate() {
             wait_for_answers(150);
@@ -111,7 +110,7 @@ fn a_backup_under_load_contains_all_earlier_answers() {
     for (file, line, told) in made {
         let (restored, held) = restore(&file, &file.with_extension("dir"));
         assert_eq!(held, line, "restored is what was backed up");
-        // Repairs may have changed some of it while the backup was made, or later.
+        // Compare only the clients whose neighbours no repair has changed since.
         let same = told.iter().filter(|(member, told)| history.expected(*member) == *told);
         let same: Vec<_> = same.collect();
         assert!(same.len() >= 10, "{} of {} stayed", same.len(), told.len());
@@ -137,7 +136,7 @@ fn a_backup_from_a_lagging_follower_is_up_to_date() {
         assert_eq!(tip.rest(), told("head", &pair[1].tail()));
         tip = newcomer;
     }
-    // It reads the request before it hears anything of the others.
+    // Send the request while the follower is frozen, so that it arrives before the catch-up.
     let mut asking = TcpStream::connect(http(cluster.at(follower))).unwrap();
     asking.set_read_timeout(Some(PATIENCE)).unwrap();
     asking.write_all(b"GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
@@ -156,18 +155,18 @@ fn a_backup_from_a_lagging_follower_is_up_to_date() {
     }
 }
 
-/// What becomes of the bytes of an instance on their way.
+/// A fault that the proxy injects into the body of a response.
 #[derive(Clone, Copy)]
 enum Way {
-    /// This number arrives, and then the connection ends.
+    /// The connection closes after this many bytes.
     Cut(usize),
-    /// This number arrives, and then nothing does.
+    /// The connection stalls after this many bytes.
     Hung(usize),
-    /// This one is another.
+    /// One bit is flipped in the byte at this offset.
     Flipped(usize),
 }
 
-/// Passes one connection on to an instance, and spoils what it answers after its head.
+/// Starts a proxy for one connection, which injects `way` into the response. Returns its address.
 fn spoil(to: SocketAddr, way: Way) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -192,7 +191,7 @@ fn spoil(to: SocketAddr, way: Way) -> SocketAddr {
         assert!(count <= whole, "the backup is as long as that");
         near.write_all(&answer[..count]).unwrap();
         if let Way::Hung(_) = way {
-            // Until the other side has had enough.
+            // Keep the connection open until the client closes it.
             drop(near.read(&mut request));
         }
     });
@@ -219,7 +218,7 @@ fn a_truncated_or_corrupt_backup_download_leaves_no_file() {
         refused(&output, 78, &["it.backup", "was discarded; repeat", "no backup was made"]);
     }
     assert_eq!(names(&files), Vec::<PathBuf>::new());
-    // A backup that is told to stop takes its draft along.
+    // An interrupted backup command deletes its temporary file.
     let way = Way::Hung(50);
     let mut waiting: Child = backup(spoil(http(&service), way), &file, &[])
         .stderr(Stdio::piped())
@@ -275,7 +274,7 @@ fn a_failed_backup_reports_its_cause_and_remedy() {
     refused(&output, 69, &["cannot connect to", "no backup was made"]);
     assert!(!path("other").exists());
 
-    // Only the flag itself means a stopped instance.
+    // Only the flag `--data-dir` selects an offline backup. The environment variable does not.
     let mut by_variable = backup(http(&service), &path("by variable"), &[]);
     by_variable.env("EMNETCHAIN_DATA_DIR", path("data"));
     by_variable.env("EMNETCHAIN_ADMIN_TOKEN_FILE", &right);

@@ -1,4 +1,4 @@
-//! Outages of a majority, and of all.
+//! Outages of a majority of the instances, or of all instances.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ use crate::{
 };
 
 #[test]
-fn after_an_outage_of_all_each_client_gets_its_place_again() {
+fn each_client_keeps_its_neighbours_after_a_total_outage() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let mut chance = TestRng::new();
     let members: Vec<Member> = (0..5).map(Member).collect();
@@ -59,7 +59,7 @@ fn after_an_outage_of_all_each_client_gets_its_place_again() {
     }
 }
 
-/// Number and address of those that vote.
+/// Returns the node id and the address of each voter.
 fn voters(status: &Value) -> Vec<(Value, Value)> {
     let members = status["members"].as_array().unwrap().iter();
     let voters = members.filter(|member| member["voter"] == true);
@@ -115,12 +115,12 @@ fn commands_report_a_lost_quorum_and_name_no_stale_leader() {
 
 #[test]
 #[ignore = "long"]
-fn a_leader_whose_majority_has_just_gone_says_so_to_operators() {
+fn a_leader_that_has_just_lost_its_quorum_reports_it_to_commands() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let others = cluster.followers();
     others.iter().for_each(|id| cluster.kill(*id));
-    // It does not know yet, and begins.
+    // The leader has not noticed the loss yet, so it starts the change.
     let expected = ["no majority", &format!("{} ({})", others[0], cluster.raft(others[0]))];
     refused(cluster.at(leader), &["add", "9=127.0.0.1:9"], &expected);
     let (code, said) = operate(cluster.at(leader), &["upgrade"]);

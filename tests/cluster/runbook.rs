@@ -1,9 +1,9 @@
-//! The sentences that say why an instance does not serve: each of the program's is on the page with
-//! what to do, and the page has no other.
+//! Checks that the "Not ready" table of `deploy/RUNBOOK.md` matches the reasons that `/readyz` can
+//! give, and has a remedy for each reason.
 
 use std::{fs, path::Path};
 
-/// The files that make such sentences.
+/// The source files that contain reasons for not being ready.
 const SOURCES: [&str; 14] = [
     "src/service/cluster/state/transfers.rs",
     "src/service/cluster/node/catch_up.rs",
@@ -21,21 +21,21 @@ const SOURCES: [&str; 14] = [
     "src/service/ops/readiness/mod.rs",
 ];
 
-/// The sources of which every sentence is one of these; the others say more.
+/// The files in which every message is such a reason. The other `SOURCES` have other messages too.
 const WHOLE: [&str; 3] = [
     "src/service/cluster/node/diagnosis.rs",
     "src/service/cluster/state/fenced.rs",
     "src/service/cluster/node/bootstrap_status.rs",
 ];
 
-/// Shorter texts are parts of sentences.
+/// The minimum length of a whole message. Shorter string literals are fragments.
 const SENTENCE: usize = 30;
 
 fn read(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(name)).unwrap()
 }
 
-/// The texts of a source, without its tests. What stands for a value is an `N`.
+/// Returns a file's string literals, outside its tests, with each placeholder replaced by `N`.
 fn texts(name: &str) -> Vec<String> {
     let source = read(name);
     let (code, _) = source.split_once("#[cfg(test)]").unwrap_or((&source, ""));
@@ -54,7 +54,7 @@ fn without_values(text: &str) -> String {
     plain
 }
 
-/// The sentences of the page's table, or their parts, with what to do about each.
+/// Returns each row of the runbook's table: the messages that it quotes, and the remedy.
 fn rows() -> Vec<(Vec<String>, String)> {
     let page = read("deploy/RUNBOOK.md");
     let (_, section) = page.split_once("### Not ready").expect("the section is there");
@@ -95,7 +95,7 @@ fn every_cause_that_the_runbook_quotes_is_in_the_source() {
     }
 }
 
-/// Whether a sentence of the page, or a part of one, is in a text of the program, but for values.
+/// Returns whether the runbook's quotation `said` occurs in `text`, ignoring placeholders.
 fn is_in(said: &str, text: &str) -> bool {
     let said = said.replace("(HOST:PORT)", " N").replace("...", " N");
     said.split(" N").map(|part| part.trim_matches([' ', ':'])).all(|part| text.contains(part))

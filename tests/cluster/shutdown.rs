@@ -1,4 +1,4 @@
-//! An instance that is told to stop.
+//! Graceful shutdown and draining of an instance.
 
 use std::time::Duration;
 
@@ -45,10 +45,10 @@ fn a_leader_that_is_stopped_hands_over_and_lets_its_clients_wait_until_the_deadl
     cluster.assert_equal_registries();
 }
 
-/// Without a majority nothing is written any more, and the deadline is all that ends the wait.
+/// Without a quorum no write completes, so only the deadline can end the shutdown.
 #[test]
 #[ignore = "long"]
-fn the_deadline_holds_for_the_whole_stop_without_a_majority() {
+fn one_deadline_bounds_the_whole_shutdown_without_a_quorum() {
     const DEADLINE: Duration = Duration::from_secs(6);
     let mut cluster = Cluster::start(&["--shutdown-deadline", "6s"]);
     let last = cluster.leader();

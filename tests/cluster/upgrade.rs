@@ -17,20 +17,20 @@ use crate::support::{
     operator,
 };
 
-/// What makes a process the older version.
+/// The wrapper command that limits a process to rules version 13.
 const OLDER: [&str; 2] = ["/usr/bin/env", "EMNETCHAIN_TEST_RULES=13"];
 
 fn older(dir: &Path, arguments: Vec<String>) -> Result<Service, (ExitStatus, String)> {
     Service::try_start_through(&OLDER, dir, arguments)
 }
 
-/// As [`operator::operate`]: whether it was done, and what it says.
+/// Runs [`operator::operate`], and returns whether the command succeeded, and its output.
 fn operate(service: &Service, words: &[&str]) -> (bool, String) {
     let (code, said) = operator::operate(service, words);
     (code == 0, said)
 }
 
-/// The rules in force, once they are the same at all instances.
+/// Waits until all instances report the same rules version, and returns that version.
 fn rules(cluster: &Cluster) -> u64 {
     eventually("all instances have the same rules", || {
         let of = |id| cluster.status(id)["rules"].as_u64().unwrap();
@@ -87,7 +87,7 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
     let (_, said) = operate(cluster.at(1), &["status"]);
     assert!(said.contains("rules     version 14; this instance knows versions up to 14"), "{said}");
 
-    // The older program refuses from here on; the newer one goes on with the same directory.
+    // The older version now refuses to start, but the newer version runs on the same directory.
     assert_eq!(cluster.take(3).stop().code(), Some(0));
     load.go_on(&cluster);
     let (status, log) = match older(&cluster.data_dir(3), cluster.arguments(3)) {
@@ -106,7 +106,7 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
 }
 
 #[test]
-fn the_leader_raises_the_rules_by_itself_when_all_have_known_them_for_long_enough() {
+fn the_leader_raises_the_rules_automatically_after_a_delay() {
     let dir = TempDir::new().unwrap();
     let hurried = ["/usr/bin/env", "EMNETCHAIN_TEST_RAISE_AFTER_SECONDS=1"];
     let mut service = older(&dir.path().join("1"), Vec::new()).unwrap();

@@ -1,5 +1,5 @@
-//! Released and current nodes share an old room: their clocks run slow, and they have had hundreds
-//! of visitors.
+//! Released and current nodes share a long-lived room. The oldest members' clocks run slow, and
+//! hundreds of short-lived nodes have joined and left.
 
 use std::time::Duration;
 

@@ -46,11 +46,11 @@ fn the_released_games_play_on_the_current_library_through_either_service() {
     let [old_header, new_header, csharp] = ["old", "new", "Game.exe"].map(|it| dir.path().join(it));
     for (game, header) in [(&old_header, Released), (&new_header, Current)] {
         let mut compiler = compile(&Released.example("game.c"), &header.python_dir().join("c"));
-        // By this name, as a program that was linked with the release asks for it.
+        // Link by the soname, which is how a program built with the release loads the library.
         compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(&library);
         run_build_command(compiler.arg("-o").arg(game));
     }
-    // The game must compile with today's wrapper too. The program that plays has the release's.
+    // Compile with both wrappers. The release's wrapper comes last, so that build is run.
     for wrapper in [Current, Released].map(|it| it.python_dir().join("c/EMNetChain.cs")) {
         let out = format!("-out:{}", csharp.display());
         run_build_command(

@@ -8,14 +8,14 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 enum Program {
     Rust(Version),
-    /// The `chat.py` of a release, on the `emnetchain.py` of the second version.
+    /// The first version's `chat.py`, running on the second version's `emnetchain.py`.
     Python(Version, Version),
 }
 
 use Program::{Python, Rust};
 
 impl Program {
-    /// Starts it as the node with this number.
+    /// Starts the program as the node with this number.
     fn start(self, url: &str, number: usize) -> Terminal {
         let name = format!("node{number}");
         match self {
@@ -42,7 +42,7 @@ pub(crate) fn chat_through(server: Version, old: Version) {
     require(&["python3"]);
     let (service, _dir) = server.serve_alone();
     let url = format!("emnet://{}", service.chain());
-    // In this order each released client has each current one as a neighbour.
+    // In this order, released and current clients of both languages are neighbours.
     let chain = [Rust(old), Rust(Current), Python(old, old), Python(old, Current), Rust(old)];
     let mut nodes = Vec::new();
     for (index, program) in chain.into_iter().enumerate() {
@@ -52,7 +52,7 @@ pub(crate) fn chat_through(server: Version, old: Version) {
     }
     assert_all_reach_all(&nodes, "hello");
 
-    // Two neighbours crash, so that a released node and a current one must repair the gap.
+    // Two adjacent nodes crash, so a released node and a current node must repair the gap.
     nodes.drain(1..3);
     nodes[0].expect("head linked with node3");
     assert_all_reach_all(&nodes, "repaired");

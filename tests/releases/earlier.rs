@@ -1,5 +1,5 @@
-//! The releases before the baseline, whose clusters still upgrade directly. Each takes a build,
-//! so these run in `make release` and not in CI.
+//! Tests with the releases before the baseline, whose clusters can still upgrade directly. Each
+//! release must be built first, so these tests run in `make release` and not in CI.
 
 use crate::{
     Version::{Current, Earlier},
@@ -26,7 +26,7 @@ fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
     chat::link_with_every_kind_of_neighbour(Earlier);
 }
 
-/// `./run` leaves it out for a release without encrypted links and transfers.
+/// `./run` skips this test for a release without encrypted links and transfers.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
 fn since_rules_5_nodes_keep_their_messages_and_transfers() {
@@ -38,8 +38,8 @@ fn since_rules_5_nodes_keep_their_messages_and_transfers() {
     transfer::send_an_odd_name_and_a_folder(Earlier);
 }
 
-/// `./run` leaves it out for a release before 0.4.0. A node of 0.4.0 knows neither the mesh nor
-/// receipts.
+/// `./run` skips this test for a release before 0.4.0. A node of 0.4.0 supports neither the mesh
+/// nor receipts.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
 fn since_rules_8_nodes_play_and_host_a_room() {
@@ -48,7 +48,7 @@ fn since_rules_8_nodes_play_and_host_a_room() {
     counter::count_through_kills(&Earlier.prepared("target/debug/examples/counting_host").unwrap());
 }
 
-/// `./run` leaves it out for a release before 0.5.0.
+/// `./run` skips this test for a release before 0.5.0.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
 fn since_rules_11_nodes_keep_their_grace() {

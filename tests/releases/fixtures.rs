@@ -55,7 +55,7 @@ fn copy_of(release: &str) -> TempDir {
 }
 
 #[test]
-fn the_released_data_directories_open_whole() {
+fn the_released_data_directories_pass_the_check_and_give_the_same_backup() {
     for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"] {
         let dir = copy_of(release);
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
@@ -66,7 +66,7 @@ fn the_released_data_directories_open_whole() {
     }
 }
 
-/// `tests/fixtures/make` says what it holds.
+/// `tests/fixtures/make` describes the fixture's contents.
 #[test]
 fn the_data_directory_of_3048b80_is_served_under_its_own_rules() {
     let dir = copy_of("3048b80");
@@ -99,7 +99,7 @@ fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() 
     assert_keeps_a_grace_a_replaced_node_and_a_receipt("e9024417", 12);
 }
 
-/// Its log has an operation, and a repair whose answers have outlived their dropped room.
+/// The fixture's log has a policy change, and a finished repair in a room that was dropped later.
 #[test]
 fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_the_answers_of_rules_12() {
     let dir = copy_of("e9024417");
@@ -126,7 +126,7 @@ fn assert_keeps_a_grace_a_replaced_node_and_a_receipt(release: &str, rules: u32)
     ask("", "WELCOME");
     let members: serde_json::Value =
         serde_json::from_str(&ask(r#"{"msg":"MEMBERS"}"#, "epoch")).unwrap();
-    // The host's last call. Without its receipt, a retry would conflict with the first attempt.
+    // Retry the host's last call. Without the stored receipt, its version would conflict.
     let retry = serde_json::json!({
         "msg": "SET_STATE", "id": 4, "epoch": members["epoch"], "version": 0, "data": "aGk=",
     });
@@ -135,7 +135,7 @@ fn assert_keeps_a_grace_a_replaced_node_and_a_receipt(release: &str, rules: u32)
 }
 
 #[test]
-fn a_stored_room_keeps_its_closing_user_data_state_and_ban() {
+fn a_stored_room_stays_closed_and_keeps_its_user_data_state_and_ban() {
     let dir = copy_of("10899cb2");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();

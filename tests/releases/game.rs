@@ -9,8 +9,8 @@ use crate::{
     support::{Service, build_example, process::Terminal},
 };
 
-/// Starts the players in order, and waits until their chain is whole. The players at the places
-/// `released` are of the version `old`.
+/// Starts the players in order, and waits until their chain is connected. The players at the
+/// positions in `released` run the version `old`.
 fn players(
     service: &Service,
     count: usize,
@@ -58,14 +58,14 @@ fn play(players: &[Terminal], senders: &[usize]) {
     senders.iter().for_each(|sender| players[*sender].type_line("20"));
     for &sender in senders {
         players[sender].expect_times("flushed", if sender == 0 { 2 } else { 1 });
-        // Only nodes of 0.6.0 and later take a broadcast of this length ahead of the chain.
+        // Only nodes of 0.6.0 and later get a broadcast this long over the mesh or the tree.
         players[sender].type_line(&format!("{:5000}", format!("long {sender}")));
     }
     for (place, player) in players.iter().enumerate() {
         for &sender in senders.iter().filter(|sender| **sender != place) {
             player.expect(&format!("verified long {sender};"));
             assert_eq!(frames(player, "reliable", sender), Vec::from_iter(0..20));
-            // A busy machine may drop a few. The mesh or the tree has formed by the second half.
+            // A busy machine may drop a few frames. The mesh or tree has formed by frame 10.
             let unreliable = frames(player, "unreliable", sender);
             let distinct = BTreeSet::from_iter(&unreliable);
             assert_eq!(distinct.len(), unreliable.len(), "{unreliable:?}");
@@ -78,7 +78,7 @@ fn play(players: &[Terminal], senders: &[usize]) {
 /// Without a link, the sender first probes whether the chain reaches the recipient of a backlog.
 #[test]
 #[ignore = "needs the released binary: tests/releases/run"]
-fn a_backlog_takes_the_chain_to_a_released_node_and_through_it() {
+fn a_backlog_travels_along_the_chain_to_and_through_a_released_node() {
     send_a_backlog_over_the_chain(Released);
 }
 

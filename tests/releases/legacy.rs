@@ -48,7 +48,7 @@ fn a_single_instance_starts_on_its_old_directory() {
     }
 }
 
-/// The way out when the directories of a majority are lost.
+/// This is how an operator recovers when a majority of the data directories is lost.
 #[test]
 fn one_old_member_is_backed_up_and_restored() {
     let home = TempDir::new().unwrap();

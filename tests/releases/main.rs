@@ -1,6 +1,6 @@
-//! Today's programs beside those of the last release, and on the data of every release.
-//! `./run` builds the released binary from this repository's history, and runs all of this but
-//! [`aged`] and [`earlier`].
+//! Compatibility tests: the current programs run with the last release's programs, and on the data
+//! of every release. `./run` builds the released binary from this repository's history, and by
+//! default runs every module except [`aged`] and [`earlier`].
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -33,7 +33,7 @@ use tempfile::TempDir;
 /// The version of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
-    /// The line of `./earlier` that `./run` has chosen.
+    /// The release that `./run` has chosen from the list in `./earlier`.
     Earlier,
     /// The commit in `./baseline`.
     Released,
@@ -48,7 +48,7 @@ fn earlier_release() -> (String, u32) {
 }
 
 impl Version {
-    /// Returns the newest rules version that it knows.
+    /// Returns the newest rules version that this version supports.
     fn rules(self) -> u32 {
         match self {
             Self::Earlier => earlier_release().1,
@@ -69,7 +69,7 @@ impl Version {
         Some(path)
     }
 
-    /// Whether its chat has the lines of 0.6.0 and later, and prints its links only on request.
+    /// Returns whether the chat has the output format of 0.6.0, which hides links by default.
     fn has_terse_chat(self) -> bool {
         self.rules() >= 12
     }
@@ -95,7 +95,7 @@ impl Version {
         }
     }
 
-    /// Returns a part of the line in which its chat reports that `member` has left.
+    /// Returns a part of the line in which this version's chat reports that `member` has left.
     fn departure_line(self, member: &str) -> String {
         if self.has_terse_chat() { format!("* {member} left") } else { "has left".to_owned() }
     }

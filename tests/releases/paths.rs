@@ -33,7 +33,7 @@ use emnetchain::{
 };
 
 #[test]
-fn the_old_parsers_forward() {
+fn the_old_parsers_forward_to_their_replacements() {
     assert_eq!(LogLevel::new("debug").ok(), LogLevel::parse("debug"));
     assert!(LogLevel::new("loud").unwrap_err().contains("loud"));
     assert_eq!(OtlpEndpoint::new("http://127.0.0.1:4318").is_ok(), cfg!(feature = "otlp"));

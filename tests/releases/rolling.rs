@@ -22,7 +22,7 @@ fn start(cluster: &mut Cluster, id: usize, version: Version) {
 
 fn restart_as(cluster: &mut Cluster, load: &Load, id: usize, version: Version) {
     assert_eq!(cluster.take(id).stop().code(), Some(0));
-    // The other two must commit alone, and the restarted instance has entries to catch up on.
+    // The other two instances must commit alone, so the restarted instance has to catch up.
     load.go_on(cluster);
     load.wait_for(5);
     start(cluster, id, version);
@@ -110,7 +110,7 @@ pub(crate) fn upgrade_under_load(old: Version) {
     let newest = Current.rules();
     eventually("all apply them", || cluster.ids().all(|id| rules(id) == newest).then_some(()));
     rotate_leadership(&cluster, &load, old);
-    // From here on the instance depends on what it has stored under both versions.
+    // After this restart, the instance relies on data that both versions have written.
     restart_as(&mut cluster, &load, 1, Current);
     let issuers: Vec<_> = cluster.ids().map(|id| issuer_at(&cluster, id)).collect();
     assert!(issuers.iter().all(|it| it.is_string() && *it == issuers[0]), "{issuers:?}");

@@ -11,7 +11,7 @@ fn join(service: &Service, number: u32, user: &str, grants: &Value) -> Result<Pl
     Player::join(service.chain(), number, json!({"chain": "game", "sub": user, "emnet": grants}))
 }
 
-/// Leaves a room with a state and a ban, whose host is absent.
+/// Creates a closed room with a state and a ban. Returns the id of the host, which disconnects.
 pub(crate) fn play(released: &Service) -> String {
     let [mut ada, eve] = [(901, "ada"), (902, "eve")]
         .map(|(n, user)| join(released, n, user, &Value::Null).unwrap());
@@ -28,14 +28,14 @@ pub(crate) fn play(released: &Service) -> String {
     ada.id
 }
 
-/// Under rules version 7, grants and orders are refused instead of being ignored.
+/// Under rules version 7, token grants and a back end's commands are refused, not ignored.
 pub(crate) fn assert_grants_wait(current: &Service) {
     assert_eq!(join(current, 904, "bob", &json!({"moderate": false})).unwrap_err(), "NOT_READY");
     assert_eq!(call(current, "/open", &json!({"chain": "game"})).0, 501);
     assert_eq!(join(current, 905, "eve", &Value::Null).unwrap_err(), "REMOVED");
 }
 
-/// Checks the room, and leaves it without a client.
+/// Asserts that the upgrade kept the room's host, state and ban. The host then leaves.
 pub(crate) fn assert_kept(upgraded: &Service, host: &str) {
     let mut stream = watch(upgraded, "game", "");
     let ada = join(upgraded, 901, "ada", &json!({"exclusive": true})).unwrap();

@@ -1,4 +1,4 @@
-//! `send` of one version reaches `receive` of the other, through a service of either.
+//! File transfers between `send` and `receive` of different versions, through either service.
 
 use std::fs;
 
@@ -54,7 +54,7 @@ fn a_released_receiver_takes_an_odd_name_and_a_folder() {
     send_an_odd_name_and_a_folder(Released);
 }
 
-/// A receiver of the rules 5 release takes a substitute for the name, and refuses the folder.
+/// A receiver from before rules 7 saves the file under an escaped name, and refuses the folder.
 pub(crate) fn send_an_odd_name_and_a_folder(old: Version) {
     let (service, dir) = Current.serve_alone();
     let url = format!("emnet://{}/files", service.chain());

@@ -21,7 +21,7 @@ fn the_released_examples_talk_with_a_released_node() {
         let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
         ada.expect("knows this node");
         let program = example(file, &[&[&url[..]], more].concat());
-        // The others greet by themselves, and read no input.
+        // Only `chat.py` reads this line. The other examples send their greetings unprompted.
         program.type_line("hello, all");
         ada.expect(if file == "greet.py" { "hello, you" } else { "hello, all" });
         ada.type_line("welcome");

@@ -1,14 +1,14 @@
-//! The client's core is divided: `Core` routes between parts that know neither it nor each other.
+//! Checks the structure of the client's core: `Core` routes between parts that depend neither on
+//! `Core` nor on each other.
 
 use crate::modules::{Modules, Source, is_within, sources};
 
 const CORE: &str = "client::core";
 
-/// The parts, each with its modules.
 const PARTS: [&[&str]; 3] = [&["service"], &["link"], &["messaging"]];
 
-/// The modules that serve only `Core` or take its place, and may name a part. All others are shared
-/// by the parts.
+/// The modules that may use a part, because they only serve `Core` or replace it. Any module that
+/// is neither listed here nor in `PARTS` is shared by the parts.
 const ROUTER: [&str; 3] = ["input", "linkless", "shutdown"];
 
 /// Returns the module directly below the core that a path leads into.
@@ -50,7 +50,7 @@ fn violations(all: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn the_parts_know_neither_the_core_nor_each_other() {
+fn the_parts_depend_neither_on_the_core_nor_on_each_other() {
     let all = sources(false);
     for module in PARTS.concat().into_iter().chain(ROUTER) {
         assert!(all.iter().any(|it| child(&it.path) == Some(module)), "{module} has moved");
@@ -128,7 +128,7 @@ fn each_part_of_the_logs_has_one_file_and_private_fields() {
 }
 
 #[test]
-fn the_sender_the_receiver_and_the_exchange_do_not_know_each_other() {
+fn the_sender_the_receiver_and_the_exchange_do_not_use_each_other() {
     let all = sources(false);
     let modules = Modules::new(&all);
     let parts =

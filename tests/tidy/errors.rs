@@ -1,4 +1,4 @@
-//! Errors are types: a caller cannot match on a string, and a string has no source.
+//! Errors must be types, because a caller cannot match on a string or follow its `source()`.
 
 use crate::modules::{is_compat, sources};
 
@@ -47,8 +47,8 @@ fn last_declared<'a>(code: &'a str, keyword: &str) -> &'a str {
     rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }
 
-/// Returns the functions that fail with a string, and the error types and variants that only wrap
-/// one. A string that is data within a fixed message, such as a rejected name, is fine.
+/// Returns the functions that fail with a string, and the error types and variants that only wrap a
+/// string. A string that is data within a fixed message, such as a rejected name, is fine.
 fn string_errors(code: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (at, opening) in code.match_indices("Result<") {
@@ -73,7 +73,7 @@ fn string_errors(code: &str) -> Vec<String> {
 }
 
 #[test]
-fn errors_are_no_texts() {
+fn errors_are_types_and_not_strings() {
     let mut found = Vec::new();
     for source in sources(false).into_iter().filter(|source| !is_compat(&source.path)) {
         let layer = source.path.split("::").next().unwrap();

@@ -1,5 +1,5 @@
-//! Style and structure as a test: the layers, the width, and generated pages that must
-//! say what the code says. `UPDATE_GOLDENFILES=1 cargo test --test tidy` writes those pages again.
+//! Checks style and structure: the layers, the line width, and that generated pages match the code.
+//! `UPDATE_GOLDENFILES=1 cargo test --test tidy` regenerates those pages.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,7 +26,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All files below `folder` with one of the given endings, build results left out.
+/// Returns the sorted paths of all files below `folder` that have one of the `endings`.
 fn files(folder: &str, endings: &[&str]) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut folders = vec![root().join(folder)];
@@ -66,8 +66,8 @@ fn no_line(files: &[PathBuf], wrong: impl Fn(&str) -> Option<String>) {
     assert!(faults.is_empty(), "\n{faults}");
 }
 
-/// The modules from the bottom up, each with those that it may know. All of these stand before it,
-/// so there is no circle.
+/// The layers from the bottom up, each with the layers that it may use. A layer may list only
+/// earlier layers, so there is no cycle.
 const LAYERS: [(&str, &str); 17] = [
     ("platform", ""),
     ("base", ""),
@@ -89,7 +89,7 @@ const LAYERS: [(&str, &str); 17] = [
 ];
 
 #[test]
-fn every_module_is_a_layer_and_knows_only_those_before_it() {
+fn every_top_level_module_is_a_layer_and_lists_only_lower_layers() {
     let mut before = Vec::new();
     for (layer, known) in LAYERS {
         let known: Vec<&str> = known.split_whitespace().collect();
@@ -106,9 +106,9 @@ fn every_module_is_a_layer_and_knows_only_those_before_it() {
 }
 
 #[test]
-fn each_layer_knows_only_those_below_it() {
+fn each_layer_uses_only_the_layers_that_it_lists() {
     let mut all = sources(true);
-    // Nodes are tested against the service.
+    // This module tests nodes against a real service, so it may use higher layers.
     all.retain(|source| source.path != "client::core::tests::instance");
     let folders = Modules::new(&all).folders();
     let mut faults = Vec::new();
@@ -142,9 +142,9 @@ fn old_names_are_used_by_compat_modules_only() {
     assert!(uses.is_empty(), "use the current names: {uses:#?}");
 }
 
-/// A system that one module knows is a system that the next port forgets.
+/// A port to a new operating system would overlook platform-specific code in any other module.
 #[test]
-fn what_is_the_systems_stays_in_its_room() {
+fn os_specific_code_stays_in_the_platform_module() {
     let mut all = crate_files();
     all.retain(|path| !path.to_string_lossy().contains("/src/common/platform/"));
     let foreign = [
@@ -170,9 +170,9 @@ fn what_is_the_systems_stays_in_its_room() {
     });
 }
 
-/// A browser has no `platform`. It differs in its clock, and in the modules that it leaves out.
+/// The browser build has no `platform` module. It differs only in its clock and omitted modules.
 #[test]
-fn the_browser_is_known_in_four_files() {
+fn only_four_files_mention_wasm32() {
     let mut all = crate_files();
     let known =
         ["src/common/base/clock.rs", "src/client/mod.rs", "src/client/lib.rs", "src/common/lib.rs"];
@@ -211,13 +211,13 @@ fn an_ignored_test_is_slow_or_long_or_names_what_it_needs() {
     });
 }
 
-/// Options that one listener has and another lacks are found out by an operator.
+/// Otherwise a listener could lack a socket option, and only an operator would notice.
 #[test]
 fn listeners_are_opened_in_one_place() {
     let mut all = crate_files();
     all.retain(|path| {
         let name = path.to_string_lossy();
-        // A node listens to one neighbour, and chooses its ports itself.
+        // The client is exempt: a node listens for one neighbour, and chooses its own ports.
         let is_client = name.contains("/src/client/");
         !name.contains("tests") && !name.ends_with("src/service/net/listen.rs") && !is_client
     });
@@ -231,9 +231,8 @@ fn listeners_are_opened_in_one_place() {
     }
 }
 
-/// A module that has a folder is wholly in it.
 #[test]
-fn a_module_is_a_file_or_a_folder() {
+fn a_module_with_a_folder_uses_mod_rs() {
     let split = files("src", &[".rs"]).into_iter().filter(|path| path.with_extension("").is_dir());
     let split: Vec<_> = split.map(|path| path.display().to_string()).collect();
     assert!(split.is_empty(), "move these into their folders, as mod.rs: {split:#?}");
@@ -242,7 +241,7 @@ fn a_module_is_a_file_or_a_folder() {
 /// Only tracked files count, so that a user's own notes and logs fail no test.
 #[test]
 #[ignore = "needs git"]
-fn the_top_level_holds_what_it_must_and_no_more() {
+fn the_repository_root_has_only_the_listed_entries() {
     let known = [
         "ARCHITECTURE.md",
         "CHANGELOG.md",
@@ -274,7 +273,7 @@ fn the_top_level_holds_what_it_must_and_no_more() {
 }
 
 #[test]
-fn lines_fit_and_nothing_is_left_for_later() {
+fn lines_fit_in_100_columns_and_have_no_todo_markers() {
     let mut all = files("src", &[".rs"]);
     all.extend(files("tests", &[".rs"]));
     all.extend(files("benches", &[".rs"]));
@@ -288,7 +287,7 @@ fn lines_fit_and_nothing_is_left_for_later() {
 }
 
 #[test]
-fn every_module_opens_with_prose() {
+fn every_module_starts_with_a_doc_comment() {
     for path in files("src", &[".rs"]) {
         let text = fs::read_to_string(&path).unwrap();
         assert!(text.starts_with("//! "), "{} does not say what it is", path.display());
@@ -296,7 +295,7 @@ fn every_module_opens_with_prose() {
 }
 
 #[test]
-fn the_page_of_metrics_is_the_code() {
+fn the_metrics_page_matches_the_code() {
     const HEADER: &str = "| name | type | labels | meaning |\n|---|---|---|---|\n";
 
     // Only the table is generated; the text before and after it is edited in the page.
@@ -322,7 +321,7 @@ fn the_page_of_metrics_is_the_code() {
     }
 }
 
-/// Compares a generated page with the one that is kept.
+/// Compares a generated page with the checked-in file, which `UPDATE_GOLDENFILES` rewrites first.
 fn expect_page(name: &str, text: &str) {
     let path = root().join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {

@@ -1,6 +1,6 @@
-//! The graph of the modules of `src`: which module uses what another one declares. Re-exports are
-//! followed to the module that declares the item. `EMNETCHAIN_MODULES=1 cargo test --test tidy --
-//! --nocapture` draws the graph.
+//! The dependency graph of the modules in `src`. A re-exported item counts as a dependency on the
+//! module that declares it. To print the graph, run
+//! `EMNETCHAIN_MODULES=1 cargo test --test tidy -- --nocapture`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +11,7 @@ use crate::{crate_files, files, root};
 
 /// The code of one module, without comments.
 pub(crate) struct Source {
-    /// Path below `crate`, such as `cluster::rpc`; the crate itself has none.
+    /// The path below `crate`, such as `cluster::rpc`. It is empty for the crate root.
     pub(crate) path: String,
     pub(crate) code: String,
 }
@@ -61,7 +61,7 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}::{name}") }
 }
 
-/// Returns whether a module only keeps the paths and signatures of a release, which fix its shape.
+/// Returns whether a module is a `compat` module, which only preserves a release's public API.
 pub(crate) fn is_compat(path: &str) -> bool {
     path.rsplit("::").next() == Some("compat")
 }
@@ -73,7 +73,7 @@ pub(crate) fn is_within(path: &str, outer: &str) -> bool {
 /// The paths that a module names.
 #[derive(Default)]
 struct Named {
-    /// Its imports: a name here, and the path behind it.
+    /// Maps each imported name to its path.
     imports: BTreeMap<String, String>,
     /// Modules from which it imports everything.
     globs: Vec<String>,
@@ -154,7 +154,7 @@ fn paths_named(code: &str) -> Named {
 /// The modules, each with the paths that it names.
 pub(crate) struct Modules(BTreeMap<String, Named>);
 
-/// The modules of one folder, each with those beside it that it uses.
+/// Maps each module of one folder to the sibling modules that it uses.
 pub(crate) type Folder = BTreeMap<String, BTreeSet<String>>;
 
 impl Modules {
@@ -162,7 +162,7 @@ impl Modules {
         Self(sources.iter().map(|it| (it.path.clone(), paths_named(&it.code))).collect())
     }
 
-    /// Returns a path as it is below `crate`; `None` if it leads to another crate.
+    /// Returns `path` relative to the crate root, or `None` if it leads to another crate.
     fn absolute(&self, module: &str, path: &str) -> Option<String> {
         let (first, rest) = path.split_once("::").unwrap_or((path, ""));
         let parent = || module.rsplit_once("::").map_or("", |(parent, _)| parent);
@@ -247,8 +247,8 @@ impl Modules {
         uses
     }
 
-    /// Returns the uses between the modules of each folder; the crate's own has no name. A folder's
-    /// own file belongs to all that are in it.
+    /// Returns the dependencies between sibling modules, by folder. The crate root's key is empty.
+    /// Uses between a folder's `mod.rs` and its submodules are not counted.
     pub(crate) fn folders(&self) -> BTreeMap<String, Folder> {
         let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
         for (module, named) in self.0.iter().filter(|(module, _)| !is_compat(module)) {
@@ -272,7 +272,7 @@ impl Modules {
     }
 }
 
-/// Returns the modules that one uses, itself or by others.
+/// Returns the modules that `from` uses, directly or transitively.
 fn reached<'a>(folder: &'a Folder, from: &str) -> BTreeSet<&'a str> {
     let mut reached = BTreeSet::new();
     let mut next = vec![from];
@@ -286,7 +286,7 @@ fn reached<'a>(folder: &'a Folder, from: &str) -> BTreeSet<&'a str> {
     reached
 }
 
-/// Returns the circles in a folder: sets of modules of which each uses all others, if by detours.
+/// Returns a folder's dependency cycles: sets of modules that all use each other, transitively.
 fn circles(folder: &Folder) -> BTreeSet<Vec<&str>> {
     let all: BTreeMap<&str, _> =
         folder.keys().map(|it| (it.as_str(), reached(folder, it))).collect();
@@ -299,7 +299,7 @@ fn circles(folder: &Folder) -> BTreeSet<Vec<&str>> {
 
 #[test]
 #[expect(clippy::print_stdout, reason = "the graph is for people")]
-fn no_module_uses_another_that_uses_it() {
+fn modules_form_no_dependency_cycle() {
     let folders = Modules::new(&sources(false)).folders();
     let mut faults = Vec::new();
     for (name, folder) in &folders {
@@ -316,7 +316,7 @@ fn no_module_uses_another_that_uses_it() {
 }
 
 #[test]
-fn the_modules_of_the_bindings_and_benchmarks_form_no_circle() {
+fn the_modules_of_the_bindings_and_benchmarks_form_no_cycle() {
     let source = |file: std::path::PathBuf| {
         let name = file.file_stem().unwrap().to_string_lossy();
         let path = if name == "lib" || name == "main" { String::new() } else { name.into_owned() };
@@ -339,7 +339,7 @@ fn the_modules_of_the_bindings_and_benchmarks_form_no_circle() {
 }
 
 #[test]
-fn a_circle_is_found_through_re_exports() {
+fn a_cycle_is_found_through_re_exports() {
     let module = |(path, code): (&str, &str)| Source { path: path.into(), code: code.into() };
     let mut all = [
         ("", "pub mod a;\npub use a::Front;"),

@@ -1,4 +1,4 @@
-//! One word, one meaning: a type's name stands in one module of `src`, unless it is listed here.
+//! Each type name may be declared in only one module of `src`, unless it is listed here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ const TWICE: &[(&str, usize, &str)] = &[
     ("State", 9, "an idiom: the state behind a lock"),
 ];
 
-/// Modules whose types are another module's, as others see them: as version 0.2.0 wrote them, and
-/// as operators read them.
+/// Modules that repeat other modules' type names for another representation: the storage format of
+/// version 0.2.0, and the operators' API.
 const VIEWS: [&str; 2] = ["storage::legacy", "ops::api"];
 
-/// Returns the name of the type that a line declares for its whole module.
+/// Returns the name of the type that a line declares at module level, if any.
 fn declared(line: &str) -> Option<&str> {
     // `pub`, `pub(crate)` or `pub(in a::b)` may stand before it.
     let item = line.strip_prefix("pub").map_or(line, |rest| match rest.split_once(") ") {
@@ -34,7 +34,7 @@ fn declared(line: &str) -> Option<&str> {
 }
 
 #[test]
-fn a_name_is_one_type() {
+fn each_type_name_is_declared_in_only_one_module() {
     let mut all: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let is_view = |path: &str| VIEWS.iter().any(|view| path.starts_with(view));
     for source in sources(false).into_iter().filter(|source| !is_view(&source.path)) {

@@ -47,7 +47,7 @@ fn is_exempt(module: &str, path: &str) -> bool {
     // Log events change no result, and are how a user learns why a link failed.
     let is_logging = is_within(module, "client::core")
         && ["tracing", "crate::base::log"].iter().any(|it| is_within(path, it));
-    // This one converts times, and reads no clock.
+    // `StdTimeline` only converts times, and reads no clock.
     let is_conversion =
         is_within(module, "client::core") && is_within(path, "crate::base::clock::StdTimeline");
     is_time_value || is_scoped || is_logging || is_conversion
@@ -73,7 +73,7 @@ fn violations(all: &[Source]) -> Vec<String> {
 }
 
 #[test]
-fn the_pure_layers_are_pure() {
+fn the_pure_layers_use_no_io_clock_thread_or_randomness() {
     let all = sources(false);
     for layer in PURE {
         assert!(all.iter().any(|source| source.path == layer), "{layer} has moved");

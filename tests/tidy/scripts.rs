@@ -47,7 +47,7 @@ fn a_failed_stage_fails_the_run_after_the_other_stages() {
 
 #[test]
 #[ignore = "needs bash, renice"]
-fn a_stage_in_the_background_is_judged_like_the_others() {
+fn a_background_stage_is_judged_like_a_foreground_stage() {
     let (code, output) = run_stages_by("start_stages", "bad no-tool good", "no-tool");
     assert_eq!(code, 1, "{output}");
     assert!(output.contains("good ran") && !output.contains("continued"), "{output}");

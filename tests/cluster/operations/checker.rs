@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use super::model::{Answer, Chain, Fields, Request, ShownPolicy};
 
-/// A request and what came of it. Times are readings of a counter that all callers share.
+/// A request and its outcome. Times are readings of a counter that all callers share.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) request: Request,

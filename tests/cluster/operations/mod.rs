@@ -69,7 +69,7 @@ impl Scene {
         send: impl Fn(Addresses, R) -> T + Sync,
     ) -> [T; N] {
         let (follower, send) = (self.lagging.at(self.follower), &send);
-        answer(follower, Request::ReadBans); // so that it misses nothing else
+        answer(follower, Request::ReadBans); // so that the follower is up to date
         let held_back = self.lagging.hold_back(self.follower);
         missed();
         thread::scope(|scope| {
@@ -211,7 +211,7 @@ fn the_last_reload_sets_the_abandoned_retention_even_at_a_lagging_follower() {
         let before = applied();
         std::fs::write(lagging.config_file(scene.leader), "abandoned_retention = \"1h\"").unwrap();
         reload(scene.leader);
-        // One entry to catch up before it compares its other settings, and one for the retention.
+        // Expect two entries: one to catch up before comparing settings, and one for the retention.
         eventually("it has written the retention", || (applied() >= before + 2).then_some(()));
     };
     scene.while_behind(reload_leader, [scene.follower], |_, id| reload(id));

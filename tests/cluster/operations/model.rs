@@ -1,5 +1,5 @@
-//! One chain as a single copy without concurrency would keep it: its join policy, its clients and
-//! its bans. It is written from rules 22, 34, 38 and 42 of `proto-docs/protocol/chains.md`.
+//! A sequential model of one chain: its join policy, its clients and its bans. The model follows
+//! rules 22, 34, 38 and 42 of `proto-docs/protocol/chains.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Addresses of a host that comes up, or that is set up in another way than most: each in a network
-//! of its own.
+//! Unusual host network setups: an address that appears late, `bindv6only`, and a firewall. Each
+//! test has its own network namespace.
 
 use std::{
     io::{BufRead as _, BufReader, Read},
@@ -10,16 +10,16 @@ use tempfile::TempDir;
 
 use crate::support::{Service, command, eventually, privileged::require, process::ChildGuard};
 
-/// An address that the system does not have at first.
+/// An address that the host does not have yet when the service starts.
 const LATE: &str = "192.0.2.7";
 
-/// Starts a program in a network of its own, after a shell command there.
+/// Returns a wrapper that runs `prepare` and then a program in a new network namespace.
 fn network(prepare: &str) -> [String; 6] {
     let script = format!("ip link set lo up; {prepare} exec \"$@\"");
     ["unshare", "--net", "sh", "-ec", &script, "sh"].map(str::to_owned)
 }
 
-/// Runs a command in the network of a process.
+/// Runs a command in the network namespace of a process, and returns whether it succeeded.
 fn within(pid: u32, command: &[&str]) -> bool {
     let network = format!("--net=/proc/{pid}/ns/net");
     let status = Command::new("nsenter").arg(network).args(command).status();
@@ -28,7 +28,7 @@ fn within(pid: u32, command: &[&str]) -> bool {
 
 #[test]
 #[ignore = "needs root, ip, unshare, nsenter"]
-fn privileged_an_address_that_comes_late_is_waited_for() {
+fn privileged_the_service_waits_for_a_listen_address_to_appear() {
     require(&["ip", "unshare", "nsenter"]);
     let dir = TempDir::new().unwrap();
     let network = network("");
@@ -37,7 +37,7 @@ fn privileged_an_address_that_comes_late_is_waited_for() {
     let mut command = command(&network, dir.path(), &late);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut service = ChildGuard(command.spawn().unwrap());
-    // If the service ends, its lines do.
+    // The search cannot hang on a service that has exited, because its streams end too.
     let says = |stream: &mut dyn Read, text: &str| {
         BufReader::new(stream).lines().map_while(Result::ok).any(|line| line.contains(text))
     };
@@ -48,7 +48,6 @@ fn privileged_an_address_that_comes_late_is_waited_for() {
     assert!(says(&mut banner, &format!("EMUDP Server listening on {LATE}:")));
 }
 
-/// `[::]` takes IPv4 as well, whatever the system's setting says.
 #[test]
 #[ignore = "needs root, ip, unshare, nsenter, bash"]
 fn privileged_the_ipv6_wildcard_accepts_ipv4_despite_bindv6only() {
@@ -67,10 +66,10 @@ fn privileged_the_ipv6_wildcard_accepts_ipv4_despite_bindv6only() {
     }
 }
 
-/// The host's firewall says from which address nothing leaves. Another one is no way around it.
+/// If the firewall blocks a source address, the service must not evade it by using another address.
 #[test]
 #[ignore = "needs root, unshare, nsenter, bash, nft"]
-fn privileged_an_answer_that_the_firewall_refuses_leaves_from_no_other_address() {
+fn privileged_a_blocked_udp_response_is_not_sent_from_another_address() {
     require(&["unshare", "nsenter", "bash", "nft"]);
     let dir = TempDir::new().unwrap();
     let network = network(

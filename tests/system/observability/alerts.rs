@@ -1,4 +1,4 @@
-//! The alert rules: what they name exists, and each of them is tested.
+//! Checks that each alert rule uses existing metrics, links to the runbook, and has a test.
 
 use super::{assert_metrics_exist, read};
 use crate::support::dashboards::panel_definition;
@@ -9,7 +9,7 @@ fn values<'a>(page: &'a str, key: &str) -> Vec<&'a str> {
     page.lines().filter_map(value).map(|value| value.trim_matches([':', ' ', '"'])).collect()
 }
 
-/// The anchor that a heading gets.
+/// Returns the URL fragment of a Markdown heading.
 fn anchor(heading: &str) -> String {
     let heading = heading.trim_start_matches('#').trim().to_lowercase();
     let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));

@@ -1,11 +1,11 @@
-//! Clients, strangers and neighbours in trouble: a little of everything that a cluster meets.
+//! Generates mixed traffic for the metrics: joins, repairs, unanswered requests and invalid input.
 
 use std::{net::UdpSocket, time::Duration};
 
 use super::cluster::Cluster;
 use crate::support::{Client, Member, Service, reconnect, repaired, told};
 
-/// How long to wait for an answer to junk, which does not come.
+/// How long to wait for a response to invalid input. No response is expected.
 const MOMENT: Duration = Duration::from_millis(20);
 
 /// One chain that grows, and the client that waits at its tip.
@@ -16,7 +16,7 @@ pub(crate) struct Crowd {
 }
 
 impl Crowd {
-    /// The first client.
+    /// Starts the chain with its first client.
     pub(crate) fn new(service: &Service) -> Self {
         let first = Member(1);
         let client = Client::say(service.chain(), first.connect());
@@ -26,7 +26,7 @@ impl Crowd {
         Self { tip: (first, client), next: 2, waiter: None }
     }
 
-    /// One more client joins and is linked with the tip; the last tip comes back.
+    /// Links a new client to the tip, and returns the previous tip.
     pub(crate) fn join(&mut self, service: &Service) -> Member {
         let (member, before) = (Member(self.next), self.tip.0);
         self.next += 1;
@@ -37,7 +37,7 @@ impl Crowd {
         before
     }
 
-    /// A client dies between two, which both say so, one after the other.
+    /// Repairs the gap of a lost client. `in_between` runs between its two neighbours' requests.
     pub(crate) fn lose_one(&mut self, service: &Service, in_between: impl FnOnce()) {
         let left = self.join(service);
         self.join(service);
@@ -49,12 +49,12 @@ impl Crowd {
         assert_eq!(second.object(), repaired(&left.head()));
     }
 
-    /// A client is lost, its neighbours find each other, and strangers send junk of all kinds.
+    /// Causes one repair and one unanswered request, and sends invalid input to several ports.
     pub(crate) fn make_history(&mut self, cluster: &Cluster) {
         let service = cluster.at(1 + usize::from(self.next) % 3);
         self.lose_one(service, || {});
 
-        // A client waits in vain and closes half of the connection.
+        // This request never gets a partner, and its connection is half-closed.
         let stranger = reconnect(&format!("z{}", self.next), "127.0.0.1:1023");
         let waiter = Client::say(service.repair(), stranger);
         waiter.half_close();

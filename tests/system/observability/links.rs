@@ -48,7 +48,7 @@ fn expect_paths(service: &Service, direct_relayed_none: [u8; 3]) {
 }
 
 #[test]
-fn encrypted_links_are_counted_by_path_and_a_failure_outlasts_its_relinks() {
+fn encrypted_links_are_counted_by_path_and_a_relink_does_not_reset_the_outage() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let _unencrypted = join(&service, 1, &[]);
@@ -72,7 +72,7 @@ fn encrypted_links_are_counted_by_path_and_a_failure_outlasts_its_relinks() {
         assert_eq!(service.metric(WITHOUT_PATH), 0.0);
     }
 
-    // A node that has died is no failure of its link.
+    // The link of a dead node does not count as a link without a path.
     let last = join(&service, 4, &["ice"]);
     expect_paths(&service, [1, 0, 1]);
     last.reset();
@@ -91,7 +91,7 @@ fn a_gap_is_timed_until_it_closes() {
 }
 
 #[test]
-fn processor_time_has_fractions_of_a_second() {
+fn cpu_time_has_fractions_of_a_second() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     eventually("a fraction", || {
@@ -121,7 +121,7 @@ fn the_overview_shows_symmetric_nats_without_a_relay_and_a_restart_between_two_s
     let _nodes = [3, 4].map(|site| start_node(net.host(site), at(8081)));
     let prometheus = Prometheus::start_on(net.host(2), &[at(9180)]);
 
-    // Longer than one attempt, which nodes give up after 4 s, or 8 s with a relay.
+    // Wait longer than one connection attempt, whose timeout is 4 s, or 8 s with a relay.
     prometheus
         .expect_panel("overview: Longest time without a path", |s| matches!(s, [s] if *s > 9.0));
     // In the order of the legend: direct, none, relayed.

@@ -1,4 +1,4 @@
-//! What `deploy/` says to the program: flags, variables and members that it understands.
+//! Checks that the flags, environment variables and member lists in `deploy/` are valid.
 
 use std::{fs, path::Path};
 
@@ -6,7 +6,7 @@ use emnetchain::config::{Config, InitialCluster, Setting};
 
 use super::{read, words};
 
-/// Flags that are no keys of the configuration.
+/// Flags that have no corresponding configuration key.
 const OTHER_FLAGS: [&str; 13] = [
     "origin",
     "at",
@@ -23,7 +23,7 @@ const OTHER_FLAGS: [&str; 13] = [
     "version",
 ];
 
-/// Every file of `deploy/` that is text, by its name there.
+/// Returns the relative path and the contents of every text file in `deploy/`.
 fn pages() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
     let (mut folders, mut pages) = (vec![root.clone()], Vec::new());
@@ -61,10 +61,10 @@ fn every_flag_in_the_deploy_files_exists() {
     for (name, text) in pages() {
         let mut is_command = false;
         for line in text.lines() {
-            // A command of ours may go on over several lines; other programs have their own flags.
+            // Check only `EMNetChain` commands, which may continue over several lines.
             is_command = line.contains("EMNetChain ") || (is_command && line.starts_with(' '));
             let command = line.split(" | ").next().unwrap_or_default();
-            // What precedes ours, as in `kubectl exec POD -- EMNetChain`, is another program's.
+            // Skip the flags of a wrapping program, as in `kubectl exec POD -- EMNetChain`.
             let command = command.split_once("EMNetChain ").map_or(command, |(_, ours)| ours);
             for flag in command.split("--").skip(1).filter(|_| is_command) {
                 let end = flag.find(|c: char| !c.is_ascii_lowercase() && c != '-');

@@ -1,5 +1,5 @@
-//! What operators look at: dashboards and alerts name metrics that exist and pages that are there,
-//! and what `deploy/` says on a command line is what the program understands.
+//! Checks the dashboards, alerts and manifests in `deploy/`: the metrics, runbook sections and
+//! flags that they name must exist.
 //!
 //! In the ignored tests, a real Prometheus watches a real cluster: every query of every
 //! panel must find something, and the right alerts must fire and clear.
@@ -22,7 +22,7 @@ mod sandbox;
 
 use crate::support::{cluster, dashboards::read};
 
-/// The words of a text that have this beginning, without their repetitions.
+/// Returns the distinct words of `text` that start with `beginning`.
 fn words<'a>(text: &'a str, beginning: &str) -> Vec<&'a str> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let mut words: Vec<_> =

@@ -9,7 +9,7 @@ use crate::support::{
     privileged::require,
 };
 
-/// The job of the shipped configurations, and the usual one for the manifests' annotations.
+/// The job name in the shipped configurations, and the usual job name for annotated pods.
 const JOBS: [&str; 2] = ["emnetchain", "kubernetes-pods"];
 
 #[test]

@@ -6,7 +6,7 @@ use super::{assert_metrics_exist, read};
 use crate::support::dashboards::{DASHBOARDS, Query, dashboard, queries};
 
 #[test]
-fn dashboards_are_alike_and_name_metrics_that_exist() {
+fn dashboards_share_conventions_and_name_existing_metrics() {
     let mut uids = BTreeSet::new();
     for name in DASHBOARDS {
         let page = dashboard(name);
@@ -42,7 +42,6 @@ fn tiles_use_instant_queries() {
     }
 }
 
-/// What is counted is shown, or warned of.
 #[test]
 fn every_metric_is_on_a_dashboard_or_in_an_alert() {
     let shown = DASHBOARDS.iter().flat_map(|name| queries(name)).map(|query| query.text);
@@ -75,7 +74,7 @@ fn panels_do_not_overlap_and_have_descriptions() {
 }
 
 #[test]
-fn panels_by_chain_name_the_setting_that_hides_names() {
+fn per_chain_panels_mention_the_setting_that_hides_chain_names() {
     for name in DASHBOARDS {
         for panel in dashboard(name)["panels"].as_array().unwrap() {
             if panel["targets"].to_string().contains("emnetchain_chain_") {

@@ -1,5 +1,5 @@
-//! A real Prometheus watches a real cluster: panels find data, alerts fire and clear. It takes the
-//! packages `prometheus` and, for the sandbox, `bubblewrap`.
+//! A real Prometheus scrapes a real cluster: panels must find data, and alerts must fire and clear.
+//! The tests need the package `prometheus`.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ use crate::support::{
     privileged::require,
 };
 
-/// Runs `promtool` on this repository's files, and fails if it does.
+/// Runs `promtool` in `deploy/prometheus`, and asserts that it succeeds.
 fn promtool(arguments: &[&str], input: Option<&Path>) {
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/prometheus");
     let stdin = input.map_or_else(Stdio::null, |path| fs::File::open(path).unwrap().into());
@@ -53,7 +53,7 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     prometheus.watch(&cluster, &mut known);
     prometheus.expect("sum(up)", |up| up == [3.0]);
     assert_eq!(prometheus.panel("raft: Snapshot age"), [0.0; 0], "there is none yet");
-    // A backup builds one.
+    // Requesting a backup makes the instance build a snapshot.
     let backup = "GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n";
     let _download = Client::say(cluster.at(1).address("HTTP"), backup);
 
@@ -69,7 +69,7 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
                 crowd.make_history(&cluster);
             }
         });
-        // However it ends, the crowd must not go on.
+        // Stop the load thread even after a panic, or the scope would never end.
         let asked = catch_unwind(AssertUnwindSafe(|| every_query_finds_something(&prometheus)));
         is_over.store(true, Ordering::Relaxed);
         asked.unwrap_or_else(|panic| resume_unwind(panic));
@@ -79,7 +79,7 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     a_dead_leader_is_told(&mut cluster, &prometheus, &mut known);
 }
 
-/// Asks what each panel asks, as Grafana would, until each has found a number.
+/// Runs every panel's queries as Grafana would, and waits until each query returns a number.
 fn every_query_finds_something(prometheus: &Prometheus) {
     let mut count = 0;
     for query in DASHBOARDS.into_iter().flat_map(queries) {
@@ -94,12 +94,12 @@ fn every_query_finds_something(prometheus: &Prometheus) {
     eprintln!("{count} queries of {} dashboards found something", DASHBOARDS.len());
 }
 
-/// The dashboard of one instance is looked at for each of them.
+/// Returns the `instance` values to query a panel with. The instance dashboard is queried for each.
 fn instances(place: &str) -> &'static [&'static str] {
     if place.starts_with("instance:") { &["node1", "node2", "node3"] } else { &[".*"] }
 }
 
-/// A client lost its neighbour and asks; the other side keeps silent, and then asks as well.
+/// Expects an alert while only one side of a gap has requested a repair, and none afterwards.
 fn a_broken_link_is_told(crowd: &mut Crowd, service: &Service, prometheus: &Prometheus) {
     prometheus.expect_clear(&["EMNetChainChainBroken"]);
     crowd.lose_one(service, || prometheus.expect_firing(&["EMNetChainChainBroken"]));
@@ -134,7 +134,7 @@ fn a_dead_leader_is_told(
     }
 }
 
-/// One instance of three runs. It still exports its replica's figures, which no panel may show.
+/// Without a quorum, the surviving instance exports stale registry figures. No panel may show them.
 fn the_registry_is_unknown(prometheus: &Prometheus) {
     prometheus.expect("emnetchain_broken_links", |stale| stale == [0.0]);
     let tiles = ["chains", "overview"].into_iter().flat_map(queries).filter(|it| it.is_tile);

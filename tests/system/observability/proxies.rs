@@ -1,5 +1,5 @@
-//! Debian's nginx and haproxy in front of an instance, as in `deploy/status-page.md`: what a
-//! stranger gets behind them, and what an operator with the token.
+//! Runs nginx and haproxy in front of an instance, as in `deploy/status-page.md`, and checks the
+//! access of anonymous users and of operators with the admin token.
 
 use std::{
     fs,
@@ -20,10 +20,10 @@ use crate::support::{
 
 const TOKEN: &str = "open; \"sesame\"";
 
-/// A repair id that waits.
+/// The id of a pending repair, which only operators may see.
 const WAITING: &str = "a-waiting-id";
 
-/// A program in front; it ends with the test.
+/// A reverse proxy process, which is killed on drop.
 struct Proxy {
     child: ChildGuard,
     address: SocketAddr,
@@ -45,7 +45,7 @@ impl Proxy {
         proxy
     }
 
-    /// Asks as a browser or a program on another machine does; the code, and the whole answer.
+    /// Sends a request as a remote client would. Returns the status code and the whole response.
     fn ask(&self, method: &str, path: &str, headers: &[&str], body: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(crate::support::PATIENCE)).unwrap();
@@ -68,7 +68,7 @@ impl Proxy {
     }
 }
 
-/// The block of `deploy/status-page.md` in this language, leading to this instance.
+/// Returns the `language` code block of `deploy/status-page.md`, with `behind` as its upstream.
 fn recipe(language: &str, behind: SocketAddr) -> String {
     let page = read("status-page.md");
     let block = page.split(&format!("```{language}\n")).nth(1).expect("there is a recipe");
@@ -77,7 +77,7 @@ fn recipe(language: &str, behind: SocketAddr) -> String {
     block.replace("127.0.0.1:9180", &behind.to_string())
 }
 
-/// An instance with a token, and a socket that waits.
+/// Starts an instance with an admin token and a pending repair.
 fn begin(dir: &TempDir) -> (Service, Vec<Client>) {
     let token = dir.path().join("token");
     fs::write(&token, TOKEN).unwrap();
@@ -91,7 +91,7 @@ fn begin(dir: &TempDir) -> (Service, Vec<Client>) {
     (service, vec![tip, waiting])
 }
 
-/// What must be so behind every proxy; `below` is the path that the instance has there.
+/// Checks the access rules behind a proxy that serves the instance under the path prefix `below`.
 fn stranger_and_operator(proxy: &Proxy, below: &str) {
     let at = |path: &str| format!("{below}{path}");
     let json = "content-type: application/json";
@@ -117,10 +117,10 @@ fn stranger_and_operator(proxy: &Proxy, below: &str) {
     }
     assert!(proxy.ask("GET", &at("/api/v1/chain"), &[&bearer], "").1.contains(WAITING));
     assert_eq!(proxy.code("POST", &at(changes[1]), &[json, &bearer]), 200);
-    // A single instance has no other leader; it says so itself.
+    // The transfer fails on a single instance, but not for lack of authorisation.
     assert_ne!(proxy.code("POST", &at(changes[0]), &[json, &bearer]), 403);
 
-    // A browser: the form, the cookie, the page and its parts, and no change by the cookie.
+    // A browser signs in and loads the page with a cookie. The cookie authorises no change.
     assert!(proxy.ask("GET", &at("/"), &[], "").1.contains("action=\"sign-in\""));
     let form = "token=open%3B+%22sesame%22";
     let ours = "origin: http://ops.example";
@@ -165,7 +165,7 @@ fn privileged_behind_nginx_strangers_change_nothing_and_operators_do_everything(
     });
     stranger_and_operator(&proxy, "/emnetchain");
 
-    // A proxy that does not say that it is one lends no change, no backup and no id.
+    // A proxy without forwarding headers must not expose changes, backups or repair ids either.
     let json = "content-type: application/json";
     assert_eq!(proxy.code("POST", "/silent/api/v1/cluster/drain", &[json]), 403);
     assert_eq!(proxy.code("GET", "/silent/api/v1/backup", &[]), 403);

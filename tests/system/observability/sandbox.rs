@@ -13,7 +13,7 @@ use crate::support::{
     Client, Member, Service, chain, eventually, privileged::require, reconnect, repaired,
 };
 
-/// The most that `systemd-analyze security` may say, on its scale from 0 to 10.
+/// The highest acceptable score of `systemd-analyze security`, on its scale from 0 to 10.
 const EXPOSURE_MAX: f64 = 1.5;
 
 fn output(program: &str, arguments: &[&str]) -> String {
@@ -26,7 +26,7 @@ fn output(program: &str, arguments: &[&str]) -> String {
 
 #[test]
 #[ignore = "needs systemd-analyze"]
-fn privileged_the_unit_exposes_little() {
+fn privileged_the_unit_has_a_low_exposure_score() {
     require(&["systemd-analyze"]);
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/emnetchain.service");
     let arguments = ["security", "--offline=true", "--no-pager", unit.to_str().unwrap()];
@@ -36,7 +36,7 @@ fn privileged_the_unit_exposes_little() {
     assert!(level <= EXPOSURE_MAX, "{said}");
 }
 
-/// A link, a repair, metrics, an orderly end.
+/// Exercises the service with joins, a repair and scrapes of its metrics.
 fn use_it(service: &Service) {
     let [a, b, c] = [1, 2, 3].map(Member);
     let _tip = chain(service, &[a, b, c]);
@@ -53,7 +53,7 @@ fn use_it(service: &Service) {
 
 #[test]
 #[ignore = "needs systemd-analyze, strace"]
-fn privileged_the_unit_allows_every_system_call_it_makes() {
+fn privileged_the_unit_allows_every_system_call_of_the_service() {
     require(&["systemd-analyze", "strace"]);
     let dir = TempDir::new().unwrap();
     let trace = dir.path().join("trace");
@@ -85,7 +85,7 @@ fn privileged_the_unit_allows_every_system_call_it_makes() {
     assert!(forbidden.is_empty(), "the unit forbids {forbidden:?}");
 }
 
-/// The sets of system calls that systemd knows, with what each lists.
+/// Returns systemd's system call groups, such as `@system-service`, with their members.
 fn sets_of_calls() -> BTreeMap<String, Vec<String>> {
     let mut sets: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut current = String::new();

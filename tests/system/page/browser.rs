@@ -1,6 +1,5 @@
-//! A real browser, driven through WebDriver. The few requests that it takes are plain HTTP with
-//! JSON, so the sockets of the other tests do; a client library would bring more crates than the
-//! program has.
+//! A real browser, driven through WebDriver. The few requests are plain HTTP with JSON, and are
+//! written directly because a client library would add more crates than the service has.
 
 use std::{
     fs,
@@ -16,8 +15,8 @@ use tempfile::TempDir;
 
 use crate::support::{PATIENCE, eventually, free_address};
 
-/// Runs in the page: the visible texts with less contrast than 4.5 to 1 (WCAG 2, level AA). What
-/// cannot be used now is left out, as there.
+/// A script that returns the visible texts with a contrast below 4.5 to 1 (WCAG 2, level AA). Like
+/// WCAG, it exempts disabled controls.
 const FAINT: &str = "
     const canvas = document.createElement('canvas').getContext('2d', { willReadFrequently: true });
     const parts = (colour) => {
@@ -50,7 +49,7 @@ const FAINT: &str = "
         .filter(([contrast]) => contrast < 4.5)
         .map(([contrast, text]) => `${contrast.toFixed(1)}: ${text}`);";
 
-/// One window of a browser of its own.
+/// A separate browser process with one window.
 pub(crate) struct Browser {
     driver: Child,
     address: SocketAddr,
@@ -59,10 +58,10 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// Opens a page.
+    /// Starts a browser and opens `url`.
     pub(crate) fn open(url: &str) -> Self {
-        // With port 0 the driver takes a port that is free in IPv6, and ends if a socket has the
-        // same one in IPv4.
+        // With port 0, the driver picks a port that is free in IPv6, and exits if that port is
+        // taken in IPv4.
         let address = free_address();
         let mut driver = Command::new("chromedriver")
             .arg(format!("--port={}", address.port()))
@@ -75,7 +74,7 @@ impl Browser {
         while !said.contains("started successfully") {
             said += &lines.next().unwrap_or_else(|| panic!("the driver ended: {said}")).unwrap();
         }
-        // What it says later must not fill the pipe.
+        // Drain the driver's output, so that a full pipe cannot block it.
         thread::spawn(move || lines.map_while(Result::ok).for_each(drop));
         let profile = TempDir::new().unwrap();
         let mut browser = Self { driver, address, session: String::new(), _profile: profile };
@@ -96,12 +95,11 @@ impl Browser {
         browser
     }
 
-    /// Goes to another address.
     pub(crate) fn go(&self, url: &str) {
         self.ask("url", &json!({ "url": url }));
     }
 
-    /// Another size of the window, in pixels; a narrow one is a phone's.
+    /// Sets the viewport's size in pixels. A width below 600 emulates a phone.
     pub(crate) fn resize(&self, width: u32, height: u32) {
         let is_phone = width < 600;
         let size = json!({
@@ -110,7 +108,7 @@ impl Browser {
         self.command("Emulation.setDeviceMetricsOverride", &size);
     }
 
-    /// Whether people prefer "light" or "dark".
+    /// Sets the preferred colour scheme: "light" or "dark".
     pub(crate) fn paint(&self, scheme: &str) {
         let features = json!([
             { "name": "prefers-color-scheme", "value": scheme },
@@ -119,12 +117,12 @@ impl Browser {
         self.command("Emulation.setEmulatedMedia", &json!({ "features": features }));
     }
 
-    /// What a piece of script returns.
+    /// Runs a script in the page, and returns its result.
     pub(crate) fn run(&self, script: &str) -> Value {
         self.ask("execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// Waits until a piece of script returns this.
+    /// Waits until a script returns `wanted`.
     pub(crate) fn until(&self, script: &str, wanted: &Value) {
         let mut last = Value::Null;
         let found = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -139,13 +137,13 @@ impl Browser {
         }
     }
 
-    /// The text that is seen of the first element that a selector finds.
+    /// Returns the visible text of the first element that matches `selector`.
     pub(crate) fn text(&self, selector: &str) -> String {
         let script = format!("return document.querySelector({selector:?}).innerText");
         self.run(&script).as_str().unwrap().to_owned()
     }
 
-    /// Waits until an element's text has all these words in it.
+    /// Waits until an element's text contains all `words`.
     pub(crate) fn until_text(&self, selector: &str, words: &[&str]) {
         let words = json!(words);
         let has_all = format!(
@@ -175,7 +173,7 @@ impl Browser {
         found.as_object().unwrap().values().next().unwrap().as_str().unwrap().to_owned()
     }
 
-    /// What the browser complained of since the last question, as far as it is our fault.
+    /// Returns the messages that the browser's console has logged since the last call.
     pub(crate) fn complaints(&self) -> Vec<String> {
         let lines = self.ask("se/log", &json!({ "type": "browser" }));
         let lines = lines.as_array().unwrap().iter();
@@ -190,7 +188,7 @@ impl Browser {
         assert_eq!(self.run(FAINT), json!([]), "too little contrast");
     }
 
-    /// As [`Self::assert_readable`], on a desk and on a phone, light and dark; with pictures.
+    /// Runs [`Self::assert_readable`] and takes a screenshot: on desktop and phone, light and dark.
     pub(crate) fn assert_readable_everywhere(&self, name: &str) {
         for (place, width, height) in [("phone", 360, 740), ("desk", 1280, 900)] {
             self.resize(width, height);
@@ -202,7 +200,7 @@ impl Browser {
         }
     }
 
-    /// Keeps a picture of what is in sight.
+    /// Saves a screenshot of the viewport.
     pub(crate) fn picture(&self, name: &str) {
         let below_target = || PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("page");
         let folder = std::env::var_os("EMNETCHAIN_SCREENSHOTS");
@@ -214,7 +212,7 @@ impl Browser {
         eprintln!("picture: {}", path.display());
     }
 
-    /// A command of the browser's own, beyond WebDriver.
+    /// Sends a command of the Chrome DevTools Protocol.
     fn command(&self, name: &str, parameters: &Value) {
         self.ask("goog/cdp/execute", &json!({ "cmd": name, "params": parameters }));
     }
@@ -239,8 +237,8 @@ fn request(address: SocketAddr, method: &str, path: &str, body: &str) -> String 
     format!("{method} {path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: {length}\r\n\r\n{body}")
 }
 
-/// Sends a request, and reads the status line and the body of its answer. The driver keeps the
-/// connection open, for every request.
+/// Sends a request, and returns the response's status line and body. The body is read by its
+/// length, because the driver keeps the connection open.
 fn exchange(address: SocketAddr, request: &str) -> io::Result<(String, Value)> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(PATIENCE))?;

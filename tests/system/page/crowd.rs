@@ -1,4 +1,4 @@
-//! A long chain, made through the protocol as quickly as it goes.
+//! Builds a long chain quickly, with concurrent plain JSON clients.
 
 use std::{
     sync::{
@@ -10,24 +10,23 @@ use std::{
 
 use crate::support::{Client, PATIENCE, Service};
 
-/// Clients that wait at the same time.
+/// The number of clients that join concurrently.
 const AT_ONCE: usize = 48;
 
-/// The sockets of a client of the crowd, by its number: those of a machine of its own.
+/// Returns the head and tail addresses of a numbered client. Each client has its own IP address.
 pub(crate) fn sockets(number: usize) -> (String, String) {
     let [_, a, b, c] = u32::try_from(number).unwrap().to_be_bytes();
     (format!("10.{a}.{b}.{c}:1000"), format!("10.{a}.{b}.{c}:2000"))
 }
 
-/// Joins a client.
 pub(crate) fn join(service: &Service, number: usize) -> Client {
     let (head, tail) = sockets(number);
     let connect = format!(r#"{{"msg":"CONNECT","head":"{head}","tail":"{tail}"}}"#);
     Client::say(service.chain(), connect)
 }
 
-/// Makes one chain of this number of clients, in no certain order but for the last one, which is
-/// returned: it waits for a newcomer.
+/// Builds a chain of `count` clients, and returns its tip, which waits for a newcomer. The tip has
+/// the highest number, and the other clients are in arbitrary order.
 pub(crate) fn chain_of(service: &Service, count: usize) -> Client {
     let next = AtomicUsize::new(0);
     let (sender, done) = mpsc::channel();
@@ -43,7 +42,7 @@ pub(crate) fn chain_of(service: &Service, count: usize) -> Client {
                 }
             });
         }
-        // The client at the tip then waits for the last one.
+        // Wait for all clients but the current tip, which finishes only when the last client joins.
         for _ in 0..count - 2 {
             done.recv_timeout(PATIENCE).expect("all but the tip are linked");
         }

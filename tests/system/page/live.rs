@@ -1,5 +1,5 @@
-//! What the page shows of a real service while its chain grows, breaks and heals, and how it finds
-//! its way in a long one.
+//! The status page of a real service: a chain that grows, breaks and is repaired, and navigation in
+//! a long chain.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -13,10 +13,10 @@ use super::{
 };
 use crate::support::{Client, Member, Service, chain, reconnect, repaired, told};
 
-/// Runs in the page: how each client that is drawn is joined with the next one.
+/// A script that returns what follows each displayed client, such as a link or a gap.
 const KINDS: &str = "return [...document.querySelectorAll('.client')].map((it) => it.dataset.kind)";
 
-/// Runs in the page: the heads of the clients that are drawn.
+/// A script that returns the head address of each displayed client.
 const HEADS: &str = "return [...document.querySelectorAll('button.head')].map((it) => it.value)";
 
 /// The bound on a search, including the scroll to its result.
@@ -27,7 +27,7 @@ pub(crate) fn look_at(service: &Service) -> Browser {
     Browser::open(&format!("http://{}/", service.address("HTTP")))
 }
 
-/// A repair id that would be a script if it were not text.
+/// A repair id that runs a script if the page fails to escape it.
 const HOSTILE: &str = "<img src=x onerror='document.title=1'><script>document.title=2</script>";
 
 #[test]
@@ -63,13 +63,13 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until_text(".standing", &["legacy client"]);
     browser.assert_readable_everywhere("three");
 
-    // From here on nothing may be drawn again: what a hand holds stays there.
+    // Mark the page and focus a button. Later updates must keep both the mark and the focus.
     browser.run("document.querySelector('button.head').focus(); document.body.dataset.mine = 1");
     let tip = add(&service, (members[2], tip), members[3]);
     let _tip = add(&service, (members[3], tip), members[4]);
     browser.until(HEADS, &heads(&members));
 
-    // The third one dies. Its neighbour before it asks, and then hears no more itself.
+    // The third client dies. Its earlier neighbour requests a repair, and later half-closes.
     let mut before = Client::say(service.repair(), reconnect(HOSTILE, &members[1].head()));
     browser.until(HEADS, &heads(&members));
     browser.until(KINDS, &json!(["link", "gap", "link", "link", "tip"]));
@@ -98,7 +98,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_names_come_first_and_placeholders_read_as_not_verified() {
+fn privileged_cards_begin_with_the_name_and_mark_placeholder_addresses() {
     require_browser();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -130,7 +130,7 @@ fn privileged_names_come_first_and_placeholders_read_as_not_verified() {
     browser.until_text("#explanation", &["[100::", "is a placeholder"]);
 }
 
-/// One more client for a chain.
+/// Links `member` to the waiting tip `before`, and returns the new tip's connection.
 fn add(service: &Service, (before, mut waiting): (Member, Client), member: Member) -> Client {
     let mut client = Client::say(service.chain(), member.connect());
     assert_eq!(client.object(), told("tail", &before.head()));
@@ -156,7 +156,7 @@ fn privileged_a_client_is_explained_and_the_view_can_be_shared() {
     browser.until_text("#explanation", &[&members[1].head(), &members[2].tail(), "ago"]);
     browser.assert_readable_everywhere("explained");
 
-    // A reader with the address of the page sees the same.
+    // A second browser that opens the same URL shows the same client.
     let url = browser.run("return location.href");
     let second = Browser::open(url.as_str().unwrap());
     second.until_text("#explanation", &[&members[1].head()]);
@@ -193,7 +193,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     browser.until_text("#summary", &[&format!("{} members", with_commas(count))]);
     assert!(nodes(&browser) < 2000, "{} nodes", nodes(&browser));
     let sought = sockets(count / 2).0;
-    // The best of several, so that a busy machine passes. The last one stays on the page.
+    // The fastest search counts, so that a busy machine passes. The last result stays on the page.
     let tries = [sockets(count / 4).0, sockets(3 * count / 4).0, sought.clone()];
     let took = tries.iter().map(|it| time_to_find(&browser, it)).fold(f64::INFINITY, f64::min);
     eprintln!("found among {count} after {took} ms");
@@ -201,7 +201,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     browser.until_text("#explanation", &[&sought]);
     browser.picture("long-found");
 
-    // The strip, the buttons and the keys lead anywhere.
+    // Navigate through the chain with the buttons and the slider.
     browser.click("[data-go=newest]");
     browser.until(
         "return document.querySelector('.client:last-child .head').value",
@@ -230,7 +230,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     );
     browser.until_text("#begin", &["earlier members"]);
 
-    // Two gaps, far from each other.
+    // Open two gaps that are far apart.
     let mut waiting = Vec::new();
     for number in [count / 3, 2 * count / 3] {
         let dead = sockets(number).0;
@@ -253,15 +253,15 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
-/// How many elements the page has.
+/// Returns the number of DOM elements.
 fn nodes(browser: &Browser) -> u64 {
     browser.run("return document.querySelectorAll('*').length").as_u64().unwrap()
 }
 
-/// Searches a socket, and returns after how many milliseconds its client is drawn and in sight.
+/// Searches for a socket, and returns the milliseconds until its client is in the viewport.
 fn time_to_find(browser: &Browser, socket: &str) -> f64 {
     browser.write("#address", socket);
-    // Measured in the page itself, for to ask it takes time as well.
+    // Measure inside the page, to exclude the latency of WebDriver.
     browser.run(&format!(
         "const began = performance.now();
          window.took = null;
@@ -288,7 +288,7 @@ fn with_commas(count: usize) -> String {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_users_the_host_a_closing_and_bans_are_shown_as_text() {
+fn privileged_users_roles_bans_and_a_closed_room_are_shown_as_text() {
     use crate::support::backend::{Player, call, keys_file};
 
     require_browser();

@@ -1,5 +1,5 @@
-//! Answers that no client of today can bring about: names and ids as hostile as they may get, each
-//! state of a socket, a thousand chains; and how the page asks for them.
+//! The status page with mocked API responses that are hard to provoke with real clients: hostile
+//! names and ids, every socket state, and a thousand chains. The page's requests are checked too.
 
 use emnetchain::plain::plain;
 use serde_json::{Value, json};
@@ -8,13 +8,13 @@ use tempfile::TempDir;
 use super::{browser::Browser, require_browser, stage::Stage};
 use crate::support::Service;
 
-/// What would be a script if it were not text, with a character that turns the line around.
+/// A string that runs a script unless it is escaped. It ends with a right-to-left override.
 const HOSTILE: &str =
     "\"><img src=x onerror=document.title=1><svg onload=document.title=2>\u{202e}";
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_names_of_strangers_stay_text() {
+fn privileged_hostile_names_are_escaped() {
     require_browser();
     let (_dir, _service, stage) = begin();
     stage.play("api/v1/chains", 200, chains(&[HOSTILE, ""], 2));
@@ -42,7 +42,7 @@ fn privileged_names_of_strangers_stay_text() {
     let injected = "return document.body.querySelectorAll('main :is(img, svg[onload])').length";
     assert_eq!(browser.run(injected), json!(0));
     assert!(browser.text("title").contains("EMNetChain"));
-    // The address leads to the chain again, with any name.
+    // The URL restores the selected chain, whatever characters its name has.
     browser.click("#list a");
     browser.until("return document.getElementById('explanation').hidden", &json!(true));
     let url = browser.run("return location.href");
@@ -52,7 +52,7 @@ fn privileged_names_of_strangers_stay_text() {
     let asked = stage.asked("api/v1/chain?").pop().unwrap();
     assert!(asked.contains("%3Cimg") && asked.contains("%22"), "{asked}");
     browser.assert_readable_everywhere("hostile");
-    // Should markup ever get in, the policy keeps it from running.
+    // Even if markup were injected, the Content Security Policy would keep it from running.
     browser.run(
         "const script = document.createElement('script');
          script.textContent = 'document.title = 3';
@@ -241,18 +241,18 @@ fn privileged_many_chains_are_listed_in_part_and_searched_by_name() {
     browser.assert_readable_everywhere("chains");
     browser.click("[data-order=size]");
     until_asked(&stage, "api/v1/chains?order=size&limit=");
-    // Two chains for one click: the list is in the middle of being asked for again.
+    // Find and click the link in one script, because the list is being refreshed meanwhile.
     browser.run("document.querySelectorAll('#list a')[3].click()");
     until_asked(&stage, "api/v1/chain?name=chain+3&");
 
-    // A chain that has gone says so, and the rest goes on.
+    // If the chain disappears, the page reports that and keeps updating.
     stage.play("api/v1/chain", 404, json!({ "error": "There is no such chain." }));
     browser.until_text("#summary", &["There is no such chain."]);
     browser.until_text("#pulse", &["live"]);
     assert_eq!(stage.at_once_max(), 1, "one question at a time");
 }
 
-/// Waits until the latest question of its kind begins so.
+/// Waits until the latest request for the path in `beginning` starts with `beginning`.
 fn until_asked(stage: &Stage, beginning: &str) {
     let kind = beginning.split('?').next().unwrap();
     crate::support::eventually(beginning, || {

@@ -1,8 +1,8 @@
-//! The status page, looked at with a real browser: what it shows of a real service, live, and of
-//! answers made up to be awkward. It takes Debian's packages `chromium` and `chromium-driver`.
+//! Tests the status page in a real browser, with a real service and with mocked API responses. The
+//! tests need Debian's packages `chromium` and `chromium-driver`.
 //!
-//! Each test leaves pictures of what it saw, in `EMNETCHAIN_SCREENSHOTS` or else below `target`.
-//! `EMNETCHAIN_PAGE_CLIENTS=100000` has the long chain as long as it may get.
+//! Screenshots are saved in `EMNETCHAIN_SCREENSHOTS`, or else below `target`.
+//! `EMNETCHAIN_PAGE_CLIENTS=100000` runs the test of a long chain at the maximum length.
 
 #![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 

@@ -1,5 +1,5 @@
-//! A proxy in front of a real service, below a path of its own. It passes on what it is asked, and
-//! answers some questions itself: with chains that no client of today could make.
+//! A proxy that serves a real instance under a path prefix. It forwards requests, except for the
+//! paths whose responses the test has mocked.
 
 use std::{
     collections::BTreeMap,
@@ -14,23 +14,23 @@ use serde_json::Value;
 
 use crate::support::{Client, Service};
 
-/// How long an answer takes, as on a way to somewhere else: questions at one time would meet.
+/// The simulated latency of a response, which makes concurrent requests overlap measurably.
 const WAY: Duration = Duration::from_millis(20);
 
-/// The proxy; it ends with the test program.
+/// The proxy, whose threads run until the test process exits.
 pub(crate) struct Stage {
     address: SocketAddr,
     play: Arc<Play>,
 }
 
-/// What is played.
+/// The state that the proxy's threads share.
 struct Play {
     behind: SocketAddr,
     answers: Mutex<BTreeMap<String, (u16, Value)>>,
     heard: Mutex<Heard>,
 }
 
-/// What was asked.
+/// The requests that the proxy has received.
 #[derive(Default)]
 struct Heard {
     queries: Vec<String>,
@@ -39,7 +39,7 @@ struct Heard {
 }
 
 impl Stage {
-    /// A proxy that passes on everything.
+    /// Starts a proxy in front of `service`, with no mocked responses yet.
     pub(crate) fn before(service: &Service) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -58,31 +58,31 @@ impl Stage {
         stage
     }
 
-    /// Where the page is.
+    /// Returns the URL of the status page behind the proxy.
     pub(crate) fn url(&self) -> String {
         format!("http://{}/below/a/path/", self.address)
     }
 
-    /// From now on gives this answer to a path.
+    /// Mocks the response to all later requests for `path`.
     pub(crate) fn play(&self, path: &str, code: u16, answer: Value) {
         self.play.answers.lock().unwrap().insert(path.to_owned(), (code, answer));
     }
 
-    /// What was asked for with this beginning, the latest last.
+    /// Returns the requested paths and queries that start with `beginning`, oldest first.
     pub(crate) fn asked(&self, beginning: &str) -> Vec<String> {
         let heard = self.play.heard.lock().unwrap();
         let queries = heard.queries.iter().filter(|query| query.starts_with(beginning));
         queries.cloned().collect()
     }
 
-    /// How many questions of scripts were under way at one time, at most.
+    /// Returns the highest number of API requests that were in flight at the same time.
     pub(crate) fn at_once_max(&self) -> usize {
         self.play.heard.lock().unwrap().at_once_max
     }
 }
 
 impl Play {
-    /// Answers one request; a browser that breaks off gets none.
+    /// Serves one request, unless the browser closes the connection first.
     fn serve(&self, mut stream: TcpStream) {
         let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map_while(Result::ok);
         let Some(first) = lines.next() else { return };
@@ -94,7 +94,7 @@ impl Play {
         thread::sleep(WAY);
         let answer = self.answer(query);
         self.heard.lock().unwrap().at_once -= usize::from(is_question);
-        // The browser may have lost interest.
+        // The browser may have cancelled the request.
         let _ = stream.write_all(answer.as_bytes());
     }
 

@@ -1,4 +1,4 @@
-//! The page must not look well when the cluster or its instance is not.
+//! The status page must not look healthy when the cluster or the page's instance has failed.
 
 use std::net::SocketAddr;
 
@@ -53,7 +53,7 @@ fn privileged_the_page_shows_that_the_cluster_has_no_leader() {
     browser.until("return document.querySelector('[data-key=gaps] dd').innerText", &json!("?"));
     browser.until_text("#members", &["follower", "voter", "ago"]);
     browser.until("return document.title.startsWith('⚠')", &json!(true));
-    // What it knew is still there, and the instance itself answers.
+    // The last known chain is still shown. The instance responds, so the stale banner is hidden.
     browser.until_text("#path", &[&members[0].head()]);
     assert_eq!(browser.run("return document.getElementById('stale').hidden"), json!(true));
     browser.assert_readable_everywhere("no-leader");
@@ -74,7 +74,7 @@ fn privileged_the_page_is_marked_stale_while_its_instance_does_not_respond() {
     let browser = look_at(&service);
     browser.until_text("#pulse", &["live"]);
 
-    // It hangs: no connection breaks, and yet nothing comes.
+    // A frozen instance keeps its connections open, but sends no response.
     service.signal("STOP");
     expect_stale(&browser);
     service.signal("CONT");

@@ -138,7 +138,7 @@ fn three_hosts_serve_one_name_through_an_upgrade_and_power_cuts() {
     hosts.iter().for_each(|host| room.expect_intact(host));
 }
 
-/// The base image's `cargo` compiles nothing, so this machine's cargo repeats its command.
+/// The test's base image has only a stub of `cargo`, so the host's cargo repeats its command.
 #[test]
 #[ignore = "needs root, bwrap, machines"]
 fn the_dockerfiles_cargo_command_compiles_the_build_context() {

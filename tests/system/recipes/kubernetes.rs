@@ -32,7 +32,7 @@ fn lose_volume(operator: &mut Operator, ordinal: u8) {
     fs::remove_dir_all(operator.set.storage(&format!("data-emnetchain-{ordinal}"))).unwrap();
 }
 
-/// Expects the pods, in order, to be the voters with these raft ids, and to have the clients.
+/// Expects the pods, in order, to be the voters with these Raft ids, and to know both clients.
 fn expect_ids(operator: &mut Operator, ids: &[u64]) {
     operator.set.wait_ready();
     for (ordinal, id) in (1..).zip(ids) {
@@ -53,7 +53,7 @@ fn a_pod_that_lost_its_volume_returns_by_one_command() {
     lose_volume(&mut operator, 2);
     operator.set.reconcile();
     operator.set.pods.get_mut(&2).unwrap().process.expect_exit(78);
-    // An operator is slower than the leader's failure detector.
+    // Wait for the leader's failure detector, as a human operator would be slower than it.
     std::thread::sleep(emnetchain::cluster::contact::LOST_AFTER);
     operator.follow("Replace a lost volume");
     expect_ids(&mut operator, &[1, 1_000_002, 3]);
@@ -84,8 +84,8 @@ fn neither_an_update_nor_one_node_can_take_two_voters_down() {
 /// The address of the Service that all pods share.
 const SHARED_ADDRESS: &str = "192.0.2.100";
 
-/// Makes the network's core the load balancers, and hides the pods from sites 8 and 9. The shared
-/// address has session affinity, and sends those two sites to different pods.
+/// Simulates the load balancers in the core router, and hides the pods from sites 8 and 9. The
+/// shared address has session affinity, and sends those two sites to different pods.
 fn balance(operator: &Operator) {
     let pod = |ordinal| operator.set.net.ip(ordinal);
     let mut rules = String::new();
@@ -145,7 +145,7 @@ fn a_lost_quorum_is_restored_from_the_surviving_volume() {
 
 #[test]
 #[ignore = "needs python3"]
-fn the_manifests_lead_a_labelled_back_end_to_the_http_port() {
+fn the_manifests_give_a_labelled_back_end_access_to_the_http_port() {
     let page = fs::read_to_string(deploy("kubernetes/README.md")).unwrap();
     let pod = yaml(&deploy("kubernetes/statefulset.yaml"))["spec"]["template"].take();
     let mut ports = items(&pod["spec"]["containers"][0]["ports"]);

@@ -32,7 +32,7 @@ impl Cgroup {
 
 impl Drop for Cgroup {
     fn drop(&mut self) {
-        // It is busy until its killed processes are gone.
+        // The group cannot be removed until its killed processes have exited.
         for _ in 0..100 {
             Command::new("find").arg(&self.0).args(["-type", "d", "-delete"]).finish();
             if !self.0.exists() {
@@ -92,7 +92,7 @@ impl Machine {
         self.wait_for("systemctl is-active multi-user.target");
     }
 
-    /// Kills all of its processes.
+    /// Kills all of the machine's processes.
     pub(crate) fn cut_power(&mut self) {
         self.running = None;
     }

@@ -1,7 +1,7 @@
 //! The recipes of `deploy/`, run from their own files.
 //!
-//! systemd, Docker and Compose are the real ones, on the machines of [`machine`]. Kubernetes is
-//! replayed: the tests interpret the manifests, and run the pods as chroots in the test network.
+//! systemd, Docker and Compose really run, on the machines of [`machine`]. Kubernetes is simulated:
+//! the tests interpret the manifests, and run the pods as chroots in the test network.
 
 mod compose;
 mod container;

@@ -1,4 +1,4 @@
-//! The StatefulSet controller and the kubelet: pods as the manifest describes them.
+//! Simulates the StatefulSet controller and the kubelet, which run the pods of the manifest.
 
 use std::{
     collections::BTreeMap,
@@ -98,7 +98,7 @@ impl StatefulSet {
         get(&format!("http://{ip}:{}{path}", port["containerPort"])).is_some()
     }
 
-    /// Returns the names of the headless Service. Odd pods get IPv6, to use both families.
+    /// Returns an `/etc/hosts` for the headless Service. Odd pods get IPv6, to test both families.
     fn hosts_file(&self) -> String {
         let service = text(&self.manifest["spec"]["serviceName"]);
         let ip = |n| if n % 2 == 1 { self.net.ipv6(n) } else { self.net.ip(n) };

@@ -31,8 +31,8 @@ const FIREWALL: &str = "table inet firewall { chain in {
     tcp dport { 80, 443, 8081 } accept; udp dport 3478 accept
 }; }";
 
-/// What a server that is in use has: a start page, another site with its own certificate, and a
-/// certificate for our name with the operator's own hook.
+/// Sets up a server that is already in use: a start page, another site with its own certificate,
+/// and a certificate for `chain.test` with the operator's own deploy hook.
 const OTHER_SITES: &str = r"
 echo 'the start page' > /var/www/html/index.html
 certbot certonly --webroot -w /var/www/html -d chain.test --deploy-hook 'touch /root/hook-has-run'
@@ -151,7 +151,7 @@ fn the_steps_harm_nothing_on_a_server_in_use_or_when_they_are_repeated() {
     scene.visit();
     assert_others_are_served();
 
-    // The operator's own site for our name stays, and takes the snippet.
+    // If the operator already has a site for the name, that site is kept and includes the snippet.
     server.run("rm /etc/nginx/conf.d/emnetchain.conf");
     server.run("sed -i s/host1/chain/ /etc/nginx/sites-enabled/other");
     scene.follow_steps();

@@ -1,4 +1,4 @@
-//! What an instance tells its service manager and its log. These tests need no engine.
+//! An instance's notifications to systemd, and its log. These tests need no systemd or Docker.
 
 use std::{
     fs::{self, File},

@@ -59,7 +59,7 @@ fn relay_grant(instance: std::net::SocketAddr) -> Value {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
+fn the_example_config_serves_nodes_behind_routers_and_over_ipv6() {
     let mut net = Net::new();
     let machine = Machine::boot(net.add(1, Access::Server));
     machine.run(&commands("systemd.md", "Install").join("\n"));
@@ -67,7 +67,7 @@ fn the_example_serves_nodes_behind_routers_and_over_ipv6() {
     let first = Terminal::node(net.add(2, Access::Home).command(PROGRAM), "host1.test", "first");
     let _second = Terminal::node(net.add(3, Access::Home).command(PROGRAM), "host1.test", "second");
     first.wait_for_link("second");
-    // The second has only IPv4 and the third only IPv6, so they need the relay.
+    // The second node has only IPv4 and the third only IPv6, so they need the relay.
     let url = format!("emnet://[{}]", net.ipv6(1));
     let third = Terminal::node(net.add(4, Access::Ipv6Only).command(PROGRAM), &url, "third");
     third.wait_for_relayed_link();
@@ -103,7 +103,7 @@ fn port_443_needs_the_drop_in_of_the_hosting_guide() {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn a_cluster_is_founded_restarted_and_repaired_host_by_host() {
+fn a_cluster_is_bootstrapped_restarted_and_repaired_host_by_host() {
     let (mut net, certs) = (Net::new(), TempDir::new().unwrap());
     shell(certs.path(), &format!("EMNetChain cluster certs . --initial-cluster {MEMBERS}"));
     let mut machines = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));

@@ -11,7 +11,7 @@ use crate::support::privileged::require;
 const LOCK: &str = include_str!("package-lock.json");
 
 #[test]
-fn the_libraries_are_those_of_the_shipped_grafana_from_any_registry() {
+fn the_lock_file_matches_the_shipped_grafana_and_names_no_registry() {
     let lock: Value = serde_json::from_str(LOCK).unwrap();
     for library in ["data", "schema"] {
         let version = &lock["packages"][format!("node_modules/@grafana/{library}")]["version"];
