@@ -1,10 +1,10 @@
-//! The processor's instructions for each step of a request, counted by valgrind. Unlike times they
-//! are the same on a busy machine, so a step that became dearer is seen at once.
+//! Counts the CPU instructions for each step of a request with valgrind. Unlike timings, the counts
+//! do not depend on the machine's load, so they reveal even a small regression.
 //!
-//! Each step runs in a process of its own, and what [`measured`] does is counted. The figures
-//! stand beside those of `benches/instructions.txt`, and one that exceeds its own by more than
-//! [`TOLERANCE`] fails. They are for the build of `tests/stages/run instructions`; with
-//! `UPDATE_GOLDENFILES=1` it writes the file.
+//! Each step runs in its own process, and only the work inside [`measured`] is counted. The run
+//! fails if a count exceeds its baseline in `benches/instructions.txt` by more than [`TOLERANCE`].
+//! The baselines hold for the build of `tests/stages/run instructions`. Set `UPDATE_GOLDENFILES=1`
+//! to rewrite them.
 
 #![expect(
     clippy::print_stdout,
@@ -40,16 +40,15 @@ use emnetchain::{
 use entries::{ENTRY, entry, understood};
 use report::{Table, whole};
 
-/// The figures that these are held against.
+/// The file with the baseline counts.
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 
-/// What a step may cost more than in the file: compilers and libraries of C differ a little.
+/// The share by which a count may exceed its baseline, because compilers and C libraries differ.
 const TOLERANCE: f64 = 0.1;
 
-/// Entries of the log that a step is done with.
+/// The number of Raft log entries that each step processes.
 const ENTRIES: usize = 50;
 
-/// The steps, by name.
 const STEPS: [(&str, fn()); 6] = [
     ("read CONNECT", read),
     ("encode for the log", encode),
@@ -75,7 +74,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Prints all figures; whether none exceeds the one in the file by too much.
+/// Prints all counts, and returns whether every count is within the tolerance of its baseline.
 fn compare() -> io::Result<bool> {
     let known = fs::read_to_string(FILE).unwrap_or_default();
     let known = |name: &str| {
@@ -114,7 +113,7 @@ fn compare() -> io::Result<bool> {
     Ok(is_good)
 }
 
-/// Returns the instructions that a process counts for a step.
+/// Runs a step in a child process under valgrind, and returns its instruction count.
 fn count(name: &str) -> io::Result<f64> {
     let mut valgrind = Program::new("valgrind");
     let counting = ["--tool=callgrind", "--callgrind-out-file=/dev/null"];
@@ -128,7 +127,7 @@ fn count(name: &str) -> io::Result<f64> {
     figure.ok_or_else(|| io::Error::other(format!("valgrind counts nothing:\n{said}")))
 }
 
-/// The part of a step that counts. Valgrind knows it by this name.
+/// Runs the counted part of a step. Valgrind finds this function by name, so it is never inlined.
 #[inline(never)]
 fn measured(work: &mut dyn FnMut()) {
     work();
@@ -153,7 +152,7 @@ fn decode() {
     });
 }
 
-/// Newcomers to one chain, each linked with the last.
+/// Applies the joins of clients to one chain, which links each client to the previous client.
 fn join() {
     let mut registry = Registry::default();
     registry.apply(&entries::start());
@@ -186,7 +185,6 @@ fn reflect() {
     });
 }
 
-/// The numbers of all clients.
 fn clients() -> std::ops::Range<usize> {
     0..ENTRIES * ENTRY
 }

@@ -15,7 +15,7 @@ use crate::meter::Meter;
 
 const WRITE_BYTES: usize = 16 * 1024;
 
-/// What a node requests for its sockets.
+/// The buffer size that a node requests for its sockets, so that the comparison is fair.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 
 /// Returns the configurations of a server, and of a client that trusts it.

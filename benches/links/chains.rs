@@ -13,13 +13,13 @@ use crate::{
     },
 };
 
-/// What a job has measured, and the result.
+/// A job's results, each as a description and a formatted value.
 type Figures = Vec<(&'static str, String)>;
 
 type Job = fn(&mut Crowd, &Net, &Options) -> Figures;
 
-/// Each job with the sizes of its chains. The first two need nodes that have not talked yet, and
-/// the last removes nodes.
+/// Each job with the chain sizes at which it runs. The order matters: `idle` and `first` need nodes
+/// that have not exchanged messages yet, and `crash` removes nodes.
 pub(crate) const JOBS: [(&str, &[u8], Job); 7] = [
     ("idle", &[8, 100], idle),
     ("first", &[30], first),
@@ -30,7 +30,7 @@ pub(crate) const JOBS: [(&str, &[u8], Job); 7] = [
     ("crash", &[8], crash),
 ];
 
-/// The fewest nodes with which every job has its roles.
+/// The smallest chain in which every job finds distinct senders, recipients and bystanders.
 pub(crate) const NODES_MIN: u8 = 5;
 
 const SERVICE_SITE: u8 = 1;
@@ -79,12 +79,12 @@ fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Counts both directions, with IP headers.
+/// Returns the captured bytes of both directions, including IP headers.
 fn traffic(capture: &Capture) -> f64 {
     capture.packets().iter().map(|packet| packet.bytes().len() as f64).sum()
 }
 
-/// Limits what a site's host sends, while a function runs.
+/// Runs a function while the upload rate of a site's host is limited.
 fn with_uplink<T>(net: &Net, site: u8, megabits: u64, function: impl FnOnce() -> T) -> T {
     let limit = format!("tbf rate {megabits}mbit burst 32k latency 50ms");
     net.host(site).shell(&format!("tc qdisc replace dev wan root {limit}"));
@@ -93,7 +93,7 @@ fn with_uplink<T>(net: &Net, site: u8, megabits: u64, function: impl FnOnce() ->
     result
 }
 
-/// Lets two nodes talk until a link between them, if there is to be one, is up.
+/// Exchanges messages between two nodes, so that any member link opens before the measurement.
 fn warm_up(crowd: &mut Crowd, from: usize, to: usize) {
     for _ in 0..4 {
         crowd.time(|it| it.ask(from, to, SHORT_BYTES));
@@ -117,8 +117,8 @@ fn idle(crowd: &mut Crowd, net: &Net, options: &Options) -> Figures {
     ]
 }
 
-/// Two nodes have only one first message, and may have a shortcut by chance. So it takes three
-/// pairs, from the ends inwards.
+/// Measures the latency of the first message between two nodes. Each pair gives only one sample,
+/// and may have a shortcut by chance, so this uses three pairs, from the chain's ends inwards.
 fn first(crowd: &mut Crowd, _: &Net, _: &Options) -> Figures {
     let last = crowd.last();
     let pairs = (0..3).filter(|index| *index < last - index);
@@ -147,7 +147,8 @@ fn broadcast(crowd: &mut Crowd, _: &Net, options: &Options) -> Figures {
     figures.into()
 }
 
-/// The first transfer is between nodes that may not have talked, and counts the third's traffic.
+/// Measures how a transfer between two nodes affects a third node between them, and vice versa. The
+/// third node's traffic is counted in the first transfer, when a member link may be missing.
 fn third(crowd: &mut Crowd, net: &Net, options: &Options) -> Figures {
     let (from, to, site) = (1, crowd.last() - 1, crowd.peers[crowd.last() / 2].site);
     let mut megabits = || 80.0 / crowd.time(|it| it.send(from, to, 10 * MB)).as_secs_f64();

@@ -14,15 +14,15 @@ use tokio::{runtime::Runtime, sync::oneshot};
 
 use emnetchain_test_support::{eventually, net::Net};
 
-/// The site of the first node. Sites are in the order of the nodes' starts.
+/// The network site of the first node. Each further node gets the next site number.
 pub(crate) const FIRST_SITE: u8 = 2;
 
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The longest wait for a message. 10 MB take 90 s on the slowest line.
+/// The timeout for a join or a message. It is long because 10 MB take 90 s on the slowest line.
 const PATIENCE: Duration = Duration::from_secs(240);
 
-/// A message begins with its number, and then a byte that says whether it wants an answer.
+/// A message begins with its 8-byte number, and a byte that says whether it requests a response.
 const HEADER_BYTES: usize = 9;
 
 /// A message's number, and when a node read it.
@@ -33,9 +33,9 @@ pub(crate) struct Peer {
     pub(crate) site: u8,
     pub(crate) id: MemberId,
     sender: NodeSender,
-    /// Stops the thread from running the node, and leaves its sockets open.
+    /// Dropping this stops the thread from running the node, but leaves the node's sockets open.
     freeze: Option<oneshot::Sender<()>>,
-    /// Ends the thread.
+    /// Dropping this ends the thread.
     end: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -142,7 +142,7 @@ impl Crowd {
         self.submit(from, Some(to), bytes, false)
     }
 
-    /// Sends a message that counts as arrived when its answer has.
+    /// Sends a request. It counts as arrived when the sender has received the response.
     pub(crate) fn ask(&mut self, from: usize, to: usize, bytes: usize) -> Sent {
         self.submit(from, Some(to), bytes, true)
     }
@@ -160,7 +160,7 @@ impl Crowd {
         Sent { number: self.count, at, addressees: if to.is_some() { 1 } else { self.last() } }
     }
 
-    /// Waits until all addressees have a message, and returns how long it took.
+    /// Waits until all recipients have received a message, and returns its latency.
     pub(crate) fn wait(&mut self, sent: Sent) -> Duration {
         loop {
             let mut arrivals = self.arrivals.iter().filter(|(number, _)| *number == sent.number);
@@ -171,7 +171,7 @@ impl Crowd {
         }
     }
 
-    /// Sends with a function, and waits.
+    /// Sends a message with `send`, waits for its delivery, and returns its latency.
     pub(crate) fn time(&mut self, send: impl FnOnce(&mut Self) -> Sent) -> Duration {
         let sent = send(self);
         self.wait(sent)

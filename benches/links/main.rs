@@ -109,7 +109,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Lets quinn and the nodes take turns, so that both see the same load on the machine.
+/// Alternates between plain quinn and two nodes, so that the machine's load affects both alike.
 fn loopback(job: &str, load: Load, options: &Options, timing: Timing, table: &mut Table) {
     let (mut quinn, mut link, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..options.rounds.unwrap_or(5) {

@@ -11,7 +11,7 @@ use emnetchain::clock;
 
 use emnetchain_test_support::{eventually, net::Host};
 
-/// How long the receiver outlives the sender's last message.
+/// How long both ends keep running after the last send, so that messages in flight can arrive.
 const DRAIN: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct Timing {
     pub(crate) duration: Duration,
 }
 
-/// What the two ends share. They count bytes of payload.
+/// The state that the sender and the receiver share. The counters are in bytes of payload.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     pub(crate) sent: AtomicU64,
@@ -32,11 +32,11 @@ pub(crate) struct Meter {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Measurement {
-    /// The goodput after the warm-up.
+    /// The goodput after the warm-up, in Mbit/s.
     pub(crate) megabits: f64,
     /// The user and system time of both ends, over the whole run.
     pub(crate) cpu_seconds_per_gigabyte: f64,
-    /// The share of what was sent that arrived, over the whole run.
+    /// The percentage of the sent bytes that arrived, over the whole run.
     pub(crate) percent: f64,
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn measure(
 ) -> Measurement {
     let meter = &Meter::default();
     thread::scope(|scope| {
-        // Dropping the sender stops both ends, also if this thread panics.
+        // Dropping `stop` ends both threads, even if this thread panics.
         let (stop, stopped) = tokio::sync::watch::channel(());
         let also_stopped = stopped.clone();
         let ends = [
@@ -74,7 +74,7 @@ pub(crate) fn measure(
     })
 }
 
-/// Runs one end on this thread until it is stopped. Returns the thread's processor seconds.
+/// Runs one end on this thread until it is stopped. Returns the thread's CPU time in seconds.
 fn run(
     host: Option<&Host>,
     end: impl AsyncFnOnce(&Meter),

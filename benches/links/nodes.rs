@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(1);
 pub(crate) enum Load {
     /// Reliable broadcasts, as fast as the link accepts them.
     Transfer,
-    /// The same, addressed to the receiver.
+    /// Reliable messages addressed to the receiver, as fast as the link accepts them.
     Addressed,
     /// Unreliable messages at this many bits per second.
     Unreliable(u64),
@@ -43,7 +43,7 @@ impl NodePlan<'_> {
         measure(timing, hosts, send, async |meter| self.receive(load, meter).await)
     }
 
-    /// Joins with the floor of `Chain::join`, and waits for a direct, encrypted link.
+    /// Joins with the minimum sending rate of `Chain::join`, and awaits a direct, encrypted link.
     async fn join(self) -> Node {
         // Earlier releases, against which this also builds, lack `Node::builder`.
         let builder = Chain::builder(self.url).congestion(self.congestion);

@@ -10,7 +10,7 @@ use emnetchain_test_support::net::Host;
 pub(crate) use emnetchain_test_support::{net, process::ChildGuard};
 use tempfile::TempDir;
 
-/// An instance that introduces the nodes, and relays for those without a direct path.
+/// An instance of the service. It introduces the nodes, and relays if they have no direct path.
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) url: String,
@@ -35,7 +35,7 @@ impl Server {
             .spawn()
             .unwrap();
         let mut server = Self { url: String::new(), child: ChildGuard(child), _data: data };
-        // The HTTP banner is the last.
+        // The HTTP server's banner is printed last.
         for line in BufReader::new(server.child.stdout.as_mut().unwrap()).lines() {
             match line.unwrap().split_once(" Server listening on ") {
                 Some(("EMNetChain", address)) => server.url = format!("emnet://{address}"),

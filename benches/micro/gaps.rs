@@ -1,7 +1,7 @@
-//! What becomes of a chain when many are lost at once, or when two ends in one hostile hand cut it:
-//! the registry alone, in log time. Printed are how long the dearest entry takes to apply, how long
-//! a client that lives waits for its partner, and for how long it is cut off (rules 5 to 8 of
-//! `proto-docs/protocol/chains.md`). Each scenario ends with the path that it must end with.
+//! Measures chain repairs when many clients fail at once, or when an attacker at both ends cuts the
+//! chain (rules 5 to 8 of `proto-docs/protocol/chains.md`). It runs the registry alone, in log
+//! time. It prints the time to apply the slowest entry, and the longest times for which a live
+//! client waits for a partner or is cut off. Each scenario also checks the resulting chain.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
@@ -33,10 +33,10 @@ use report::{Table, whole};
 const INSTANCE: InstanceId = InstanceId(1);
 const INCARNATION: Incarnation = Incarnation(1);
 
-/// How often time is stamped, in milliseconds of the log.
+/// The interval between `Tick` commands, in milliseconds of log time.
 const TICK_MS: u64 = 100;
 
-/// How long a scenario may take until all are told, in milliseconds of the log.
+/// The timeout for all waiting sockets to get a partner, in milliseconds of log time.
 const PATIENCE_MS: u64 = 120_000;
 
 /// Measures what many losses at once, and hostile ends, cost the others.
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(wrong > 0))
 }
 
-/// What a scenario showed.
+/// The measurements of a scenario, and its failed checks.
 #[derive(Default)]
 struct Seen {
     dearest: Duration,
@@ -108,23 +108,23 @@ struct Seen {
 /// A client by its number, and one of its sockets.
 type Side = (u32, Part);
 
-/// A chain, and what its clients ask and are told.
+/// A registry with one chain, and the requests and responses of its simulated clients.
 struct World {
     registry: Registry,
     now_ms: u64,
     sessions: u64,
-    /// The asking client of each session, and since when.
+    /// The pending request of each session: the waiting socket, and the time of the request.
     asks: BTreeMap<u64, (Side, u64)>,
-    /// Partners told since the scenario began.
+    /// The partner that each socket has been given since the scenario began.
     told: BTreeMap<Side, Socket>,
     dead: BTreeSet<u32>,
-    /// Living clients that are cut off, since when.
+    /// The live clients that are cut off, each with the time at which that began.
     cut: BTreeMap<u32, u64>,
     seen: Seen,
 }
 
 impl World {
-    /// A chain of clients, each linked with its neighbours; the last one waits.
+    /// Builds a fully linked chain. The last client still waits for a newcomer.
     fn new(clients: u32) -> Self {
         let mut world = Self {
             registry: Registry::default(),
@@ -147,7 +147,7 @@ impl World {
         world
     }
 
-    /// A client is gone, and so are its sessions.
+    /// Marks a client as dead, and disconnects its sessions.
     fn lose(&mut self, number: u32) {
         let its = |(_, ((of, _), _)): &(&u64, &(Side, u64))| *of == number;
         let sessions: BTreeSet<u64> = self.asks.iter().filter(its).map(|(id, _)| *id).collect();
@@ -180,7 +180,7 @@ impl World {
         }
     }
 
-    /// Applies one entry, and notes what is told.
+    /// Applies and times one log entry, and records the partners that it gives to sockets.
     fn apply(&mut self, commands: Vec<Command>) {
         let proposal = Proposal { at: Timestamp(self.now_ms), batch: None, commands };
         let begun = clock::now();
@@ -213,7 +213,7 @@ impl World {
         }
     }
 
-    /// Looks for how long clients that live are cut off.
+    /// Updates the longest time for which a live client has been cut off.
     fn note_cut(&mut self) {
         if self.registry.totals().cut_off == 0 {
             return self.cut.clear();
@@ -229,7 +229,7 @@ impl World {
         self.seen.longest_cut_ms = self.seen.longest_cut_ms.max(longest.unwrap_or_default());
     }
 
-    /// Lets time pass, stamped as the leader does.
+    /// Advances log time by applying `Tick` commands, as the leader does.
     fn pass(&mut self, ms: u64) {
         let end = self.now_ms + ms;
         while self.now_ms < end {
@@ -239,7 +239,7 @@ impl World {
         }
     }
 
-    /// The numbers of the clients of the path, from its first client to its tip.
+    /// Returns the numbers of the clients on the chain's main run, from the first to the tip.
     fn path(&self) -> Vec<u32> {
         let window = self.registry.window(&ChainName::default(), Place::Start, 1);
         let first = window.and_then(|window| window.clients.first().copied());
@@ -254,7 +254,7 @@ impl World {
         }
     }
 
-    /// Waits until all of these sockets are told a partner, and no client is cut off.
+    /// Advances log time until all these sockets have a partner. A timeout counts as a failure.
     fn settle(&mut self, sides: &BTreeSet<Side>) {
         let end = self.now_ms + PATIENCE_MS;
         while self.now_ms < end && !sides.iter().all(|side| self.told.contains_key(side)) {
@@ -265,7 +265,8 @@ impl World {
     }
 }
 
-/// One hand joins before and after all others, and says that its neighbours are gone.
+/// An attacker owns the first and the last client, and falsely reports their neighbours as lost.
+/// Returns the results of the cut, of a repair inside the cut-off run, and of that run's return.
 fn hostile_ends(honest: u32) -> [Seen; 3] {
     let mut world = World::new(honest + 2);
     let last = honest + 1;
@@ -296,7 +297,7 @@ fn hostile_ends(honest: u32) -> [Seen; 3] {
     [first, second, world.seen]
 }
 
-/// Many are lost at once, and those that are left ask for each lost neighbour within four seconds.
+/// Many clients fail at once. The survivors report each lost neighbour within four seconds.
 fn mass_loss(clients: u32, percent: u64, chance: &mut TestRng) -> Seen {
     let mut world = World::new(clients);
     let lost: Vec<bool> = (0..clients).map(|_| chance.percent(percent)).collect();
@@ -318,7 +319,7 @@ fn mass_loss(clients: u32, percent: u64, chance: &mut TestRng) -> Seen {
         }
         world.pass(TICK_MS);
     }
-    // The first one has no one to wait for, and the tip waits for a newcomer.
+    // The first survivor has no earlier neighbour to wait for, and the last waits for a newcomer.
     let ends = [(left[0], Part::Tail), (left[left.len() - 1], Part::Head)];
     let waiting = asking.into_iter().filter(|side| !ends.contains(side)).collect();
     world.settle(&waiting);
@@ -327,7 +328,7 @@ fn mass_loss(clients: u32, percent: u64, chance: &mut TestRng) -> Seen {
     world.seen
 }
 
-/// The last client dies, a newcomer joins behind it, and its neighbour notices two seconds later.
+/// The tip dies, and a newcomer joins behind it. The tip's earlier neighbour notices 2 s later.
 fn dead_tip(clients: u32) -> Seen {
     let mut world = World::new(clients);
     let tip = clients - 1;
@@ -347,8 +348,8 @@ fn dead_tip(clients: u32) -> Seen {
     world.seen
 }
 
-/// A client in the middle dies; one neighbour notices after 4 s, the other one after 16 s. A
-/// newcomer may wait meanwhile behind a tip that died as well.
+/// A client in the middle dies, and its neighbours notice after 4 s and after 16 s. With
+/// `newcomer_waits`, the tip dies too, and a newcomer waits behind the dead tip meanwhile.
 fn slow_neighbour(clients: u32, newcomer_waits: bool) -> Seen {
     let mut world = World::new(clients);
     let gone = clients / 2;
@@ -385,7 +386,7 @@ fn session(connection: u64) -> SessionId {
     SessionId { instance: INSTANCE, incarnation: INCARNATION, connection }
 }
 
-/// The socket of a client, whose number its address spells.
+/// Returns a client's socket. Its IP address encodes the client's number.
 fn socket((number, part): Side) -> Socket {
     let [_, x, y, z] = number.to_be_bytes();
     let port = match part {

@@ -1,6 +1,6 @@
-//! The registry alone, without disk, network or replicas: how long it applies one command, and
-//! whether that depends on how many clients it knows. Commands come in entries as full as the
-//! proposer makes them, and the digest follows the changed records after each as in the storage.
+//! Measures the time to apply a command at several registry sizes, without disk, network or
+//! replication. Each log entry holds the maximum number of commands. After each entry, the
+//! registry's digest is updated from the changed records, as the storage layer does.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
@@ -36,7 +36,7 @@ const HEAD_PORT: u16 = 1000;
 const TAIL_PORT: u16 = 2000;
 const ORPHAN_PORT: u16 = 3000;
 
-/// Operations of each job, at every size of the registry.
+/// The number of commands that a job times at each registry size.
 const SAMPLE: u32 = 2000;
 
 /// Measures the registry.
@@ -97,24 +97,24 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!all_right))
 }
 
-/// What is measured, in this order.
+/// The measured operations, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Job {
-    /// Newcomers, each of which is linked with the tip.
+    /// New clients join, and each is linked to the tip.
     Join,
-    /// The same while a reader holds a copy of the image, as a snapshot does.
+    /// New clients join while a reader holds a copy of the image, as during a snapshot.
     JoinUnderCopy,
-    /// Clients that come back and are told again.
+    /// Known clients reconnect, and get their partners again.
     Resume,
-    /// Pairs of sockets that no chain knows, by a common id.
+    /// Sockets that belong to no chain are paired by a shared repair id.
     Pair,
-    /// Neighbours of a client that is gone, linked across the gap.
+    /// The two neighbours of a lost client are linked across the gap.
     Mend,
-    /// The copy itself, per client.
+    /// The registry's image is cloned. The time is reported per client.
     Copy,
-    /// A registry from its image, per client.
+    /// A registry is rebuilt from its image. The time is reported per client.
     Rebuild,
-    /// Newcomers, for each of which another client makes room, for the registry is full.
+    /// New clients join a full registry, so each join evicts another client.
     Room,
 }
 
@@ -144,7 +144,7 @@ impl Job {
     }
 }
 
-/// How long some operations took, and how many effects were missing or too many.
+/// The duration of a job's operations, and the number of missing or surplus responses.
 struct Timing {
     operations: u32,
     took: Duration,
@@ -159,15 +159,15 @@ impl Timing {
 
 struct Bench {
     registry: Registry,
-    /// Clients that joined so far, which are numbered in their order.
+    /// How many clients have joined. Clients are numbered in join order.
     joined: u32,
-    /// Clients up to this number may have been taken out by [`Job::Mend`].
+    /// Clients up to this number may have been cut out of the chain by [`Job::Mend`].
     mended: u32,
     orphans: u32,
     sessions: u64,
     batches: u64,
     digest: Option<RunningDigest>,
-    /// From one client's address to the next one's. It is odd, so no address comes twice.
+    /// The step between consecutive clients' addresses. It is odd, so no address repeats.
     stride: u32,
 }
 
@@ -254,7 +254,7 @@ impl Bench {
         self.timed(commands, 2)
     }
 
-    /// Every fourth client is gone; its neighbours ask for each other under one id.
+    /// Repairs gaps as if every fourth client had failed: its neighbours send the same repair id.
     fn mend(&mut self) -> Timing {
         let first = self.mended + 2;
         self.mended += 2 * SAMPLE + 2;
@@ -268,7 +268,7 @@ impl Bench {
         self.timed(commands, 1)
     }
 
-    /// Applies `commands`, each of which must make the registry tell `tells_each` sessions.
+    /// Applies and times `commands`. Each must cause `tells_each` responses on average.
     fn timed(&mut self, commands: Vec<Command>, tells_each: usize) -> Timing {
         let operations = u32::try_from(commands.len()).expect("a sample is far smaller");
         let (mut took, mut tells) = (Duration::ZERO, 0);
@@ -283,7 +283,7 @@ impl Bench {
         Timing { operations, took, wrong }
     }
 
-    /// Applies one entry: how long it took, and how many sessions are told.
+    /// Applies one log entry. Returns the time that this took, and the number of responses.
     fn apply(&mut self, commands: Vec<Command>) -> (Duration, usize) {
         self.batches += 1;
         let batch = BatchId { instance: INSTANCE, incarnation: INCARNATION, number: self.batches };
@@ -321,7 +321,7 @@ impl Bench {
         }
     }
 
-    /// Returns a socket of client or orphan `number`.
+    /// Returns the socket with this port of the client or unknown socket with this number.
     fn socket(&self, number: u32, port: u16) -> Socket {
         let [_, x, y, z] = number.wrapping_mul(self.stride).to_be_bytes();
         Socket::parse(&format!("10.{x}.{y}.{z}:{port}")).expect("it is an IPv4 socket")
@@ -333,7 +333,7 @@ impl Bench {
     }
 }
 
-/// What the process has in memory, as Linux tells.
+/// Returns the resident memory of this process, or `None` if `/proc` is unavailable.
 fn resident_bytes() -> Option<u64> {
     let pages = std::fs::read_to_string("/proc/self/statm").ok()?;
     Some(4096 * pages.split(' ').nth(1)?.parse::<u64>().ok()?)

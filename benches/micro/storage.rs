@@ -1,5 +1,5 @@
-//! The storage alone, on the machine's disk: the raft log, the image, a snapshot and a start, with
-//! registries of several sizes. `benches/README.md` tells more.
+//! Times the storage layer alone on a real disk, at several registry sizes: appending to the Raft
+//! log, writing the image, starting, and building a snapshot. See `benches/README.md`.
 
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
 
@@ -87,7 +87,7 @@ async fn measure(clients: usize) -> [(&'static str, Duration, Option<i64>); 4] {
     ]
 }
 
-/// Opens the stores; their effects are dropped.
+/// Opens the stores. The effects of applied entries are discarded, since there are no sessions.
 fn open(directory: &Path, metrics: &Metrics) -> Stores {
     let ((effects, _), (faults, _)) = (mpsc::channel(1), fault::channel());
     Stores::open(directory, INSTANCE, None, effects, metrics, &faults).unwrap()

@@ -1,7 +1,7 @@
-//! How long clients wait when an instance of three goes: the leader is killed, the leader is
-//! stopped in order, a follower is killed. Three instances on loopback, as they are shipped; the
-//! clients are pairs of strangers that ask for each other through the two that stay.
-//! `benches/README.md` tells more.
+//! Measures how long clients wait when the leader of three instances is killed or stopped
+//! gracefully, or when a follower is killed. The instances run on loopback with default timeouts.
+//! Pairs of clients request repairs through the two remaining instances, and the wait for their
+//! responses is timed. See `benches/README.md`.
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 
@@ -25,7 +25,7 @@ use emnetchain_test_support as support;
 use report::{Table, milliseconds};
 use support::{Client, Service, cluster::Cluster, eventually, reconnect, repaired};
 
-/// Pairs that are told before and after each event, so that it happens amid answers.
+/// How many pairs must be served before and after each fault, so that the fault happens under load.
 const PAIRS_AROUND: usize = 20;
 
 /// Measures how long clients wait when an instance of three goes.
@@ -132,16 +132,16 @@ fn follower_kill(cluster: &mut Cluster, pairs: &Pairs) -> Duration {
     wait
 }
 
-/// Pairs of strangers, each with an id and sockets of its own.
+/// The load: pairs of sockets that belong to no chain, each pair with its own repair id.
 #[derive(Debug, Default)]
 struct Pairs {
     last: AtomicU64,
-    /// Requests that were not answered, though their instance ran.
+    /// How many requests got a wrong response or no response, although their instance was running.
     failures: AtomicU64,
 }
 
 impl Pairs {
-    /// Has the next pair ask at these two instances, and returns when both are told.
+    /// Sends a new pair's RECONNECTs, one to each instance, and waits for both responses.
     fn tell(&self, at: [&Service; 2]) {
         let number = self.last.fetch_add(1, Ordering::SeqCst);
         let sockets = [0, 1].map(|part| {
@@ -162,8 +162,8 @@ impl Pairs {
         }
     }
 
-    /// Has pairs ask one after the other while something happens; the longest time from one pair's
-    /// answers to those of the next.
+    /// Runs one pair after another before, during and after `happen`. Returns the longest interval
+    /// between the responses of two consecutive pairs.
     fn longest_wait(&self, at: [&Service; 2], happen: impl FnOnce()) -> Duration {
         let (stopping, told) = (AtomicBool::new(false), Mutex::new(Vec::<Instant>::new()));
         let count = || told.lock().expect("no thread panics with it").len();

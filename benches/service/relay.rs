@@ -1,4 +1,4 @@
-//! Relayed packets per processor second, beside coturn's. `benches/README.md` tells more.
+//! Compares the relay with coturn in packets per second of CPU time. See `benches/README.md`.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
@@ -49,7 +49,7 @@ struct Options {
     bench: bool,
 }
 
-/// The transport of both ends, and the packets that a link has under way.
+/// Each job's transport, and the number of packets that each link has in flight.
 const JOBS: [(&str, usize); 3] = [("udp", 1), ("udp", 4), ("tcp", 4)];
 
 fn main() {
@@ -63,7 +63,7 @@ fn main() {
     let mut table =
         Table::new(&["transport", "burst", "service, per CPU s", "coturn", "service ÷ coturn"]);
     for (transport, burst) in JOBS {
-        // Allocations end with their client.
+        // Keep the sessions open, because a relay allocation ends with its client's session.
         let mut askers = Vec::new();
         let mut links = servers.map(|(issuer, _)| {
             (0..options.links).map(|_| open(issuer, transport, &mut askers)).collect::<Vec<_>>()
@@ -77,7 +77,7 @@ fn main() {
         let rate = |server: usize| whole(median(rounds.iter().map(|it| it[server]).collect()));
         let ratios: Vec<f64> = rounds.iter().map(|[ours, theirs]| ours / theirs).collect();
         table.row(vec![transport.to_owned(), burst.to_string(), rate(0), rate(1), ratio(&ratios)]);
-        // A later job may get the same client ports.
+        // Release the allocations, because a later job may get the same client ports.
         links.iter_mut().flatten().flatten().for_each(|end| drop(end.ask(Ask::Refresh(0))));
     }
     table.print();
@@ -102,7 +102,7 @@ fn open(issuer: &Service, transport: &str, askers: &mut Vec<Asker>) -> [End; 2] 
     link([(); 2].map(|()| wire(address(&grant, transport))), signers(&grant))
 }
 
-/// Returns packets per processor second of the server. Every packet must arrive intact.
+/// Returns the packets relayed per second of the server's CPU time. Every packet must be intact.
 fn measure(options: &Options, burst: usize, links: &mut [[End; 2]], process: u32) -> f64 {
     let payload = vec![7; options.bytes];
     let packet = channel_data(&payload);
@@ -123,7 +123,7 @@ fn measure(options: &Options, burst: usize, links: &mut [[End; 2]], process: u32
 struct Coturn(support::process::ChildGuard, SocketAddr);
 
 impl Coturn {
-    /// Starts it on loopback, with one relay thread like the service.
+    /// Starts coturn on loopback, with one relay thread like the service.
     fn start(dir: &Path) -> Self {
         let at = free_address();
         let mut command = Command::new("turnserver");
@@ -141,9 +141,9 @@ impl Coturn {
         coturn
     }
 
-    /// Starts an instance that hands out credentials for it.
+    /// Starts an instance of the service that issues credentials for this coturn.
     fn issuer(&self, dir: &Path) -> Service {
-        // A temporary file is readable only by its owner.
+        // The secret's file must be private, and a temporary file is readable only by its owner.
         let secret = tempfile::NamedTempFile::new_in(dir).unwrap();
         std::fs::write(&secret, SECRET).unwrap();
         let addresses = format!("udp://{0},tcp://{0}", self.1);

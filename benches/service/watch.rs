@@ -1,4 +1,4 @@
-//! What watchers cost joins, and how soon they hear of one. `benches/README.md` tells more.
+//! Measures how watchers affect join throughput, and their event latency. See `benches/README.md`.
 
 #![expect(clippy::print_stdout, reason = "the figures are what the benchmark is for")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]
@@ -26,7 +26,7 @@ use tempfile::TempDir;
 
 const OWN: &str = env!("CARGO_BIN_EXE_EMNetChain");
 
-/// The chains that have a watcher of their own.
+/// The number of rooms that each have a dedicated watcher.
 const WATCHED: u32 = 100;
 
 /// Measures the watch.
@@ -89,7 +89,7 @@ fn start(program: &Path) -> (Service, TempDir) {
     (service, dir)
 }
 
-/// Joins and leaves; returns when the WELCOME came.
+/// Joins a room and leaves it again. Returns the time at which the WELCOME arrived.
 fn visit(at: std::net::SocketAddr, number: u32, chain: u32) -> Instant {
     let claims = json!({"chain": chain.to_string(), "sub": number.to_string()});
     let (player, welcomed) = (Player::join(at, number + 1, claims).unwrap(), clock::now());
@@ -117,7 +117,7 @@ fn rate_and_memory(options: &Options, program: &Path, is_watched: bool) -> [f64;
     [rate, service.resident_kib() as f64]
 }
 
-/// Returns the milliseconds from each WELCOME to its event, in ascending order.
+/// Returns the sorted delays, in milliseconds, from each WELCOME to the watcher's `joined` event.
 fn delays(joins: u32) -> Vec<f64> {
     let (service, _dir) = start(Path::new(OWN));
     let mut stream = watch(&service, "*", "");

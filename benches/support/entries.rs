@@ -1,4 +1,4 @@
-//! Entries of the log in which clients join one chain, for the benchmarks of single steps.
+//! Builds Raft log entries in which clients join one chain, for the micro-benchmarks.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -10,27 +10,27 @@ use emnetchain::{
 
 use super::protocol;
 
-/// Requests in an entry, as with many clients at a time.
+/// The number of requests in a log entry, which is typical when many clients join at once.
 pub(crate) const ENTRY: usize = 16;
 
 pub(crate) const INSTANCE: InstanceId = InstanceId(1);
 const INCARNATION: Incarnation = Incarnation(1);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Cuts a message out of the bytes, and reads it.
+/// Decodes and parses a CONNECT request, as the service does.
 pub(crate) fn understood(text: &str) -> ConnectRequest {
     let object = Decoder::new(Dialect::Seed).next(&mut text.as_bytes());
     let object = object.expect("it is whole").expect("it is a message");
     ConnectRequest::parse(&object, AddressPolicy::Any, LOOPBACK).expect("it is a request")
 }
 
-/// Returns the entry that comes before all others: the instance begins its life.
+/// Returns the first log entry, which starts the instance's incarnation.
 pub(crate) fn start() -> Proposal {
     let start = Command::Start { instance: INSTANCE, incarnation: INCARNATION };
     Proposal { at: Timestamp(1), batch: None, commands: vec![start] }
 }
 
-/// Returns an entry of the log: the requests of clients that join at the same time.
+/// Returns the log entry with this index, in which [`ENTRY`] clients join.
 pub(crate) fn entry(number: usize) -> Proposal {
     let commands = (number * ENTRY..(number + 1) * ENTRY).map(|client| {
         let ConnectRequest { head, tail } = understood(&protocol::connect(client));

@@ -1,11 +1,11 @@
-//! The clients' side of the seed's protocol, to the byte: what is sent, and what may come back.
+//! The client side of the plain JSON protocol: the exact bytes of requests and valid responses.
 //!
-//! Every client of a run has a number, and its sockets spell that number, so that a client told a
-//! socket can tell whose it is: `10.x.y.z` holds the number, the port holds the role.
+//! Each client has a number, which its socket addresses encode, so that a response shows whose
+//! socket it names. In `10.x.y.z:port`, `x.y.z` is the number and the port is the socket's role.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-/// Clients that one run can number: three bytes of an address.
+/// The maximum number of clients in a run, because a number must fit three bytes of an address.
 pub(crate) const CLIENTS_MAX: usize = 1 << 24;
 
 /// Which of a client's two sockets.
@@ -26,7 +26,7 @@ impl Part {
     }
 }
 
-/// The port of a socket that lost its partner.
+/// The port of an *orphan*, which is a socket that has lost its partner and requests a repair.
 const ORPHAN_PORT: u16 = 3000;
 
 /// The CONNECT of client `number`.
@@ -41,13 +41,13 @@ pub(crate) fn reconnect(id: &str, number: usize) -> String {
     format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"{ip}"}}"#)
 }
 
-/// The only right answer to a RECONNECT whose partner is orphan `number`.
+/// Returns the expected response to a RECONNECT whose partner is orphan `number`.
 pub(crate) fn repaired(number: usize) -> String {
     format!(r#"{{"msg":"CONNECT","ip":"{}"}}"#, socket(number, ORPHAN_PORT))
 }
 
-/// Reads a link message: which of the reader's sockets is linked, and the client at the far end.
-/// `None` unless every byte is as the seed writes it.
+/// Parses a response to CONNECT into the recipient's linked socket and the partner's number.
+/// Returns `None` unless the bytes are exactly what the original implementation would send.
 pub(crate) fn read_link(message: &[u8]) -> Option<(Part, usize)> {
     let text = std::str::from_utf8(message).ok()?;
     let rest = text.strip_prefix(r#"{"msg":"CONNECT","part":""#)?;

@@ -2,25 +2,22 @@
 
 #![expect(clippy::print_stdout, reason = "the tables are what the benchmark is for")]
 
-/// A table of text whose columns are as wide as need be: the first two aligned left, the others
-/// right.
+/// A text table whose columns fit their contents. The first two columns are aligned left, and the
+/// remaining columns right.
 #[derive(Debug)]
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    /// An empty table.
     pub(crate) fn new(headings: &[&str]) -> Self {
         Self { rows: vec![headings.iter().map(|heading| (*heading).to_owned()).collect()] }
     }
 
-    /// Adds a row.
     pub(crate) fn row(&mut self, cells: Vec<String>) {
         self.rows.push(cells);
     }
 
-    /// Prints it.
     pub(crate) fn print(&self) {
         let columns = self.rows[0].len();
         let width = |column: usize| self.rows.iter().map(|row| row[column].len()).max();
@@ -36,7 +33,7 @@ impl Table {
     }
 }
 
-/// The middle one of some figures; zero of none.
+/// Returns the median, or zero if there are no figures.
 pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_unstable_by(f64::total_cmp);
     match figures.len() {
@@ -46,7 +43,7 @@ pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     }
 }
 
-/// A ratio with its range over the rounds, such as `1.31 (1.28-1.40)`.
+/// Formats the median and the range of the rounds' ratios, such as `1.31 (1.28-1.40)`.
 pub(crate) fn ratio(by_round: &[f64]) -> String {
     let low = by_round.iter().copied().fold(f64::INFINITY, f64::min);
     let high = by_round.iter().copied().fold(0.0, f64::max);
@@ -65,7 +62,7 @@ pub(crate) fn whole(figure: f64) -> String {
     groups.join(",")
 }
 
-/// Milliseconds with as many decimals as mean something.
+/// Formats milliseconds with two decimals below 10, one decimal below 100, and otherwise none.
 pub(crate) fn milliseconds(figure: f64) -> String {
     match figure {
         ..10.0 => format!("{figure:.2}"),

@@ -16,7 +16,7 @@ use crate::{
 const SLOW_LINE: Bottleneck =
     Bottleneck { bits_per_second: 1_000_000, queue: Duration::from_secs(1), loss: 0.0 };
 
-/// The same line with a short queue, so that it adds little to the delay of the relay's own queues.
+/// [`SLOW_LINE`] with a short queue, so that the measured delay is mostly the relay's queueing.
 const SHALLOW_LINE: Bottleneck = Bottleneck { queue: Duration::from_millis(100), ..SLOW_LINE };
 
 /// The position of the member that has a slow line.
@@ -24,7 +24,7 @@ const SLOW: usize = 1;
 
 const DOWNLOAD: Messages = Messages { to: Some(SLOW), size: 9_000_000, count: 2, ..Messages::WORD };
 
-/// How long stragglers are awaited after the last message was due, in seconds.
+/// How long to wait for late messages after the last message was due, in seconds.
 const RELIABLE_WAIT: u64 = 15;
 const UNRELIABLE_WAIT: u64 = 3;
 
@@ -37,7 +37,7 @@ fn start(contender: Contender<'_>, sites: &[Access]) -> (World, Room) {
     (world, room)
 }
 
-/// Waits, and returns the mean cost of some members in that time.
+/// Waits for `seconds`, and returns the mean cost of these members during that time.
 fn measure(world: &World, room: &mut Room, members: Range<usize>, seconds: u64) -> Cost {
     let before = room.read_counters(&world.net);
     sleep(Duration::from_secs(seconds));
@@ -108,12 +108,12 @@ pub(crate) fn download(options: &Options, results: &mut Results) {
     }
 }
 
-/// A member that is relayed over TCP, as a web page is, gets unreliable messages beside a download.
+/// Measures the latency of unreliable messages during a download, to a member relayed over TCP.
 pub(crate) fn relayed(options: &Options, results: &mut Results) {
     for contender in options.contenders(&[Baseline, Current]) {
         let (world, mut room) = start(contender, &[Access::Home, Access::NoUdp]);
         room.send(0, Messages { count: 1, ..DOWNLOAD });
-        // The queues are longest when the sender has learnt a higher rate than the line now has.
+        // Throttle in mid-transfer: queues grow longest when the sender overestimates the rate.
         sleep(Duration::from_secs(2));
         world.net.throttle(room.site(SLOW), SHALLOW_LINE);
         sleep(Duration::from_secs(2));
@@ -130,7 +130,7 @@ pub(crate) fn relayed(options: &Options, results: &mut Results) {
     }
 }
 
-/// Rooms stay silent side by side. Then one member of each broadcasts, to show that it still can.
+/// Measures idle rooms concurrently. A final broadcast in each room checks that it still works.
 pub(crate) fn idle(options: &Options, results: &mut Results) {
     const MEMBERS: usize = 8;
     let mut world = World::new();

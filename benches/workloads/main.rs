@@ -1,5 +1,6 @@
-//! What a game, a download and an idle device cost, beside a plain UDP mesh and ENet. The members
-//! are Python programs, so this harness needs no optimisation. `benches/README.md` has the method.
+//! Compares the traffic, CPU time and latency of a game, a download and an idle device with a plain
+//! UDP mesh and ENet. The members are Python programs, so this harness needs no optimised build.
+//! See `benches/README.md`.
 
 #![expect(clippy::print_stderr, reason = "progress is printed as it is made")]
 #![expect(clippy::unwrap_used, reason = "a benchmark that cannot go on ends")]

@@ -94,8 +94,8 @@ impl Results {
         table.print();
     }
 
-    /// Divides a row's figure by that of each comparison. The UDP mesh has only an unreliable case,
-    /// which stands for all cases of its job.
+    /// Divides a row's figure by the same figure of the UDP mesh, ENet and the baseline. The UDP
+    /// mesh has only an unreliable case, which is the divisor for all cases of its job.
     fn ratios(&self, row: &Row, figure: fn(&Cost) -> f64) -> [String; 3] {
         [Library::Udp, Library::Enet, Library::Baseline].map(|library| {
             let mut rows = self.0.iter().filter(|it| it.library == library);

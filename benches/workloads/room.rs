@@ -49,8 +49,8 @@ impl World {
         Self { server: Server::start(Some(net.host(1)), net.ip(1)), net, last_site: 1 }
     }
 
-    /// Starts a room on new sites, and waits until every member has heard every other. Returns
-    /// `None` if the wheel lacks an option that the contender needs.
+    /// Starts a room on new sites, and waits until all members have exchanged a message. Returns
+    /// `None` if the Python wheel lacks an option that the contender needs.
     pub(crate) fn room(&mut self, contender: Contender<'_>, sites: &[Access]) -> Option<Room> {
         let (transport, options) = match contender.library {
             Library::Udp => ("udp", json!({})),
@@ -172,8 +172,8 @@ impl Room {
     pub(crate) fn send(&mut self, from: usize, messages: Messages) -> Stream {
         let Messages { to, is_reliable, size, count, hertz } = messages;
         self.streams += 1;
-        // Players' frames are not synchronised. Multiples of the golden ratio spread them over the
-        // frame time, out of the chain's order and alike in every run.
+        // Real players' frames are not synchronised. Multiples of the golden ratio spread the
+        // senders over the frame time, reproducibly and independently of the chain's order.
         let phase = (from as f64 * 0.618).fract();
         let arguments = json!({
             "stream": self.streams, "to": to.map(|to| &self.names[to]), "reliable": is_reliable,

@@ -26,20 +26,20 @@ use std::{
 pub use rng::TestRng;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// One reader of hostile bytes.
+/// A fuzz target: the corpus, dictionary and limits for one parser of untrusted input.
 pub struct Target {
     name: &'static str,
     corpus: Vec<Vec<u8>>,
     words: Vec<Vec<u8>>,
-    /// Bytes of an input at most.
+    /// The maximum length of an input, in bytes.
     input_max: usize,
     /// Bytes that a case may have allocated at one time.
     memory_max: usize,
 }
 
 impl Target {
-    /// Makes a target with the files of `tests/fuzz/corpus/NAME`. Each line of a file `words` there
-    /// is a word.
+    /// Creates a target whose corpus is the files in `tests/fuzz/corpus/NAME`. A file named `words`
+    /// is the dictionary instead, with one word per line.
     pub fn new(name: &'static str, memory_max: usize) -> Self {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
         let (mut corpus, mut words) = (Vec::new(), Vec::new());
@@ -70,7 +70,7 @@ impl Target {
         self
     }
 
-    /// Runs the cases, `cases` of them by default. `one` says whether the input was taken as valid.
+    /// Runs `cases` cases by default. `one` parses an input, and returns whether it was valid.
     pub fn run(&self, cases: u64, mut one: impl FnMut(&[u8], &mut TestRng) -> bool) {
         let cases = match std::env::var("EMNETCHAIN_FUZZ_CASES") {
             Ok(text) => text.parse().expect("a number"),
@@ -119,7 +119,7 @@ impl Target {
         &self.corpus[chance.below(self.corpus.len())]
     }
 
-    /// Changes an input at one place.
+    /// Applies one random mutation to an input.
     pub fn change(&self, input: &mut Vec<u8>, chance: &mut TestRng) {
         let at = chance.below(input.len() + 1);
         let reach = 1 << chance.below(12);
@@ -162,7 +162,7 @@ impl Target {
     }
 }
 
-/// Returns a number at an edge of its type, or a small one.
+/// Returns a number near zero or near the boundary of an integer type.
 fn edge(chance: &mut TestRng) -> u64 {
     let base: u64 = chance.pick(&[0, 1 << 7, 1 << 8, 1 << 15, 1 << 16, 1 << 31, 1 << 32, 1 << 63]);
     base.wrapping_add(chance.next() % 4).wrapping_sub(chance.next() % 4)
@@ -172,7 +172,7 @@ fn noise(chance: &mut TestRng, most: usize) -> Vec<u8> {
     (0..chance.below(most + 1)).map(|_| chance.next().to_le_bytes()[0]).collect()
 }
 
-/// Prints what repeats a case that panics.
+/// A fuzz case. If the case panics, dropping this prints its input and the command to replay it.
 struct Case {
     name: &'static str,
     seed: u64,
@@ -196,7 +196,7 @@ impl Drop for Case {
     }
 }
 
-/// Cuts bytes at a few places of chance.
+/// Splits bytes at a few random positions.
 pub fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]> {
     let (mut rest, mut pieces) = (bytes, Vec::new());
     let most = 1 + bytes.len() / (1 + chance.below(8));
@@ -209,12 +209,11 @@ pub fn pieces<'a>(bytes: &'a [u8], chance: &mut TestRng) -> Vec<&'a [u8]> {
     pieces
 }
 
-/// A connection that brings these pieces, one a read, and then ends. It is always ready.
+/// A stream that yields its bytes in random pieces, one per read, and then ends. It never blocks.
 #[derive(Debug)]
 pub struct Arriving<'a>(std::vec::IntoIter<&'a [u8]>, &'a [u8]);
 
 impl<'a> Arriving<'a> {
-    /// Makes one.
     pub fn new(bytes: &'a [u8], chance: &mut TestRng) -> Self {
         Self(pieces(bytes, chance).into_iter(), &[])
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 thread_local! {
-    /// Bytes now and at most, since the last [`peak_of`] began.
+    /// The currently allocated bytes and their peak, since the last [`peak_of`] began.
     static TAKEN: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
@@ -18,7 +18,7 @@ thread_local! {
 pub struct CountingAllocator;
 
 fn note(more: usize, less: usize) {
-    // A thread that ends frees memory when its counter is gone.
+    // An exiting thread may still free memory after its thread-local counter is destroyed.
     let _ = TAKEN.try_with(|taken| {
         let (now, most) = taken.get();
         let now = now.wrapping_add_unsigned(more).wrapping_sub_unsigned(less);
@@ -53,7 +53,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
-/// Fails if the program has another allocator, under which every bound would hold.
+/// Panics unless [`CountingAllocator`] is installed, since memory bounds would pass vacuously.
 pub(crate) fn assert_is_counting() {
     let (_, peak) = peak_of(|| std::hint::black_box(Box::new(0_u8)));
     assert!(peak > 0, "the global allocator must be `CountingAllocator`");

@@ -1,4 +1,4 @@
-//! An application's back end and its players, written from the manual alone.
+//! An application's back end and its players. They follow the manual, not the service's code.
 
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
@@ -83,7 +83,7 @@ impl Reply {
         (self.status, text.parse().unwrap())
     }
 
-    /// Reads to the end, or to a reset.
+    /// Reads and discards the body, until the connection closes or is reset.
     pub fn discard(mut self) {
         drop(io::copy(&mut self.body, &mut io::sink()));
     }
@@ -165,7 +165,7 @@ impl HttpConnection {
         Ok((head[0][9..12].parse().unwrap(), serde_json::from_slice(&body).unwrap()))
     }
 
-    /// As [`call`].
+    /// As [`call`], on this connection.
     pub fn call(&mut self, path: &str, body: &Value) -> io::Result<(u16, Value)> {
         let method = if body.is_null() { "GET" } else { "POST" };
         self.send(&format!("{method} /api/v1/room{path}"), &manage("*"), body)?;
@@ -209,7 +209,7 @@ impl Player {
         }
     }
 
-    /// Sends a request about the room, and returns its DONE.
+    /// Sends a request that concerns the room, and returns the DONE response or the error code.
     pub fn ask(&mut self, mut request: Value) -> Result<Value, String> {
         request["id"] = json!(1);
         self.exchange(&request, "DONE")

@@ -115,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// Starts an instance whose chain server has this address, so that clients find it again.
+    /// Starts an instance with a fixed chain server address, so that clients can reconnect to it.
     pub fn start_at(&mut self, id: usize, chain: &str) {
         let addresses = [chain, "127.0.0.1:0", "127.0.0.1:0"];
         let (data_dir, arguments) = (self.data_dir(id), self.arguments(id));

@@ -58,7 +58,7 @@ pub fn lengthen_log(service: &Service, entries: usize) {
     });
 }
 
-/// Which of the two servers to ask.
+/// The server to which a request goes.
 #[derive(Clone, Copy, Debug)]
 enum Server {
     Chain,
@@ -206,7 +206,7 @@ impl<'a> Crowd<'a> {
         })
     }
 
-    /// How many CONNECTs were answered in full.
+    /// Returns how many CONNECTs have received all their responses.
     pub fn connects(&self) -> usize {
         self.connects.load(Ordering::SeqCst)
     }
@@ -316,8 +316,8 @@ impl<'a> Crowd<'a> {
         }
     }
 
-    /// Repairs the gap that a client has left. Its neighbours use the repair id that it gave them
-    /// or, if it crashed, ids of their own.
+    /// Repairs the gap that a departed client has left. Its neighbours share one repair id, as
+    /// after a clean exit, or use different ids, as after a crash.
     fn close(&self, gap: Gap, rng: &mut TestRng) {
         let number = self.next_repair.fetch_add(1, Ordering::SeqCst);
         let ids = match rng.below(3) {

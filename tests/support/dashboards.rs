@@ -105,9 +105,9 @@ impl Prometheus {
         Self::spawn(config, &quick(&read("prometheus/rules.yml")), "20s")
     }
 
-    /// Starts it with the shipped job for Kubernetes and short intervals. Panels show the cluster
-    /// in `namespace`. Debian's Prometheus has no Kubernetes discovery, so the caller passes the
-    /// pods' `__meta_kubernetes_*` labels to [`Self::discover`].
+    /// Starts Prometheus with the shipped Kubernetes job and short intervals. Panels show the
+    /// cluster in `namespace`. Debian's Prometheus has no Kubernetes discovery, so the caller
+    /// passes the pods' `__meta_kubernetes_*` labels to [`Self::discover`].
     pub fn start_for_pods(namespace: &str) -> Self {
         let shipped = read("prometheus/kubernetes.yml").replace("10s", "1s");
         let (config, _) = shipped.split_once("kubernetes_sd_configs:").unwrap();
@@ -115,8 +115,8 @@ impl Prometheus {
         Self { job: format!("emnetchain-{namespace}"), ..prometheus }
     }
 
-    /// Starts it on a host of the test network, with the shipped intervals and rules, and waits
-    /// until it has scraped these HTTP addresses.
+    /// Starts Prometheus on a host of the test network, with the shipped intervals and rules, and
+    /// waits until it has scraped these HTTP addresses.
     #[cfg(target_os = "linux")]
     pub fn start_on(host: &super::net::Host, targets: &[SocketAddr]) -> Self {
         let shipped = read("prometheus/prometheus.yml");
@@ -157,7 +157,7 @@ impl Prometheus {
         let (requests, queue) = mpsc::channel::<(String, mpsc::Sender<String>)>();
         thread::spawn(move || {
             for (path, reply) in queue {
-                // HTTP/1.0, so that the answer comes in one piece.
+                // With HTTP/1.0, the response has no chunked encoding.
                 let request = format!("GET {path} HTTP/1.0\r\nhost: prometheus\r\n\r\n");
                 let _ = reply.send(Client::say(address, request).rest());
             }

@@ -28,7 +28,7 @@ pub struct Gap {
     pub after: Member,
 }
 
-/// A repair that both sides were told of.
+/// A repair in which both sides have received their response.
 #[derive(Clone, Debug)]
 pub struct Repair {
     /// What each side sent: the id and its own socket.
@@ -269,7 +269,7 @@ impl History {
         state.repairs.push(repair);
     }
 
-    /// How many repairs both sides were told of.
+    /// Returns how many repairs have been completed.
     pub fn repairs(&self) -> usize {
         self.state().repairs.len()
     }

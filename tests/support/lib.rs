@@ -70,7 +70,7 @@ fn profile_folder() -> PathBuf {
     std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
 }
 
-/// Returns the program under test. Cargo compiles its path only into the targets of its package.
+/// Returns the path of the program under test. `CARGO_BIN_EXE_*` is not set for this crate.
 fn program() -> PathBuf {
     profile_folder().join("EMNetChain")
 }
@@ -203,7 +203,7 @@ impl Service {
         Ok(Self { child, data_dir, arguments, banners, log, log_reader })
     }
 
-    /// The address in a banner line, by the server's name.
+    /// Returns the address that the banner line of this server announced, such as for `HTTP`.
     pub fn address(&self, server: &str) -> SocketAddr {
         self.banners.iter().find(|(name, _)| name == server).expect("it is announced").1
     }
@@ -315,7 +315,7 @@ impl Service {
         (code, body.to_owned())
     }
 
-    /// One sample of `/metrics`, by its name with labels; 0 if it is not there yet.
+    /// Returns a sample of `/metrics` by its name with labels, or 0 if the sample is missing.
     pub fn metric(&self, name: &str) -> f64 {
         let (_, text) = self.get("/metrics");
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -425,7 +425,7 @@ fn command_at(
     command
 }
 
-/// The lines of a stream, as they come.
+/// Reads a stream in a thread, and returns a channel that yields its lines.
 fn lines_of(stream: impl Read + Send + 'static) -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {
@@ -543,7 +543,7 @@ impl Client {
         assert_eq!(self.rest(), "", "nothing more was expected");
     }
 
-    /// Asserts that nothing comes and the connection stays open.
+    /// Asserts that no data arrives for [`SILENCE`], and that the connection stays open.
     pub fn expect_silence(&mut self) {
         self.stream.set_read_timeout(Some(SILENCE)).unwrap();
         let mut buffer = [0; 64];

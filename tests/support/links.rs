@@ -18,8 +18,8 @@ const PARTS: [&str; 2] = ["tail", "head"];
 enum Meaning {
     /// These two sockets are linked.
     Link([String; 2]),
-    /// A client, the index of its socket, and the reason why that has no partner. The address is
-    /// left out, because the client may change it meanwhile.
+    /// A socket has no partner. The fields are the client, the socket's index and the reason. The
+    /// socket's address is left out, because the client may change it meanwhile.
     Alone(usize, usize, String),
 }
 

@@ -112,7 +112,7 @@ impl Terminal {
         command.stdin(Stdio::piped()).stdout(writer.try_clone().unwrap()).stderr(writer);
         let started = clock::now();
         let child = command.spawn().expect("it starts");
-        // The command would keep the pipe open.
+        // `command` holds copies of the pipe's write end, which would keep the reader from ending.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let screen = Arc::<Mutex<Screen>>::default();
         let shared = Arc::clone(&screen);
@@ -146,7 +146,7 @@ impl Terminal {
         self.screen.lock().unwrap().text.clone()
     }
 
-    /// Returns the complete lines after an offset, each with its arrival time, and advances it.
+    /// Returns the complete lines after `offset` with their arrival times, and advances `offset`.
     pub fn lines_after(&self, offset: &mut usize) -> Vec<(Instant, String)> {
         let screen = self.screen.lock().unwrap();
         let lines = screen.text[*offset..].split_inclusive('\n').filter(|it| it.ends_with('\n'));
@@ -164,7 +164,7 @@ impl Terminal {
         self.expect_times(wanted, 1)
     }
 
-    /// As [`Self::expect`], until it was printed this often.
+    /// As [`Self::expect`], but waits until the text has been printed `count` times.
     #[track_caller]
     pub fn expect_times(&self, wanted: &str, count: usize) -> Duration {
         eventually(&format!("{} prints {wanted:?} {count} times", self.name), || {
@@ -236,7 +236,7 @@ impl Terminal {
         assert!(!output.contains(|c: char| c.is_control() && c != '\n'), "{output:?}");
     }
 
-    /// Starts a node by a command for the program, and waits until it has joined.
+    /// Runs the `node` subcommand of `program`, and waits until the node has joined.
     pub fn node(mut program: Command, url: &str, name: &str) -> Self {
         let node = Self::spawn(program.args(["node", url, "--json", "--name", name]));
         node.expect("\"trouble\":null");
@@ -260,7 +260,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // After `close` the id may be another process's.
+        // After `close` has reaped the child, its process id may belong to another process.
         if self.is_group && self.child.stdin.is_some() || matches!(self.child.try_wait(), Ok(None))
         {
             self.signal("KILL");

@@ -7,7 +7,7 @@ use std::{
 
 use emnetchain::client::{NodeEvent, Status, Trouble, linkless::LinklessEvent};
 
-/// Counts by name. `ready` is a gauge, and all others only grow.
+/// Event counts by name. `ready` is a gauge, and the other counts only grow.
 #[derive(Clone, Default)]
 pub(crate) struct Counters(Arc<Mutex<BTreeMap<String, i64>>>);
 

@@ -1,8 +1,8 @@
-//! A crowd of members in one process, on the client's real session code and without links.
-//! `tests/network/crowds` starts it; `benches/README.md` describes the scenarios.
+//! A load generator that runs many members in one process, with the client's real session code but
+//! no links. `tests/network/crowds` starts it, and `benches/README.md` describes the scenarios.
 //!
-//! Each line of the input is an `Order` in JSON, and is answered by a line with the counters. The
-//! process ends with its input.
+//! It reads one JSON `Order` per line of standard input, and responds with a line of counters. It
+//! exits when standard input closes.
 
 mod counters;
 mod websocket;
@@ -25,11 +25,11 @@ use tokio::{runtime, sync::Semaphore, time::sleep};
 
 use self::counters::Counters;
 
-/// The crowd shares its processors with the service, so it should be cheap.
+/// A fast allocator, because this process competes with the measured service for CPU time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// More dial permits than a process has connections.
+/// A limit on concurrent connection attempts that is too high to be reached.
 const UNPACED: u32 = 1 << 20;
 
 #[derive(Parser)]
@@ -47,7 +47,7 @@ struct Arguments {
 enum Order {
     /// Start these members.
     Join(Vec<Newcomer>),
-    /// Allow this many members to be connecting at a time, or any number.
+    /// Limit how many members may be connecting at once. `None` removes the limit.
     Pace(Option<u32>),
     /// Only report the counters.
     Count,
@@ -57,9 +57,9 @@ enum Order {
 struct Newcomer {
     url: String,
     name: String,
-    /// The address that it announces.
+    /// The IP address that the member announces to the service.
     address: IpAddr,
-    /// Empty if it has no token.
+    /// Empty if the member has no token.
     access_token: String,
     delay: Duration,
 }

@@ -57,7 +57,7 @@ async fn send_frames(
     Ok(())
 }
 
-/// Returns at the first control frame, because the service sends none but Close.
+/// Copies the payload of data frames. Stops at a control frame, since the service sends only Close.
 async fn receive_frames(
     mut from: impl AsyncBufRead + Unpin,
     mut to: impl AsyncWrite + Unpin,

@@ -41,18 +41,18 @@ pub(crate) enum Payload {
 #[derive(Debug)]
 pub(crate) struct Driver {
     pub(crate) registry: Registry,
-    /// Commands applied so far.
+    /// The number of commands applied so far.
     pub(crate) commands: u64,
-    /// The time that the registry spent on them.
+    /// The time that the registry has spent applying those commands.
     pub(crate) busy: Duration,
-    /// Whether clients identify, as those of the library do.
+    /// Whether clients sign in with identity keys, as the client library does.
     pub(crate) has_keys: bool,
     payload: Payload,
     clients: u64,
     rooms: u64,
 }
 
-/// A room during [`Driver::churn`]. One client joins or goes each second.
+/// A room during [`Driver::churn`]. One client joins or leaves in each second of log time.
 struct OpenRoom {
     number: u64,
     to_join: u64,
@@ -86,8 +86,8 @@ impl Driver {
         batches.collect()
     }
 
-    /// Adds rooms of `size` clients that stay connected. Returns their sessions: those of all
-    /// first clients, then those of all second ones, and so on.
+    /// Adds rooms of `size` clients that stay connected. Returns their sessions, ordered by
+    /// position in the room: every room's first client, then every room's second client, and so on.
     pub(crate) fn fill(&mut self, rooms: u64, size: u64) -> Vec<SessionId> {
         let numbers = self.rooms..self.rooms + rooms;
         self.rooms += rooms;
@@ -97,8 +97,8 @@ impl Driver {
         sessions
     }
 
-    /// Has `rooms` rooms of 2 to 8 clients fill and empty. In every other room the clients
-    /// disconnect without LEAVE, and the remaining neighbours report them.
+    /// Fills and empties `rooms` rooms of 2 to 8 clients. In every second room the clients
+    /// disconnect without LEAVE, and their remaining neighbours report them as lost.
     pub(crate) fn churn(&mut self, rooms: u64) {
         let end = self.rooms + rooms;
         let (mut open, mut reports) = (Vec::new(), Vec::new());
@@ -131,8 +131,8 @@ impl Driver {
         }
     }
 
-    /// Ticks from deadline to deadline until none is left. Returns the log time that passed until
-    /// the last record went; `None` if some stay.
+    /// Advances log time from deadline to deadline until the registry is empty, and returns the
+    /// elapsed log time. Returns `None` if records remain that will never expire.
     pub(crate) fn drain(&mut self) -> Option<Duration> {
         let begun = self.registry.now();
         while !self.registry.image().records.is_empty() {
@@ -145,8 +145,8 @@ impl Driver {
         self.apply_entry(at, vec![Command::Tick]);
     }
 
-    /// Applies commands in full entries, a millisecond apart. Returns the LOST with which clients
-    /// would answer each SUSPECT.
+    /// Applies commands in full log entries, a millisecond apart. Returns the LOST commands with
+    /// which clients would respond to the resulting SUSPECT messages.
     pub(crate) fn apply(&mut self, commands: impl IntoIterator<Item = Command>) -> Vec<Command> {
         let (mut commands, mut reports) = (commands.into_iter().peekable(), Vec::new());
         while commands.peek().is_some() {
@@ -167,7 +167,7 @@ impl Driver {
         let proposal = Proposal { at, batch: None, commands };
         let begun = clock::now();
         let applied = self.registry.apply(&proposal);
-        // The storage takes these after each entry; they would pile up otherwise.
+        // Drain the changed records as the storage layer does, or they would accumulate.
         drop(self.registry.take_changed());
         self.busy += clock::now() - begun;
         applied.effects
@@ -177,7 +177,7 @@ impl Driver {
         self.clients += 1;
         let connection = self.clients;
         let session = SessionId { instance: INSTANCE, incarnation: INCARNATION, connection };
-        // An odd factor permutes the addresses: they are distinct and in no order.
+        // Multiplying by an odd number scatters the addresses and keeps them distinct.
         let host = (connection as u32).wrapping_mul(0x9e_3779) & 0xff_ffff;
         let ip = match self.payload {
             Payload::Plain => IpAddr::V4(Ipv4Addr::from_bits(11 << 24 | host)),
@@ -221,7 +221,7 @@ impl Driver {
     }
 }
 
-/// A permutation that looks random (the finaliser of SplitMix64), so that every run is the same.
+/// Stands in for random numbers, so that every run is the same. It is SplitMix64's finaliser.
 fn scramble(number: u64) -> u64 {
     let bits = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,5 +1,5 @@
-//! Many small chains ("rooms") of protocol 2 clients: memory per client, the cost of a join as the
-//! rooms multiply, and what is left after the retention. `benches/README.md` has the method.
+//! Measures many small rooms of protocol 2 clients: the memory per client, the cost of a join as
+//! the rooms multiply, and the memory left after all clients expire. See `benches/README.md`.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 
@@ -26,8 +26,8 @@ use emnetchain_test_support as support;
 use report::{Table, whole};
 use support::cpu_time;
 
-/// The batches of joins just below each size. The fastest gives the cost at that size, which
-/// discards those that were preempted.
+/// How many of the last batches of joins before each size are compared. The fastest batch gives the
+/// cost at that size, which filters out batches that the scheduler interrupted.
 const BATCHES_TIMED: usize = 50;
 
 /// Measures many small chains.
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!is_right))
 }
 
-/// Gives a job a fresh process: memory that an earlier job freed would hide its growth.
+/// Runs a job in a new process, where memory freed by an earlier job cannot hide its growth.
 fn run_in_child(job: Job) -> bool {
     let mut child = Command::new(std::env::current_exe().expect("this program has a path"));
     child.args(std::env::args_os().skip(1)).arg("--only").arg(format!("{job:?}").to_lowercase());
@@ -165,7 +165,7 @@ fn churn(payload: Payload, rooms: u64, rounds: usize) -> bool {
     is_right
 }
 
-/// Returns the log time until records and indexes were empty; `None` if they never were.
+/// Lets all records expire. Returns the elapsed log time, or `None` if anything remains.
 fn drain(driver: &mut Driver) -> Option<Duration> {
     driver.drain().filter(|_| driver.registry.totals() == Totals::default())
 }

@@ -14,11 +14,11 @@ use crate::{
 /// Rooms that fill at the same time.
 const ROOMS_AT_ONCE: u64 = 100;
 
-/// The longest time for a start, for writing the image, and for the expiry of all clients.
+/// The timeout for a start, for writing the image, and for the expiry of all clients.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Fills an instance to each size, restarts it, and lets all clients expire. Returns whether it
-/// held the right clients throughout.
+/// Fills an instance to each size, restarts it, and lets all clients expire. Returns whether its
+/// metrics showed the expected numbers of clients and links at every stage.
 pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
     let directory = TempDir::new().expect("a temporary directory");
     let mut service = start(program, directory.path(), "30d");

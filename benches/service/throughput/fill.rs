@@ -1,5 +1,5 @@
-//! A registry full of links: how fast it fills, what it weighs in memory and on disk, and how
-//! soon and how truly it answers after its process was killed.
+//! The job `fill`: measures how fast a large registry fills, its size in memory and on disk, and
+//! the restart time after a kill. It also checks that the links survive the restart.
 
 use std::{io, time::Duration};
 
@@ -13,37 +13,37 @@ use super::{
     protocol::{self, Part},
 };
 
-/// Links under way at once while it fills: enough to reach the server's full rate.
+/// The concurrency while filling, which is enough to reach the server's maximum throughput.
 const WINDOW: usize = 256;
 
-/// Clients that come back after the restart and must be told what they had been told.
+/// How many clients reconnect after the restart, to check that they get the same neighbours.
 const WITNESSES: usize = 1000;
 
-/// What a full registry costs.
+/// The results of [`fill`].
 #[derive(Clone, Debug)]
 pub(crate) struct Filled {
-    /// Links per second while it filled.
+    /// The throughput while filling, in links per second.
     pub(crate) per_second: f64,
-    /// Resident bytes of the server when it was full and no client but one was connected.
+    /// The resident memory of the full server, with only the newest client still connected.
     pub(crate) resident_bytes: u64,
-    /// Bytes of its files then.
+    /// The size of the full server's data directory.
     pub(crate) disk_bytes: u64,
-    /// From the start of the second process until it listened.
+    /// The time from the restart until the server listened.
     pub(crate) until_listening: Duration,
-    /// From the start of the second process until a client that came back had both its answers.
+    /// The time from the restart until the first reconnecting client had both its responses.
     pub(crate) until_answer: Duration,
-    /// Resident bytes of the second process then.
+    /// The resident memory of the restarted server.
     pub(crate) resident_bytes_again: u64,
-    /// What was wrong, before and after.
+    /// The protocol violations before and after the restart.
     pub(crate) wrongs: Wrongs,
 }
 
-/// Returns the plan that makes `count` links at the server's full rate.
+/// Returns the plan that creates `count` links at the server's maximum throughput.
 pub(crate) fn filling(count: usize, patience: Duration) -> Plan {
     Plan { clients: WINDOW, rate: None, extent: Extent::Count(count), patience }
 }
 
-/// Makes `count` links, kills the server, starts it again over the same files and asks it.
+/// Creates `count` links, kills and restarts the server, and checks a sample of the links.
 ///
 /// # Errors
 /// If the server does not start or ends early.
@@ -87,7 +87,7 @@ pub(crate) async fn fill(
     })
 }
 
-/// Client `number` connects again and must be told the two neighbours that it was told before.
+/// Reconnects client `number`, and checks that it gets the same two neighbours as before.
 async fn come_back(server: &Server, ledger: &Ledger, number: usize) -> Result<(), Wrong> {
     let mut told = (None, None);
     let mut line = Line::open(server.chain.at(number)).await?;

@@ -1,4 +1,4 @@
-//! Clients that wait: what each costs in memory, and what they cost in processor time.
+//! The jobs `hold` and `sessions`: the server's memory and CPU time for idle, connected clients.
 
 use std::{io, rc::Rc, time::Duration};
 
@@ -12,31 +12,28 @@ use super::{
     protocol,
 };
 
-/// Connections that are being opened or answered at once.
+/// How many clients are connecting or awaiting a response at once.
 const WINDOW: usize = 64;
 
-/// Nodes that come and go first. They fill the instance's bounded history of events, which would
-/// otherwise be charged to the few nodes that the limit of open files allows.
+/// How many nodes join and leave before the measurement. They fill the instance's bounded event
+/// history, whose memory would otherwise be attributed to the relatively few measured nodes.
 const WARM_UP_NODES: usize = 20_000;
 
-/// What waiting costs.
+/// The server's cost for idle clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
-    /// Resident bytes of the server for each waiting connection.
+    /// The growth of the server's resident memory, per idle connection.
     pub(crate) bytes_each: f64,
-    /// Resident bytes of the server before they came.
+    /// The server's resident memory before the clients connected.
     pub(crate) bytes_before: f64,
-    /// Processor time while they waited, in percent of one core.
+    /// The server's CPU usage while the clients were idle, in percent of one core.
     pub(crate) idle_percent: f64,
-    /// What was wrong when they were answered at last.
+    /// The protocol violations, including those in the final check of each connection.
     pub(crate) wrongs: Wrongs,
 }
 
-/// Opens `count` connections that wait for the other side of a repair, watches the server for
-/// `idle`, then answers them all.
-///
-/// # Errors
-/// If the server ends.
+/// Opens `count` connections that each wait for a repair partner, and measures the server for
+/// `idle`. Then sends the partners' requests and checks the responses. Fails if the server exits.
 pub(crate) async fn hold(
     server: &Server,
     count: usize,
@@ -53,7 +50,7 @@ pub(crate) async fn hold(
             Err(wrong) => wrongs.add(wrong),
         }
     }
-    // Once these later ones are answered, the earlier ones have been taken in too.
+    // Waiting requests get no acknowledgement. Once later repairs finish, the server has read them.
     wrongs.merge(&repairs(&plan, &server.repair, &mut || ()).await.wrongs);
     let held = watch(server, before, count, idle).await?;
     for (number, mut line) in waiting {
@@ -71,10 +68,8 @@ pub(crate) async fn hold(
     Ok(Held { wrongs, ..held })
 }
 
-/// Links `count` nodes in rooms of two, watches the server for `idle`, then checks their sessions.
-///
-/// # Errors
-/// If the server ends.
+/// Links `count` nodes in rooms of two, measures the server for `idle`, and then pings every
+/// session. Fails if the server exits.
 pub(crate) async fn sessions(
     server: &Server,
     entrance: &Entrance,
@@ -87,7 +82,7 @@ pub(crate) async fn sessions(
     let (before, nodes) = (server.resident_bytes()?, Rc::default());
     wrongs.merge(&rooms(&plan(count), entrance, 0, Some(&nodes), &mut || ()).await.wrongs);
     let held = watch(server, before, count, idle).await?;
-    // All stay open meanwhile: a node that closed would have its neighbour sent SUSPECT.
+    // Keep all sessions open during the pings: closing one would send SUSPECT to its neighbour.
     for node in &mut nodes.take() {
         let answered = tokio::time::timeout(patience, node.ping()).await;
         answered.unwrap_or(Err(Wrong::Untold)).unwrap_or_else(|wrong| wrongs.add(wrong));
@@ -108,7 +103,7 @@ async fn watch(server: &Server, before: u64, count: usize, idle: Duration) -> io
     })
 }
 
-/// A connection that asks as orphan `number`; orphans whose numbers are `count` apart are partners.
+/// Sends the RECONNECT of socket `number`. Sockets that are `count` apart share a repair id.
 async fn ask(server: &Server, count: usize, number: usize) -> Result<Line, Wrong> {
     let mut line = Line::open(server.repair.at(number)).await?;
     line.send(&protocol::reconnect(&format!("hold-{}", number % count), number)).await?;

@@ -1,5 +1,5 @@
-//! A large registry at work: whether a link costs more than in a small one, and what clients feel
-//! of scrapes and snapshots.
+//! The job `large`: compares the throughput and latency of links in a large and a small registry,
+//! and measures how metrics scrapes and snapshots affect them.
 
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},
@@ -17,30 +17,30 @@ use super::{
     process::{Program, Server, fresh_directory},
 };
 
-/// The clients of the registry that the large one is compared with.
+/// The number of clients in the small registry, which serves as the comparison.
 const SMALL: usize = 10_000;
 
-/// What an operator asks an instance for while links are measured.
+/// An operator's HTTP request that is repeated while links are measured.
 #[derive(Clone, Copy, Debug)]
 struct Chore {
     path: &'static str,
-    /// The time between an answer and the next request.
+    /// The time between a response and the next request.
     pause: Duration,
 }
 
 const SCRAPES: Chore = Chore { path: "/metrics", pause: Duration::from_millis(100) };
 
-/// Each backup is a new snapshot, which is built, sent, and replaced by the next one.
+/// Requests backups without a pause. Each backup makes the instance build and send a new snapshot.
 const SNAPSHOTS: Chore = Chore { path: "/api/v1/backup", pause: Duration::ZERO };
 
-/// The figures of a round. The others are compared with the first.
+/// The cases that each round measures. The table shows each case relative to the first.
 pub(crate) const CASES: [&str; 4] = ["large", "small", "large, scrapes", "large, snapshots"];
 
-/// Fills a registry with `count` clients, and returns the [`CASES`] of each round. Must run on a
-/// [`tokio::task::LocalSet`].
+/// Fills a registry with `count` clients, and returns each round's outcomes in the order of
+/// [`CASES`]. Must run on a [`tokio::task::LocalSet`].
 ///
 /// # Errors
-/// If a server does not start, errs while it fills, or fails a chore.
+/// If a server does not start, violates the protocol while it fills, or fails an HTTP request.
 pub(crate) async fn large(
     program: &Program,
     count: usize,
@@ -51,7 +51,7 @@ pub(crate) async fn large(
     let large = Populated::start(program, count, plan.patience).await?;
     let mut all = Vec::new();
     for round in 0..rounds {
-        // The instances take turns, so the leader has its share.
+        // Each round sends its HTTP requests to the next instance, so the leader gets some too.
         let http = large.server.http.at(round);
         let small = Populated::start(program, SMALL, plan.patience).await?.links(plan).await;
         let quiet = large.links(plan).await;
@@ -88,7 +88,7 @@ impl Populated {
 }
 
 impl Chore {
-    /// Repeats it until the load ends; returns the outcome of that, and how often it was done.
+    /// Repeats the request while `load` runs. Returns the load's outcome and the request count.
     async fn beside(
         self,
         http: SocketAddr,

@@ -1,4 +1,4 @@
-//! What every client was told, and whether it can be true: the judge of a run of links.
+//! Records the responses of all clients in a run, and checks that they describe one valid chain.
 
 use std::{
     collections::BTreeMap,
@@ -10,30 +10,30 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::protocol::Part;
 
-/// A promise of the protocol that was broken.
+/// A violation of the protocol by the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wrong {
-    /// Bytes that no correct server sends.
+    /// The server sent a malformed or unexpected message.
     Bytes,
-    /// A connection ended before its last answer.
+    /// A connection ended before its last response.
     ClosedEarly,
-    /// Two neighbours were told different things.
+    /// The responses to two neighbours, or to one client before and after a restart, disagree.
     Contradiction,
-    /// A client was told its own socket.
+    /// A client was given its own socket as a partner.
     Itself,
-    /// No connection, or none that took the request.
+    /// Connecting failed, or the connection failed with an I/O error.
     NoConnection,
-    /// The links are not one path through all clients.
+    /// The links do not form a single path through all clients.
     NotOnePath,
-    /// A connection that had its last answer was not closed, or the newest client's was.
+    /// A connection stayed open after its last response, or was closed while its client waited.
     OpenOrClosed,
-    /// A connection ended by a reset.
+    /// A connection was reset.
     Reset,
     /// The same socket was given a partner twice.
     Twice,
-    /// A client was told a socket that no client announced.
+    /// A client was given a partner that no client had announced.
     Unknown,
-    /// A client was never told a partner.
+    /// A client got no response before the timeout.
     Untold,
 }
 
@@ -55,31 +55,27 @@ impl fmt::Display for Wrong {
     }
 }
 
-/// Counts of what went wrong in a run.
+/// The number of violations of each kind in a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wrongs(BTreeMap<Wrong, u64>);
 
 impl Wrongs {
-    /// Counts one more.
     pub(crate) fn add(&mut self, wrong: Wrong) {
         self.add_many(wrong, 1);
     }
 
-    /// Counts `count` more.
     pub(crate) fn add_many(&mut self, wrong: Wrong, count: u64) {
         if count > 0 {
             *self.0.entry(wrong).or_default() += count;
         }
     }
 
-    /// Counts all of `others` too.
     pub(crate) fn merge(&mut self, others: &Self) {
         for (wrong, count) in &others.0 {
             self.add_many(*wrong, *count);
         }
     }
 
-    /// How many in all.
     pub(crate) fn total(&self) -> u64 {
         self.0.values().sum()
     }
@@ -95,7 +91,7 @@ impl fmt::Display for Wrongs {
     }
 }
 
-/// All clients of a run by their numbers, and what they were told.
+/// The clients of a run, indexed by their numbers, with the neighbours that each was given.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     clients: Vec<Entry>,
@@ -106,29 +102,29 @@ pub(crate) struct Ledger {
 #[derive(Debug, Default)]
 struct Entry {
     sent: Option<Instant>,
-    /// The client at the far end of its tail, which is the earlier one.
+    /// The earlier neighbour, which the server gave to this client's tail.
     earlier: Option<usize>,
-    /// The client at the far end of its head, which is the later one.
+    /// The later neighbour, which the server gave to this client's head.
     later: Option<usize>,
     closed: bool,
-    /// Its place in the window, free for the next one when both ends know of its link.
+    /// The client's concurrency permit, released once both ends of its link have a response.
     place: Option<OwnedSemaphorePermit>,
 }
 
 impl Ledger {
-    /// A new client and its number.
+    /// Adds a client, and returns its number.
     pub(crate) fn enter(&mut self, place: Option<OwnedSemaphorePermit>) -> usize {
         self.clients.push(Entry { place, ..Entry::default() });
         self.clients.len() - 1
     }
 
-    /// Client `number` sends its request now.
+    /// Records the time from which the latency of client `number` counts.
     pub(crate) fn sent(&mut self, number: usize, now: Instant) {
         self.clients[number].sent = Some(now);
     }
 
-    /// Client `number` was told that its `part` is linked with client `partner`. If both ends know
-    /// now, how long that took from the later one's request.
+    /// Records the response that links the socket `part` of client `number` to client `partner`.
+    /// Once both ends have their response, returns the latency since the later client's request.
     pub(crate) fn told(
         &mut self,
         number: usize,
@@ -156,13 +152,13 @@ impl Ledger {
             return None;
         }
         if self.clients[earlier].earlier.is_none() {
-            self.clients[earlier].place = None; // the first one has no other to wait for
+            self.clients[earlier].place = None; // the first client has no earlier link to await
         }
         self.clients[later].place = None;
         self.clients[later].sent.map(|sent| now.saturating_duration_since(sent))
     }
 
-    /// The server closed the connection of client `number`.
+    /// Records that the server closed the connection of client `number`.
     pub(crate) fn closed(&mut self, number: usize) {
         self.clients[number].closed = true;
         self.closed += 1;
@@ -171,7 +167,7 @@ impl Ledger {
         }
     }
 
-    /// How many clients it knows.
+    /// Returns the number of clients.
     pub(crate) fn len(&self) -> usize {
         self.clients.len()
     }
@@ -181,17 +177,17 @@ impl Ledger {
         self.clients.len() - self.closed
     }
 
-    /// Something went wrong that a client saw by itself.
+    /// Records a violation that a client detected on its own connection.
     pub(crate) fn wrong(&mut self, wrong: Wrong) {
         self.wrongs.add(wrong);
     }
 
-    /// The client that client `number` was told as its earlier and its later neighbour.
+    /// Returns the earlier and the later neighbour that client `number` was given.
     pub(crate) fn neighbours(&self, number: usize) -> (Option<usize>, Option<usize>) {
         (self.clients[number].earlier, self.clients[number].later)
     }
 
-    /// Judges the whole: one path through all clients, each of them told all it had to be.
+    /// Returns all violations, after checking that the links form one path through all clients.
     pub(crate) fn judge(&mut self) -> Wrongs {
         let mut wrongs = std::mem::take(&mut self.wrongs);
         let count = |told: fn(&Entry) -> bool| self.clients.iter().filter(|c| told(c)).count();
@@ -223,7 +219,7 @@ impl Ledger {
         }
     }
 
-    /// How many were told a neighbour that was told another.
+    /// Counts the sockets whose partner was given a different client as its neighbour.
     fn contradictions(&self) -> usize {
         let told = self.clients.iter().enumerate().flat_map(|(number, client)| {
             let earlier_says = client.earlier.and_then(|earlier| self.clients[earlier].later);
@@ -233,7 +229,7 @@ impl Ledger {
         told.filter(|contradicted| *contradicted).count()
     }
 
-    /// How many clients lie on the path that begins at the first one.
+    /// Counts the clients that are reachable from the first client over links that both ends know.
     fn path_length(&self) -> usize {
         let mut next = self.clients.iter().position(|client| client.earlier.is_none());
         let mut length = 0;

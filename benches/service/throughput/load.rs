@@ -1,10 +1,11 @@
-//! The load: a window of clients on one thread, each over its own connection, each answer checked.
+//! The load generator. It runs on one thread, opens a connection for each client, and verifies
+//! every response.
 //!
-//! The window is closed: a new client comes when an earlier one's place is free, which it is once
-//! both ends of its link know of it. A client that errs keeps its place, so a broken server comes
-//! to a halt instead of being flooded. At a fixed rate, clients come when they are due, and what
-//! they wait for a place counts: a server that halts for a second keeps all waiting that were due
-//! in it.
+//! By default it is a closed loop. A *window* of permits limits the concurrency, and a client frees
+//! its permit (`place`) once both ends of its link have a response. A failed join keeps its permit,
+//! so the load on a broken server stops. At a fixed rate, latency counts from each client's
+//! scheduled start, including its wait for a permit. A stall of the server thus shows in the
+//! latency of every client that it delays.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,13 +32,11 @@ use super::{
     protocol,
 };
 
-/// Where a server answers: one address for each of its instances, which take turns as they do
-/// behind one name.
+/// The addresses of a server's instances. Clients use them round-robin, as behind one DNS name.
 #[derive(Clone, Debug)]
 pub(crate) struct Doors(Arc<[SocketAddr]>);
 
 impl Doors {
-    /// The address for the client of this number.
     pub(crate) fn at(&self, number: usize) -> SocketAddr {
         self.0[number % self.0.len()]
     }
@@ -49,21 +48,20 @@ impl FromIterator<SocketAddr> for Doors {
     }
 }
 
-/// How a run goes.
+/// The parameters of a run. An *operation* is one link, repair or room.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// Links, or repairs, under way at once; the most of them at a fixed rate.
+    /// The maximum number of concurrent operations.
     pub(crate) clients: usize,
-    /// Links, or repairs, begun in a second; without it, as many as the window lets in.
+    /// The operations started per second. With `None`, each starts as soon as a permit is free.
     pub(crate) rate: Option<f64>,
-    /// When it ends.
     pub(crate) extent: Extent,
-    /// How long a standstill lasts before the run is given up.
+    /// The timeout after which a run without progress is abandoned.
     pub(crate) patience: Duration,
 }
 
 impl Plan {
-    /// Returns the plan for pairs that amounts to this one for clients.
+    /// Converts a plan that counts clients into the equivalent plan that counts pairs of clients.
     pub(crate) fn in_pairs(&self) -> Self {
         let extent = match self.extent {
             Extent::Count(count) => Extent::Count(count.div_ceil(2)),
@@ -77,32 +75,32 @@ impl Plan {
 /// When a run ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Extent {
-    /// After this number of links or repairs, all of them measured.
+    /// After this number of operations, all of which are measured.
     Count(usize),
-    /// When the time is up; what happens before `measured` begins is not measured.
+    /// After a warm-up and a measured period.
     Time {
-        /// Before it is measured.
+        /// The duration of the warm-up, whose operations are not measured.
         warm_up: Duration,
-        /// While it is measured.
+        /// The duration of the measurement.
         measured: Duration,
     },
 }
 
-/// What a run measured and found.
+/// The results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
-    /// Links or repairs that both ends knew of, per second.
+    /// The throughput, in completed operations per second.
     pub(crate) per_second: f64,
-    /// From the later client's request until both ends knew: the median, in milliseconds.
+    /// The median latency. For a link, it runs from the later request until both responses.
     pub(crate) p50_ms: f64,
-    /// The same: what 99 of 100 do not exceed.
+    /// The 99th percentile of the latency.
     pub(crate) p99_ms: f64,
-    /// What was wrong.
+    /// The protocol violations.
     pub(crate) wrongs: Wrongs,
 }
 
-/// Links clients into one chain. `edge` is called when measuring begins and when it ends. The
-/// ledger tells which clients were linked.
+/// Joins clients into one chain. `edge` is called at the start and at the end of the measurement.
+/// The returned ledger has each client's neighbours.
 pub(crate) async fn links(plan: &Plan, chain: &Doors, edge: &mut dyn FnMut()) -> (Outcome, Ledger) {
     let linking = async {
         let chain = Chain::begin(chain);
@@ -111,14 +109,14 @@ pub(crate) async fn links(plan: &Plan, chain: &Doors, edge: &mut dyn FnMut()) ->
     LocalSet::new().run_until(linking).await
 }
 
-/// Pairs orphans, two by two under fresh ids. `edge` is as for [`links`].
+/// Runs repairs, each between two unknown sockets with a new repair id. `edge` is as for [`links`].
 pub(crate) async fn repairs(plan: &Plan, repair: &Doors, edge: &mut dyn FnMut()) -> Outcome {
     LocalSet::new().run_until(repair_all(plan, repair, edge)).await
 }
 
-/// Has clients swap the newest one in another store for themselves: `request` is what the client
-/// of a number sends, and `read` returns the earlier client from a whole answer. `edge` is as for
-/// [`links`].
+/// Runs the equivalent of joins on Redis or etcd: each client swaps its number for the previous
+/// client's. `request` builds a client's request. `read` parses the previous client from the
+/// response, and returns `None` while the response is incomplete. `edge` is as for [`links`].
 pub(crate) async fn swaps(
     plan: &Plan,
     store: &Doors,
@@ -132,7 +130,7 @@ pub(crate) async fn swaps(
         async move {
             let (earlier, took) = swap(at, &request, read, turn.due).await?;
             meter.borrow_mut().record(took);
-            // In a path, each is the earlier one of one other.
+            // In a valid chain, no two clients have the same predecessor.
             if found.borrow_mut().insert(earlier) { Ok(turn.place) } else { Err(Wrong::Twice) }
         }
     };
@@ -159,7 +157,7 @@ async fn swap(
     }
 }
 
-/// One connection, and the answers that come over it.
+/// A client's connection in the plain JSON protocol, with a buffer for partial responses.
 #[derive(Debug)]
 pub(crate) struct Line {
     stream: TcpStream,
@@ -168,27 +166,19 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Connects.
-    ///
-    /// # Errors
-    /// If the server does not take the connection.
     pub(crate) async fn open(server: SocketAddr) -> Result<Self, Wrong> {
         let stream = TcpStream::connect(server).await.map_err(|_| Wrong::NoConnection)?;
         Ok(Self { stream, buffer: [0; 256], filled: 0 })
     }
 
-    /// Sends a request.
-    ///
-    /// # Errors
-    /// If the server does not take it.
     pub(crate) async fn send(&mut self, request: &str) -> Result<(), Wrong> {
         self.stream.write_all(request.as_bytes()).await.map_err(|_| Wrong::NoConnection)
     }
 
-    /// Hands the next answer to `read`, or `None` once the server closed the connection.
+    /// Passes the next response to `read`, or `None` if the server has closed the connection.
     ///
     /// # Errors
-    /// If the connection ends within an answer or by a reset, or the answer is endless.
+    /// If the connection fails or ends within a response, or the response overflows the buffer.
     pub(crate) async fn answer<T>(
         &mut self,
         read: impl FnOnce(Option<&[u8]>) -> T,
@@ -213,10 +203,7 @@ impl Line {
         }
     }
 
-    /// Waits for the answer to a RECONNECT: the socket of orphan `partner`.
-    ///
-    /// # Errors
-    /// If anything else comes.
+    /// Waits for the response to a RECONNECT, and fails unless it names the socket `partner`.
     pub(crate) async fn expect_repair(&mut self, partner: usize) -> Result<(), Wrong> {
         let right = protocol::repaired(partner);
         self.answer(|answer| match answer {
@@ -227,16 +214,13 @@ impl Line {
         .await?
     }
 
-    /// Waits for the end of the connection.
-    ///
-    /// # Errors
-    /// If anything else comes.
+    /// Waits for the server to close the connection, and fails if more data arrives first.
     pub(crate) async fn expect_end(&mut self) -> Result<(), Wrong> {
         self.answer(|answer| answer.map_or(Ok(()), |_| Err(Wrong::Bytes))).await?
     }
 }
 
-/// Waits until `reached` or for `patience`.
+/// Polls until `reached` returns true, or until the timeout `patience` expires.
 pub(crate) async fn poll(patience: Duration, reached: impl Fn() -> bool) {
     let end = clock::now() + patience;
     while !reached() && clock::now() < end {
@@ -253,17 +237,17 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Has the first client join, which is linked when the next one comes.
+    /// Joins the first client, which gets no response until the second client joins.
     pub(crate) fn begin(doors: &Doors) -> Self {
         let chain = Self { doors: doors.clone(), ledger: Rc::default(), meter: Rc::default() };
         chain.join(None);
         chain
     }
 
-    /// Links more clients, and judges all of them. `edge` is as for [`links`].
+    /// Joins more clients, and then verifies the whole chain. `edge` is as for [`links`].
     pub(crate) async fn grow(&self, plan: &Plan, edge: &mut dyn FnMut()) -> Outcome {
         run(plan, &self.meter, edge, |turn| self.join(Some(turn))).await;
-        // The newest client stays connected; all others are closed.
+        // The server closes every connection except the newest client's, which awaits a neighbour.
         poll(plan.patience, || self.ledger.borrow().open() <= 1).await;
         self.meter.take().outcome(self.ledger.borrow_mut().judge())
     }
@@ -281,7 +265,7 @@ impl Chain {
     }
 }
 
-/// A client of the chain, from its connection to the end of it.
+/// Runs one client: sends its CONNECT, and records the responses until the connection closes.
 async fn member(
     number: usize,
     chain: SocketAddr,
@@ -310,7 +294,8 @@ async fn repair_all(plan: &Plan, repair: &Doors, edge: &mut dyn FnMut()) -> Outc
     each(plan, edge, |number, turn, meter| pair(number, repair.clone(), turn, meter)).await
 }
 
-/// Has many do the same, each of them for itself. Each returns its place when it is done.
+/// Runs independent operations according to the plan. `one` performs a single operation, and
+/// returns its permit on success.
 pub(crate) async fn each<F>(
     plan: &Plan,
     edge: &mut dyn FnMut(),
@@ -340,7 +325,7 @@ where
     meter.borrow_mut().outcome(wrongs)
 }
 
-/// Two orphans, from their connections to the end of them.
+/// Performs one repair: connects two sockets, and checks that each gets the other as its partner.
 async fn pair(
     number: usize,
     repair: Doors,
@@ -370,7 +355,7 @@ async fn pair(
     Ok(place)
 }
 
-/// Keeps the window full by `begin` until the plan's end, then waits until it is empty.
+/// Calls `begin` for each free permit until the plan ends, then waits for the running operations.
 async fn run(plan: &Plan, meter: &RefCell<Meter>, edge: &mut dyn FnMut(), begin: impl Fn(Turn)) {
     let window = Arc::new(Semaphore::new(plan.clients));
     let mut arrivals = plan.rate.map(arrivals);
@@ -418,16 +403,16 @@ async fn run(plan: &Plan, meter: &RefCell<Meter>, edge: &mut dyn FnMut(), begin:
     }
 }
 
-/// The turn of one more link or repair.
+/// The permission to start one operation.
 #[derive(Debug)]
 pub(crate) struct Turn {
     pub(crate) place: OwnedSemaphorePermit,
-    /// When it was due, at a fixed rate.
+    /// The operation's scheduled start, if the plan has a fixed rate.
     pub(crate) due: Option<Instant>,
 }
 
-/// Returns the moments at which clients are due at this rate, each as it comes. They come from a
-/// thread of their own, because tokio wakes no more often than once in a millisecond.
+/// Returns a channel that yields each scheduled start time when it is reached. A separate thread
+/// sends the times, because tokio's timers have a resolution of only one millisecond.
 fn arrivals(per_second: f64) -> mpsc::UnboundedReceiver<Instant> {
     let (sender, arrivals) = mpsc::unbounded_channel();
     thread::spawn(move || {
@@ -443,7 +428,7 @@ fn arrivals(per_second: f64) -> mpsc::UnboundedReceiver<Instant> {
     arrivals
 }
 
-/// Collects how long links and repairs took while it measures.
+/// Collects the latencies of the operations that complete during the measured period.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     begun: Option<Instant>,

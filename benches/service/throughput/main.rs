@@ -1,10 +1,10 @@
-//! The service from outside: nodes, legacy links, repairs and waiting clients over TCP, beside a
-//! null server that does nothing but speak the legacy protocol.
-//! `benches/README.md` tells how to read the figures.
+//! Measures the service over TCP: the throughput and latency of joins and repairs, and the cost of
+//! idle clients. A *null server*, which only speaks the plain JSON protocol, shows the best
+//! possible result. `benches/README.md` explains how to read the figures.
 //!
-//! Three processes on one machine: this one, which is the load on one thread; the null server,
-//! which is this program again; and the service. Null server and service take turns, with a fresh
-//! process and fresh files for every figure, so that both meet the same minute of the machine.
+//! The single-threaded load generator, the null server (this same executable) and the service are
+//! separate processes on one machine. The servers alternate, so that the machine's load affects
+//! them alike. Every measurement gets a new server process and an empty data directory.
 
 #![expect(clippy::print_stdout, reason = "progress is printed as it is made")]
 #![expect(clippy::print_stderr, reason = "what went wrong belongs to standard error")]
@@ -41,13 +41,13 @@ use process::Program;
 use report::{Table, median, milliseconds, ratio, whole};
 use tokio::task::LocalSet;
 
-/// Files that a server needs beside its clients' connections.
+/// The file descriptors that a server needs in addition to its clients' connections.
 const FILES_SPARE: usize = 500;
 
-/// Before anything is measured: it takes a second until one of three new instances leads.
+/// The shortest warm-up. A new cluster of three instances needs about a second to elect a leader.
 const WARM_UP_MIN: Duration = Duration::from_millis(1500);
 
-/// Links or repairs of one figure, at a fixed rate: fewer say nothing.
+/// The fewest operations that a measurement at a fixed rate needs for meaningful percentiles.
 const SAMPLES_MIN: f64 = 100.0;
 
 /// Measures the service against a null server.
@@ -163,7 +163,7 @@ fn main() -> ExitCode {
     exit_code(measure(&Options::parse()))
 }
 
-/// 0 if all was right, 1 if a server erred, 2 if measuring was not possible.
+/// Returns 0 if all responses were correct, 1 if any was wrong, and 2 if the benchmark failed.
 fn exit_code(all_right: io::Result<bool>) -> ExitCode {
     match all_right {
         Ok(true) => ExitCode::SUCCESS,
@@ -175,7 +175,7 @@ fn exit_code(all_right: io::Result<bool>) -> ExitCode {
     }
 }
 
-/// Runs all jobs; whether every answer of every server was right.
+/// Runs the selected jobs, and returns whether every response was correct.
 fn measure(options: &Options) -> io::Result<bool> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut bench = Bench { options, runtime, wrongs: Wrongs::default() };
@@ -222,7 +222,7 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Null server first.
+    /// Returns the servers to compare, with their names. The null server comes first.
     fn programs(&self) -> Vec<(&'static str, Program)> {
         let options = self.options;
         let null = Program::Null(options.null_fault);
@@ -246,7 +246,7 @@ impl Bench<'_> {
         programs
     }
 
-    /// The null server speaks only the legacy protocol.
+    /// Returns the servers that can run a job. The null server does not speak protocol 2.
     fn programs_for(&self, job: Job) -> Vec<(&'static str, Program)> {
         let mut programs = self.programs();
         programs.retain(|(_, it)| !(job.is_of_nodes() && matches!(it, Program::Null(_))));
@@ -257,7 +257,7 @@ impl Bench<'_> {
         Duration::from_secs_f64(self.options.patience_seconds)
     }
 
-    /// Adds to what was wrong, and says so at once.
+    /// Prints a server's protocol violations, and adds them to the total.
     fn note(&mut self, name: &str, wrongs: &Wrongs) {
         if wrongs.total() > 0 {
             eprintln!("  {name} was wrong: {wrongs}");
@@ -265,7 +265,7 @@ impl Bench<'_> {
         }
     }
 
-    /// Returns the plan of one figure.
+    /// Returns the plan for one timed measurement at this concurrency.
     fn plan(&self, clients: usize) -> Plan {
         let measured = Duration::from_secs_f64(self.options.seconds);
         let extent = Extent::Time { warm_up: WARM_UP_MIN.max(measured / 3), measured };
@@ -274,7 +274,7 @@ impl Bench<'_> {
 
     fn held(&mut self, jobs: &[Job]) -> io::Result<Table> {
         let options = self.options;
-        // An instance gives seven tenths of its descriptors to such clients, and evicts any more.
+        // An instance lets idle clients use 70 % of its file descriptors, and evicts the excess.
         check_files(options.hold * 10 / 7)?;
         let idle = Duration::from_secs_f64(options.idle_seconds);
         let mut table = Table::new(&[
@@ -317,7 +317,7 @@ impl Bench<'_> {
         Ok(table)
     }
 
-    /// Measures three instances if they are asked for, else one.
+    /// Runs the job `large` on a cluster if `--three` is given, and otherwise on one instance.
     fn large(&mut self) -> io::Result<Table> {
         let Options { clients, fill, rounds, .. } = self.options;
         let (name, program) = self
@@ -356,7 +356,7 @@ impl Bench<'_> {
         Ok(table)
     }
 
-    /// The null server has no part in this: it forgets everything.
+    /// Runs the job `fill` on the service only, because the null server stores nothing.
     fn filled(&mut self) -> io::Result<Table> {
         let (name, program) = self.programs().swap_remove(1);
         if matches!(program, Program::Null(_)) {
@@ -392,7 +392,7 @@ impl Bench<'_> {
     }
 }
 
-/// Refuses a run that would meet the limit of open files half-way.
+/// Fails early if this many connections would exceed the limit on open files.
 fn check_files(connections: usize) -> io::Result<()> {
     let (needed, allowed) = (connections + FILES_SPARE, process::files_max()?);
     if needed <= allowed {

@@ -1,6 +1,6 @@
-//! Nodes as the client libraries speak: protocol 2, in rooms of two. They join with a key,
-//! exchange two signals each way, report their path and leave. Every message from the server is
-//! checked.
+//! Simulated nodes that speak protocol 2 as the client libraries do, in rooms of two. Each node
+//! joins with a key, sends and receives two signalling messages, reports its path, and leaves.
+//! Every message from the server is verified.
 
 use std::{cell::RefCell, io, path::Path, rc::Rc, sync::Arc};
 
@@ -23,7 +23,7 @@ use super::{
     tokens::{Signer, write_private},
 };
 
-/// The size of a description with a few candidates and a relay ticket.
+/// The size of a typical signalling message, with a few ICE candidates and a relay ticket.
 pub(crate) const SIGNAL_BYTES: usize = 300;
 
 /// Where nodes connect, and how.
@@ -35,10 +35,7 @@ pub(crate) struct Entrance {
     pub(crate) signer: Option<Signer>,
 }
 
-/// Writes a certificate. Returns the server's arguments for it, and a client that trusts it.
-///
-/// # Errors
-/// If the files cannot be written.
+/// Writes a TLS certificate. Returns the server's flags for it, and a connector that trusts it.
 pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConnector)> {
     let made = self_signed(["localhost".to_owned()]);
     let mut arguments = Vec::new();
@@ -58,8 +55,9 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
     Ok((arguments, TlsConnector::from(Arc::new(config))))
 }
 
-/// Runs rooms, numbered from `first`. The plan and the outcome count nodes, not rooms. With `held`,
-/// the nodes stay connected there and do not leave. `edge` marks the start and end of measuring.
+/// Runs rooms of two nodes, numbered from `first`. The plan and the outcome count nodes, not rooms.
+/// If `held` is given, the nodes are stored there and stay connected instead of leaving. `edge` is
+/// called at the start and at the end of the measurement.
 pub(crate) async fn rooms(
     plan: &Plan,
     entrance: &Entrance,
@@ -94,7 +92,7 @@ pub(crate) async fn rooms(
 pub(crate) struct Node {
     socket: LineSocket,
     line: Vec<u8>,
-    /// Its socket that faces the other node, and their link's number.
+    /// The side (`head` or `tail`) that faces the other node. `link` is their link's number.
     part: String,
     link: u64,
 }
@@ -153,10 +151,7 @@ impl Node {
         Ok(Self { socket, line: Vec::new(), part: String::new(), link: 0 })
     }
 
-    /// Checks that the session is still served.
-    ///
-    /// # Errors
-    /// If anything else than PONG arrives.
+    /// Checks that the session is still alive. Fails unless the next message is PONG.
     pub(crate) async fn ping(&mut self) -> Result<(), Wrong> {
         self.socket.send(r#"{"msg":"PING"}"#).await?;
         self.expect("PONG", &[]).await.map(drop)

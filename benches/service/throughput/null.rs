@@ -1,7 +1,7 @@
-//! The null server: the seed's protocol with nothing behind it. No disk, no replicas, no limits,
-//! no care for clients that leave; one thread, and the fewest system calls that will do. All the
-//! time that it takes is the price of connections on this machine, so that the rest of a real
-//! server's time is the price of what the real server promises.
+//! The null server: a minimal implementation of the plain JSON protocol, on one thread and with as
+//! few system calls as possible. It has no storage, replication or limits, and ignores disconnects.
+//! Its time per request is therefore the cost of TCP connections on this machine. Whatever the real
+//! service needs beyond that is the cost of its guarantees.
 
 use std::{
     cell::RefCell,
@@ -19,10 +19,10 @@ use tokio::{
     task::{LocalSet, spawn_local},
 };
 
-/// How many answers a defective server gives right between two wrong ones.
+/// A server with a [`Defect`] misbehaves once in this many opportunities.
 const DEFECT_EVERY: u64 = 100;
 
-/// A bug on purpose, to see that it is noticed.
+/// A deliberate bug, which shows that the load generator detects wrong responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Defect {
     /// Now and then an answer is not sent.
@@ -31,11 +31,8 @@ pub(crate) enum Defect {
     Swap,
 }
 
-/// Serves in this process, until standard input ends: the parent holds its other end, so a null
-/// server does not outlive the benchmark.
-///
-/// # Errors
-/// If it cannot bind.
+/// Runs the null server until standard input closes. The benchmark holds the other end of that
+/// pipe, so the server cannot outlive the benchmark. Fails if a port cannot be bound.
 #[expect(clippy::print_stdout, reason = "the banner lines are how the parent finds the ports")]
 pub(crate) fn main(defect: Option<Defect>) -> io::Result<()> {
     std::thread::spawn(|| {
@@ -51,10 +48,8 @@ pub(crate) fn main(defect: Option<Defect>) -> io::Result<()> {
     })
 }
 
-/// Serves on this thread's [`LocalSet`]; the addresses of the chain and the repair server.
-///
-/// # Errors
-/// If it cannot bind.
+/// Starts serving on this thread's [`LocalSet`]. Returns the addresses of the chain server and the
+/// repair server, or an error if a port cannot be bound.
 pub(crate) fn start(defect: Option<Defect>) -> io::Result<(SocketAddr, SocketAddr)> {
     let state = Rc::new(RefCell::new(State { defect, ..State::default() }));
     let (chain, repair) = (listen()?, listen()?);
@@ -64,7 +59,7 @@ pub(crate) fn start(defect: Option<Defect>) -> io::Result<(SocketAddr, SocketAdd
     Ok(addresses)
 }
 
-/// A backlog that a thousand clients at once do not overflow; tokio's own is 1024.
+/// Listens with a large backlog, because a thousand concurrent clients could overflow tokio's 1024.
 fn listen() -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v4()?;
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
@@ -146,7 +141,7 @@ impl State {
         self.send(&other_stream, &format!(r#"{{"msg":"CONNECT","ip":"{second}"}}"#));
     }
 
-    /// Answers fit any socket's buffer, so this never waits; a client that is gone is not told.
+    /// Sends without blocking, because a response fits any socket buffer. Errors are ignored.
     fn send(&mut self, stream: &TcpStream, answer: &str) {
         if !self.errs(Defect::Drop) {
             let _ = SockRef::from(stream).send(answer.as_bytes());

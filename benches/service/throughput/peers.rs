@@ -1,6 +1,6 @@
-//! Other stores at the job of a chain server, as far as they can do it. A newcomer puts itself in
-//! the place of the newest client, and learns which one that was. The earlier one is told nothing,
-//! none is missed when it leaves, and Redis has one copy of everything. So a peer does less.
+//! Redis and etcd as comparisons (*peers*) for the job `links`. A new client atomically replaces
+//! the stored newest client, and gets the previous value back. The service does more: it also
+//! notifies the previous client, detects disconnects and, unlike Redis here, can replicate.
 
 use std::{
     io::{self, Read, Write},
@@ -12,27 +12,26 @@ use std::{
 
 use serde_json::{Value, json};
 
-/// The client that asks whether a store is ready.
+/// The client number that the readiness check uses.
 const PROBE: usize = 99_999_999;
 
-/// Has the newest client replaced, and links it with the earlier one.
+/// A Lua script that stores the new client as the newest, and links the previous client to it.
 const REDIS_LINK: &str = "local earlier = redis.call('GETSET', 'newest', ARGV[1]) \
                           if earlier then redis.call('SET', earlier, ARGV[1]) end return earlier";
 
 /// A store that is measured beside the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Peer {
-    /// Three nodes, over their HTTP.
+    /// A cluster of three etcd processes, used through their HTTP API.
     Etcd,
-    /// One node that syncs each write to its disk.
+    /// One Redis process that fsyncs every write.
     Redis,
 }
 
 impl Peer {
-    /// All of them.
     pub(crate) const ALL: [Self; 2] = [Self::Redis, Self::Etcd];
 
-    /// The name of its program.
+    /// Returns the name of the store's executable.
     pub(crate) fn program(self) -> &'static str {
         match self {
             Self::Etcd => "etcd",
@@ -40,7 +39,7 @@ impl Peer {
         }
     }
 
-    /// Returns the command of each node, and where it answers.
+    /// Returns the command and the client address of each of the store's processes.
     pub(crate) fn nodes(self, directory: &Path) -> io::Result<Vec<(Command, SocketAddr)>> {
         match self {
             Self::Redis => {
@@ -73,7 +72,7 @@ impl Peer {
         }
     }
 
-    /// Returns what client `number` sends, over a connection of its own.
+    /// Returns the request of client `number`.
     pub(crate) fn request(self, number: usize) -> Vec<u8> {
         match self {
             Self::Redis => {
@@ -82,7 +81,7 @@ impl Peer {
                 format!("*{}\r\n{}", bulk.len(), bulk.concat()).into_bytes()
             }
             Self::Etcd => {
-                // Keys and values are in base64, which eight digits are as they stand.
+                // etcd expects base64. Eight letters or digits are already valid base64.
                 let put =
                     json!({"key": "newest00", "value": format!("{number:08}"), "prev_kv": true});
                 let put = put.to_string();
@@ -92,8 +91,8 @@ impl Peer {
         }
     }
 
-    /// Reads the answer: the client before, if there was one. Returns `None` while more has to
-    /// come.
+    /// Parses a response into the previous client, if there was any. The outer `None` means that
+    /// the response is incomplete.
     pub(crate) fn read(self, answer: &[u8]) -> Option<Option<usize>> {
         let answer = std::str::from_utf8(answer).ok()?;
         match self {
@@ -111,7 +110,7 @@ impl Peer {
         }
     }
 
-    /// Waits until a node does the job.
+    /// Waits until the process at this address completes a request.
     pub(crate) fn wait_for(self, at: SocketAddr, patience: Duration) -> io::Result<()> {
         let ask = || -> io::Result<bool> {
             let mut stream = TcpStream::connect(at)?;
@@ -132,7 +131,7 @@ impl Peer {
     }
 }
 
-/// Waits for a program that has just been started.
+/// Polls until a newly started program is ready. Fails after the timeout `patience`.
 pub(crate) fn wait_until(
     program: &str,
     patience: Duration,

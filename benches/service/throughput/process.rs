@@ -1,5 +1,5 @@
-//! A server as a process of its own: started, found by its banner lines, watched from outside
-//! through `/proc` (Linux), and ended by its handle and never by its name.
+//! Runs servers as child processes. Their addresses come from their banner lines, and their CPU
+//! time and memory from Linux's `/proc`.
 
 use std::{
     collections::BTreeMap,
@@ -26,36 +26,36 @@ use super::{
 /// The argument that makes this program a null server.
 pub(crate) const NULL_SERVER: &str = "null-server";
 
-/// How long a server may take until it listens; one that replays a long log takes its time.
+/// The timeout for a server to start listening. It is long because replaying a large log is slow.
 const START_MAX: Duration = Duration::from_secs(300);
 
-/// How long another store, whose files are new, may take until it answers.
+/// The timeout for a third-party server to become ready.
 const PEER_START_MAX: Duration = Duration::from_secs(30);
 
-/// The kernel counts processor time for `/proc` in hundredths of a second, on every platform.
+/// The unit of CPU time in `/proc`, which is the same on every platform.
 const TICK: Duration = Duration::from_millis(10);
 
-/// What to start.
+/// A server that the benchmark can start.
 #[derive(Clone, Debug)]
 pub(crate) enum Program {
-    /// This very program as a null server.
+    /// This executable, running as the null server.
     Null(Option<Defect>),
-    /// A server with the command line of EMNetChain.
+    /// A single instance of the service.
     Service {
         /// The executable.
         path: PathBuf,
-        /// Arguments beyond those that every run needs.
+        /// Additional command-line arguments.
         arguments: Vec<String>,
     },
-    /// Another store.
+    /// Redis or etcd.
     Peer(Peer),
-    /// Another signalling server.
+    /// A third-party signalling server.
     Signalling(SignallingServer),
-    /// Three instances that are one cluster.
+    /// A cluster of three instances of the service.
     Cluster {
         /// The executable.
         path: PathBuf,
-        /// Arguments beyond those that every run needs.
+        /// Additional command-line arguments.
         arguments: Vec<String>,
     },
 }
@@ -63,11 +63,11 @@ pub(crate) enum Program {
 /// A running server: one process, or three that are one cluster.
 #[derive(Debug)]
 pub(crate) struct Server {
-    /// Where CONNECT is answered.
+    /// The addresses that accept CONNECT.
     pub(crate) chain: Doors,
-    /// Where RECONNECT is answered.
+    /// The addresses that accept RECONNECT.
     pub(crate) repair: Doors,
-    /// Where operators are answered; the service alone has that.
+    /// The addresses of the operators' HTTP API. Empty for servers other than the service.
     pub(crate) http: Doors,
     /// When its first process was started.
     pub(crate) started: Instant,
@@ -75,10 +75,10 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// Starts `program`, whose files are in `directory`; returns once it listens.
+    /// Starts `program` with its files in `directory`, and waits until it listens.
     ///
     /// # Errors
-    /// If it does not start or ends; with the last it wrote to its standard error.
+    /// If the program does not start or exits early. The error includes its standard error output.
     pub(crate) fn start(program: &Program, directory: &Path) -> io::Result<Self> {
         let started = clock::now();
         let spawned: Vec<Spawned> = commands(program, directory)?
@@ -96,10 +96,7 @@ impl Server {
         })
     }
 
-    /// Ends it as a power failure would.
-    ///
-    /// # Errors
-    /// If the kernel refuses.
+    /// Kills all the server's processes with SIGKILL, and waits for them to exit.
     pub(crate) fn kill(mut self) -> io::Result<()> {
         self.instances.iter_mut().try_for_each(|Instance { child: Process(child), .. }| {
             child.kill()?;
@@ -107,24 +104,18 @@ impl Server {
         })
     }
 
-    /// The processor time that it used so far.
-    ///
-    /// # Errors
-    /// If it has ended.
+    /// Returns the total CPU time of the server's processes. Fails if `/proc` lacks a process.
     pub(crate) fn cpu(&self) -> io::Result<Duration> {
         self.instances.iter().map(|instance| cpu_of(&instance.child.0.id().to_string())).sum()
     }
 
-    /// Its resident memory, in bytes.
-    ///
-    /// # Errors
-    /// If it has ended.
+    /// Returns the total resident memory of the server's processes. Fails if a process has exited.
     pub(crate) fn resident_bytes(&self) -> io::Result<u64> {
         self.instances.iter().map(|instance| resident_bytes(&instance.child.0)).sum()
     }
 }
 
-/// One process, ended by its handle.
+/// A child process that is killed when dropped.
 #[derive(Debug)]
 struct Process(Child);
 
@@ -135,7 +126,7 @@ impl Drop for Process {
     }
 }
 
-/// One process of a server that listens.
+/// A server process that is listening, with its addresses.
 #[derive(Debug)]
 struct Instance {
     chain: SocketAddr,
@@ -144,16 +135,16 @@ struct Instance {
     child: Process,
 }
 
-/// How a process is found.
+/// How the benchmark learns a process's addresses, and that the process is ready.
 #[derive(Clone, Copy, Debug)]
 enum Found {
-    /// It was told its address. A store listens before it is ready.
+    /// The address was passed to the process. A store listens before it is ready, so it is probed.
     At(Option<Peer>, SocketAddr),
-    /// It prints its addresses, and that of this server last.
+    /// The process prints a banner line for each address. The banner with this name comes last.
     ByBanner(&'static str),
 }
 
-/// One process of a server that was started.
+/// A server process that has been started, but may not be listening yet.
 struct Spawned {
     command: Command,
     log_path: PathBuf,
@@ -202,26 +193,17 @@ fn resident_bytes(child: &Child) -> io::Result<u64> {
     kib.map(|kib| kib * 1024).ok_or_else(|| io::Error::other("no VmRSS"))
 }
 
-/// A directory for the files of one server, gone with the value.
-///
-/// # Errors
-/// If it cannot be made.
+/// Creates a temporary directory for one server's files.
 pub(crate) fn fresh_directory() -> io::Result<TempDir> {
     tempfile::Builder::new().prefix("emnetchain-bench-").tempdir()
 }
 
-/// The processor time that this process used so far.
-///
-/// # Errors
-/// If `/proc` is not there.
+/// Returns the CPU time that this process has used. Fails without `/proc`.
 pub(crate) fn own_cpu() -> io::Result<Duration> {
     cpu_of("self")
 }
 
-/// How many files this process, and so a server that it starts, may open.
-///
-/// # Errors
-/// If `/proc` is not there.
+/// Returns this process's limit on open files, which its servers inherit. Fails without `/proc`.
 pub(crate) fn files_max() -> io::Result<usize> {
     let limits = fs::read_to_string("/proc/self/limits")?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
@@ -233,10 +215,7 @@ pub(crate) fn files_max() -> io::Result<usize> {
     }
 }
 
-/// The bytes of all files below `directory`.
-///
-/// # Errors
-/// If it cannot be read.
+/// Returns the total size of all files below `directory`.
 pub(crate) fn bytes_on_disk(directory: &Path) -> io::Result<u64> {
     fs::read_dir(directory)?.try_fold(0, |sum, entry| {
         let entry = entry?;
@@ -246,7 +225,7 @@ pub(crate) fn bytes_on_disk(directory: &Path) -> io::Result<u64> {
     })
 }
 
-/// The command of each process, where its standard error goes, and how it is found.
+/// Returns each process's command, the file for its standard error, and its readiness check.
 fn commands(program: &Program, directory: &Path) -> io::Result<Vec<(Command, PathBuf, Found)>> {
     let log = |number: usize| directory.join(format!("stderr-{number}.log"));
     match program {
@@ -303,9 +282,9 @@ fn service(path: &Path, data: PathBuf, arguments: &[String]) -> Command {
     command
 }
 
-/// Returns the addresses of the chain, repair and HTTP server from the banner lines up to that of
-/// `last`; `None` if the output ends before. The rest of the output is read and dropped, so that
-/// the server never blocks on it.
+/// Reads banner lines up to the banner named `last`, and returns the addresses of the chain, repair
+/// and HTTP servers. Returns `None` if the output ends first. Later output is read and discarded,
+/// so that the server never blocks on a full pipe.
 fn banner(stdout: ChildStdout, last: &str) -> Option<(SocketAddr, SocketAddr, Option<SocketAddr>)> {
     let (sender, lines) = mpsc::channel();
     thread::spawn(move || {

@@ -1,5 +1,5 @@
-//! The jobs that measure a rate. All jobs and servers take turns within each round, so that every
-//! ratio compares figures of the same minute.
+//! The jobs that measure throughput. Each round runs every job on every server, so that a ratio
+//! compares measurements that were taken under similar machine load.
 
 use std::{io, path::Path, process::Command, time::Duration};
 
@@ -14,7 +14,7 @@ use super::{
     tokens::Signer,
 };
 
-/// One job at one server, with a figure for each round.
+/// One job on one server, with a measurement for each round.
 struct Case {
     job: Job,
     name: &'static str,
@@ -22,7 +22,7 @@ struct Case {
     figures: Vec<Figure>,
 }
 
-/// One measurement, with the processor time of both sides in percent of one core.
+/// One measurement, with the CPU usage of the load generator and the server in percent of a core.
 struct Figure {
     outcome: Outcome,
     load_percent: f64,
@@ -74,7 +74,7 @@ impl Bench<'_> {
         jobs.iter().flat_map(of_job).collect()
     }
 
-    /// Returns the other programs that can do a job, and says which are missing.
+    /// Returns the installed third-party servers for a job, and prints a note for each missing one.
     fn peers(&self, job: Job) -> Vec<(&'static str, Program)> {
         let stores = Peer::ALL.map(|it| (Job::Links, (it.program(), Program::Peer(it))));
         let servers =
@@ -91,7 +91,7 @@ impl Bench<'_> {
         wanted.map(|it| it.1).filter(is_there).collect()
     }
 
-    /// Measures a fresh server.
+    /// Starts a new server, and measures one job on it.
     fn figure(&self, job: Job, clients: usize, program: &Program) -> io::Result<Figure> {
         let plan = self.plan(clients);
         let directory = process::fresh_directory()?;

@@ -1,5 +1,5 @@
-//! Other signalling servers at the work of `pages`: two peers meet, swap two signals each way and
-//! close. They store nothing, and neither check nor certify keys.
+//! Third-party signalling servers as comparisons for the job `pages`: two peers connect, exchange
+//! two signals each way, and disconnect. These servers persist nothing, and do not verify keys.
 
 use std::{net::SocketAddr, process::Command};
 
@@ -106,7 +106,7 @@ impl SignallingServer {
     }
 }
 
-/// Reads up to a message that has text at this JSON pointer, and returns that.
+/// Skips messages until one has a string at this JSON pointer, and returns the string.
 async fn next_field(socket: &mut LineSocket, pointer: &str) -> Result<String, Wrong> {
     let mut line = Vec::new();
     loop {

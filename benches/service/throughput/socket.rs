@@ -20,7 +20,7 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
-/// A socket as tungstenite reads and writes it.
+/// Adapts a tokio stream to the `Read` and `Write` traits that tungstenite needs.
 pub(crate) struct NonBlocking(TcpStream);
 
 impl io::Read for NonBlocking {
@@ -41,7 +41,7 @@ impl io::Write for NonBlocking {
 
 pub(crate) enum LineSocket {
     Stream(BufReader<Box<dyn Stream>>),
-    /// With the rest of the last message, whose end also ends a line.
+    /// A WebSocket, and the unread rest of its last message. The end of a message also ends a line.
     Web(Box<WebSocket<NonBlocking>>, Bytes),
 }
 
@@ -80,7 +80,7 @@ impl LineSocket {
         is_sent.then_some(()).ok_or(Wrong::NoConnection)
     }
 
-    /// Replaces `line` with the next one.
+    /// Reads the next line into `line`, replacing its contents.
     pub(crate) async fn read(&mut self, line: &mut Vec<u8>) -> Result<(), Wrong> {
         line.clear();
         match self {
@@ -105,7 +105,7 @@ impl LineSocket {
     }
 }
 
-/// Returns nothing at the end of the connection.
+/// Returns the payload of the next data message, or empty bytes if the connection has closed.
 async fn next_payload(socket: &mut WebSocket<NonBlocking>) -> Result<Bytes, Wrong> {
     loop {
         match socket.read() {

@@ -20,9 +20,6 @@ const SECRET: &str = "a secret for the benchmark alone";
 const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
 
 /// Writes a new file that only its owner can read.
-///
-/// # Errors
-/// If it cannot be written.
 pub(crate) fn write_private(path: &Path, text: &str) -> io::Result<()> {
     fs::File::options()
         .write(true)
@@ -48,10 +45,7 @@ impl Signer {
         Self::EdDsa(Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("32 bytes").into())
     }
 
-    /// Writes the file of keys. Returns the arguments with which a server requires its tokens.
-    ///
-    /// # Errors
-    /// If the file cannot be written.
+    /// Writes the access keys file. Returns the flags that make a server require this key's tokens.
     pub(crate) fn arguments(&self, directory: &Path) -> io::Result<[String; 2]> {
         let text = match self {
             Self::Hs256(_) => SECRET.to_owned(),

@@ -1,5 +1,5 @@
-//! Makes a random history old. Between its first joins and its first faults, the room lives through
-//! minutes of visitors, restarts and outages, on wrong clocks and with small tables.
+//! Gives the room of a random history a past. Between the first joins and the first faults, it
+//! inserts minutes of visitors, restarts and outages. It also adds clock drift and small tables.
 
 use super::{
     Millis, SECOND, TestRng,
@@ -15,15 +15,15 @@ const FORGETTING: Millis = 45 * SECOND;
 struct Past {
     chance: TestRng,
     steps: Vec<Step>,
-    /// The members that were there first, and stay.
+    /// The initial members, which stay in the room throughout the inserted past.
     residents: Vec<char>,
     visitors: u8,
     now: Millis,
 }
 
 impl Script {
-    /// Returns the history of [`Self::random_with_backlog`]. For most seeds its clocks are wrong,
-    /// and for half of them the room has a past.
+    /// Returns the history of [`Self::random_with_backlog`], with drifting clocks for most seeds,
+    /// and with an inserted past for half of the seeds.
     pub fn random_old(seed: u64) -> Self {
         let mut script = Self::random_with_backlog(seed);
         let mut chance = TestRng::from_seed(seed.rotate_left(32) ^ 0x01d);
@@ -44,7 +44,7 @@ impl Script {
     }
 
     fn add_past(&mut self, chance: TestRng) {
-        // The first joins are less than a second apart, and a second before all else.
+        // The initial joins are under a second apart, and the first incident is a second later.
         let (mut residents, mut joined_at) = (Vec::new(), 0);
         for step in self.steps.iter().filter(|it| it.act == Act::Start) {
             if step.at < joined_at + SECOND {
@@ -79,7 +79,7 @@ impl Past {
         self.steps.push(Step { at: self.now, member, act });
     }
 
-    /// Lets between half and all of a time pass.
+    /// Advances the time by a random duration between half of `longest` and `longest`.
     fn wait(&mut self, longest: Millis) {
         self.now += self.chance.between(longest / 20, longest / 10) * 10;
     }
@@ -136,7 +136,7 @@ impl Past {
         newcomer.into_iter().for_each(|it| self.add(it, Act::Leave));
     }
 
-    /// Two residents restart again and again, and greet each other.
+    /// Two residents restart repeatedly, and exchange messages after each restart.
     fn restart_in_turn(&mut self) {
         let mut pair = [self.resident(), self.resident()];
         for _ in 0..self.chance.between(3, 6) {
@@ -153,8 +153,7 @@ impl Past {
         }
     }
 
-    /// The service is down for minutes. A visitor may start meanwhile, and is owed all that
-    /// follows.
+    /// The service is down for minutes. A visitor may start meanwhile, and is owed later messages.
     fn lose_service(&mut self) {
         let end = self.now + self.chance.between(60, 180) * SECOND;
         self.add(SERVICE, Act::Suffer(Fault::Outage, end - self.now));

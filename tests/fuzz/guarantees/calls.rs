@@ -16,12 +16,12 @@ const QUERY_INTERVAL: Millis = 125;
 impl Oracle<'_> {
     pub(super) fn judge_calls(&self, sender: usize, report: &mut impl FnMut(Breach, String)) {
         let life = &self.lives[sender];
-        // The messages before these were covered by a call, and by one that failed.
+        // The first message that no call has covered yet, and the first after the last failed call.
         let (mut covered, mut reported) = (0, 0);
         for &Call { act, at, sent, result } in &life.calls {
             let name = format!("calls {act} at {}", seconds(at));
             let done = result.map_or(life.end.end.min(self.record.now), |it| it.0);
-            // A sender that lacks the service begins to wait for the others when it has it again.
+            // An offline sender starts to wait for confirmations only once it reaches the service.
             let offline = self.outages.with(self.absences(sender));
             let returns = offline.touching(at..done).map(|it| it.end).filter(|end| *end < done);
             let until = returns.fold(at, Millis::max) + KEPT;
@@ -91,7 +91,7 @@ impl Oracle<'_> {
     fn is_flushed(&self, id: MessageId, done: Millis) -> bool {
         let (sent, by) = (self.sent(id), done + self.record.lag);
         if sent.to.is_some() {
-            // A record that lags lacks what was in the queue of a process that stopped.
+            // If recording lags, the events still queued in a stopped process were never recorded.
             let has_stopped = |it: usize| {
                 let end = &self.lives[it].end;
                 end.start < by && sent.at < end.end || self.was_absent(it, sent.at..by)
@@ -106,7 +106,7 @@ impl Oracle<'_> {
         })
     }
 
-    /// Returns whether a reader had a `Gap` for a message, and the time to tell its sender.
+    /// Returns whether a reader had a `Gap` for a message, early enough to tell its sender by `at`.
     fn is_known_missed(&self, id: MessageId, at: Millis) -> bool {
         self.audience(id, at).filter(|it| self.arrival(id, *it).is_none()).any(|reader| {
             // A reader that does not know whose message it has missed cannot tell the sender.
@@ -140,7 +140,8 @@ impl Oracle<'_> {
             && self.addressees(id).any(|it| self.is_leaving(it, done))
     }
 
-    /// Returns whether a message has missed an addressee that was not just leaving.
+    /// Returns whether a `NotReceived` may be marked as unexpected, because the sender had no
+    /// recent sign that the recipient was still present.
     fn is_avoidable(&self, id: MessageId, done: Millis) -> bool {
         let at = self.sent(id).at;
         let was_there = |it: usize| {
@@ -171,7 +172,7 @@ impl Oracle<'_> {
         self.first_arrival(id) == NEVER && self.audience(id, done).all(|it| self.may_lapse(id, it))
     }
 
-    /// Returns whether a reader has had a message, and this much time to tell its sender.
+    /// Returns whether a reader has received a message, and then had `time` to confirm it.
     fn is_confirmed(&self, id: MessageId, reader: usize, done: Millis, time: Millis) -> bool {
         let period =
             self.arrival(id, reader).unwrap_or(NEVER)..done.min(self.lives[reader].end.start);
@@ -179,8 +180,8 @@ impl Oracle<'_> {
             && !self.is_out_of_reach(id, reader)
     }
 
-    /// Returns when the chain has first lacked a link in a period without repairs. An outage of the
-    /// service alone breaks no link.
+    /// Returns the earliest time in a period at which the chain may have lacked a link. An outage
+    /// of the service alone breaks no link.
     fn first_break(&self, period: Span) -> Millis {
         let changes = self.lives.iter().flat_map(|it| [it.start.clone(), it.end.end..it.end.end]);
         let breaks =

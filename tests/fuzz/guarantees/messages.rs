@@ -1,4 +1,4 @@
-//! Judges what an addressee has read, and what it has not.
+//! Checks the events that each program has read, and the messages that it has missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::{
     spans::Span,
 };
 
-/// How well nodes agree on when one of them has started.
+/// The maximum error in the nodes' estimates of another node's start time.
 const CLOCK_ERROR: Millis = SECOND;
 
 impl Oracle<'_> {
@@ -60,7 +60,7 @@ impl Oracle<'_> {
         }
     }
 
-    /// Returns whether small tables may have lost track of a sender, whose log then seems missed.
+    /// Returns whether a full table may have evicted a sender, which can cause a false `Gap`.
     fn may_have_forgotten(&self, sender: Option<u64>, at: Millis) -> bool {
         let is_long_gone = |life: &Life| {
             let is_named = sender.is_none_or(|_| life.id == sender);
@@ -86,7 +86,7 @@ impl Oracle<'_> {
             let is_undatable = self.accepts(Excuse::FalseAlarm)
                 && self.lives[reader].start.start <= self.sent(id).at + CLOCK_ERROR
                 && (self.came_too_late(id, reader) || self.is_forgotten(id, reader, at));
-            // After a long absence, the reader gets only a hole, which names no recipient.
+            // After a long absence, the reader sees only a hole in the log, without its recipient.
             let away = self.outages.with(self.absences(reader)).bridged(REPAIR);
             let mut since_start = away.touching(self.lives[reader].start.start..at);
             let was_away = since_start.any(|it| it.start + ABSENCE <= it.end);
@@ -144,8 +144,8 @@ impl Oracle<'_> {
         }
     }
 
-    /// Returns whether a reader ends the history in one room with a process that has had a message.
-    /// However long the reader was away, that process can tell it of the loss.
+    /// Returns whether a reader and another recipient of a message both run until the history ends.
+    /// That recipient can reveal the loss to the reader, however long the reader was absent.
     fn is_remembered(&self, id: MessageId, reader: usize) -> bool {
         let stays = |it: usize| self.lives[it].exit.is_none();
         stays(reader) && self.holders(id).any(|(holder, _)| holder != id.0 && stays(holder))
@@ -180,8 +180,9 @@ impl Oracle<'_> {
         was_seen && !self.may_seem_new(id, reader)
     }
 
-    /// Returns whether slow lines can make a broadcast from before a reader's start seem later,
-    /// because each hop adds its delay to the date. On ordinary lines only a long delay does so.
+    /// Returns whether a message from before a reader's start can seem to be from after it. On slow
+    /// lines, each hop shifts a broadcast's estimated send time. On ordinary lines, only a long
+    /// delivery delay does.
     fn may_seem_new(&self, id: MessageId, reader: usize) -> bool {
         let sent = self.sent(id);
         let hops = BTreeSet::from_iter(self.lives.iter().map(|it| it.member)).len() as u64 - 1;
@@ -192,8 +193,8 @@ impl Oracle<'_> {
             || sent.to.is_none() && age < hops * self.record.slow_trip + drift && age <= error
     }
 
-    /// Returns by how much a message may predate a reader that takes it for owed. The reader must
-    /// allow a ninth of the message's delay for wrong clocks, and their real error adds to that.
+    /// Returns how long before a reader's start a message may be sent and still be treated as owed.
+    /// The reader allows a ninth of the message's delay for clock drift, and real drift adds more.
     fn date_error(&self, id: MessageId, reader: usize) -> Millis {
         let at = self.sent(id).at;
         let delay = self.arrival(id, reader).or(self.gap_for(id, reader)).map_or(0, |it| it - at);
@@ -201,8 +202,8 @@ impl Oracle<'_> {
         self.allowance(Excuse::SlightlyOlder, error)
     }
 
-    /// Returns whether a message's signature shows it to be older than a reader, although its date
-    /// leaves that open. A slow clock makes a signature seem older than it is.
+    /// Returns whether a message's signature shows that it predates a reader, while its estimated
+    /// send time is inconclusive. A slow clock makes a signature seem older than it is.
     pub(super) fn is_in_dispute(&self, id: MessageId, reader: usize) -> bool {
         let age = self.lives[reader].start.start.saturating_sub(self.sent(id).at);
         let verified_age_max = if self.record.drift == 0 { CLOCK_ERROR } else { 0 };
@@ -220,8 +221,8 @@ impl Oracle<'_> {
         age > margin && (age > kept + margin || had_neighbour())
     }
 
-    /// Returns for how long, if too long, a reader has lacked a message that another process had,
-    /// while both were present and nothing was in its way.
+    /// Returns the longest time for which a reader lacked a message that another process had, while
+    /// no fault kept them apart. Returns `None` if that time is within the allowed limit.
     fn needless_wait(&self, id: MessageId, reader: usize, until: Millis) -> Option<Millis> {
         let is_calm = self.is_calm(self.sent(id).at..until);
         let limit = if is_calm { self.transit_time() } else { self.repair_time() };
@@ -248,7 +249,7 @@ impl Oracle<'_> {
         (wait > limit + search + self.transfer_time(self.sent(id).at..until)).then_some(wait)
     }
 
-    /// Returns when a message may wait for an earlier one that only its silent sender has.
+    /// Returns the periods in which a message may wait for an earlier one from its silent sender.
     fn order_waits(&self, (sender, number): MessageId, reader: usize) -> Vec<Span> {
         let addressed = (0..number).map(|it| (sender, it)).filter(|it| self.sent(*it).to.is_some());
         // A restarted reader cannot tell a message from just before its start from an owed message.
@@ -286,7 +287,7 @@ impl Oracle<'_> {
         (is_awaited && !self.holders(id).any(has_kept)).then_some(until)
     }
 
-    /// To the others, a node that leaves while it cannot reach the service has crashed.
+    /// Returns whether a process left while the service was unreachable, which looks like a crash.
     pub(super) fn may_leave_unheard(&self, life: usize) -> bool {
         let end = self.lives[life].end.clone();
         self.was_absent(life, end.clone()) || self.outages.touches(end)

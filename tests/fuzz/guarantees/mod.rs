@@ -1,6 +1,6 @@
-//! Histories of a chain: what is done to its members, what their programs see, and whether that
-//! keeps the manual's delivery guarantees. The client's simulator and the network tests both use
-//! this module, so it knows nothing of the library.
+//! Histories of a room: scripted faults and messages, the events that the members' programs see,
+//! and an oracle that checks them against the manual's delivery guarantees. The client's simulator
+//! and the network tests both use this module, so it does not depend on the client library.
 
 mod aging;
 mod calls;

@@ -1,5 +1,5 @@
-//! Judges a record by the manual. This file has its times and terms; `messages` applies them
-//! to what addressees read, and `calls` to what senders are told.
+//! Checks a recorded history against the manual. This file has the time limits and definitions.
+//! `messages` applies them to the events of recipients, and `calls` to the results of senders.
 //!
 //! The oracle knows only the injected faults and what programs saw. It expects every message to
 //! arrive promptly and every flush to succeed, unless an [`Excuse`] applies.
@@ -30,7 +30,7 @@ pub(super) const KEPT: Millis = 15 * SECOND;
 /// How long a flush waits for a newcomer.
 pub(super) const NEWCOMER: Millis = 2 * SECOND;
 
-/// How long nodes have to return after an outage of the service.
+/// How long nodes have to reconnect after an outage of the service.
 const RETURN: Millis = 12 * SECOND;
 
 /// A session that ends this soon after it has resumed is not taken for a crash.
@@ -42,7 +42,7 @@ pub(super) const TRANSIT: Millis = SECOND;
 /// How long a node without a neighbour may take to notice that it was offline.
 const KEEPALIVE: Millis = 25 * SECOND;
 
-/// How long a program may leave a full queue unread.
+/// How long a program may leave its full event queue unread before it can lose messages.
 const UNREAD: Millis = 8 * SECOND;
 
 /// How long a member that has frozen may still count as present.
@@ -58,8 +58,8 @@ const USUAL_TRIP: Millis = 80;
 /// windows of QUIC and of the log take a round trip for each doubling.
 const USUAL_RATE: u64 = 100_000;
 
-/// Smaller messages earn no time on a slow line. Otherwise the messages that pile up during a stall
-/// would excuse that stall.
+/// Messages up to this size get no allowance for transfer time. Otherwise the messages that pile up
+/// during a stall would excuse that stall.
 const SMALL_BYTES_MAX: usize = 16 * 1024;
 
 /// How long the members keep a message.
@@ -68,16 +68,16 @@ const HISTORY_TIME: Millis = 40 * SECOND;
 /// The bytes of messages that the members keep for an absent member.
 const HISTORY_BYTES: usize = 8 << 20;
 
-/// What a message counts beside its payload.
+/// The bytes that each message adds to a size limit, in addition to its payload.
 const OVERHEAD_BYTES: usize = 512;
 
-/// More bytes at once for an absent recipient are a backlog, which stays with its sender.
+/// A larger burst for an absent recipient is a *backlog*, which only its sender stores.
 const BACKLOG_BYTES_MIN: usize = 256 << 10;
 
 /// What a full backlog of 10 MiB still holds after it has dropped its oldest eighth.
 const BACKLOG_BYTES_KEPT: usize = (10 << 20) / 8 * 7;
 
-/// The round trips that a new link takes.
+/// The number of round trips that it takes to set up a link.
 const LINK_TRIPS: u64 = 12;
 
 /// A way to break the guarantees.
@@ -94,11 +94,11 @@ pub enum Breach {
     Unowed,
     /// A message is missed without a `Gap`.
     SilentLoss,
-    /// A message is missed with a `Gap`, although it was owed and could be had.
+    /// An owed message is missed with a `Gap`, although another process could have supplied it.
     Dropped,
-    /// A message waits without a reason.
+    /// A message is delivered late without an excuse.
     Stall,
-    /// A call does.
+    /// A call of `flush`, `leave` or `detach` takes too long without an excuse.
     Hang,
     FalseGap,
     FalseLeft,
@@ -144,14 +144,14 @@ fn hold_downs_after_two_faults(record: &Record) -> impl Iterator<Item = Span> {
     })
 }
 
-/// Processes are given by their indices in the record.
+/// Checks a [`Record`]. Its methods identify a process by its index in [`Record::lives`].
 pub struct Oracle<'a> {
     pub(super) record: &'a Record,
     pub(super) lives: &'a [Life],
     arrivals: Vec<BTreeMap<MessageId, Millis>>,
-    /// When no link could be made.
+    /// The periods in which no link could be set up.
     pub(super) outages: Spans,
-    /// Those, and all else that may delay any message: slow readers, and the moments at
+    /// The periods in which any message may be delayed: outages, slow readers, and the moments at
     /// which the chain needs a repair.
     pub(super) delays: Spans,
     /// An excuse that is not accepted, to find out whether the history needs it.
@@ -207,7 +207,7 @@ impl<'a> Oracle<'a> {
         self.withheld != Some(excuse)
     }
 
-    /// Returns the time that an excuse is worth.
+    /// Returns `time` if the excuse is accepted, and otherwise zero.
     pub(super) fn allowance(&self, excuse: Excuse, time: Millis) -> Millis {
         if self.accepts(excuse) { time } else { 0 }
     }
@@ -316,7 +316,7 @@ impl<'a> Oracle<'a> {
         self.sent(id).to.map_or(id.0 != reader, |to| self.lives[reader].id == Some(to))
     }
 
-    /// Rule 1, but for [`Self::may_lapse`].
+    /// Returns whether a reader is owed a message, ignoring the exceptions of [`Self::may_lapse`].
     pub(super) fn is_owed(&self, id: MessageId, reader: usize) -> bool {
         let (life, at) = (&self.lives[reader], self.sent(id).at);
         self.is_for(id, reader) && life.start.end < at && at < life.end.start
@@ -332,7 +332,7 @@ impl<'a> Oracle<'a> {
             .filter(move |id| self.is_owed(*id, reader) && self.arrival(*id, reader).is_none())
     }
 
-    /// Returns who is known to have had a message to pass on, and since when.
+    /// Returns the processes that could pass a message on, each with the time at which it got it.
     pub(super) fn holders(&self, id: MessageId) -> impl Iterator<Item = (usize, Millis)> {
         let Sent { at, to, .. } = self.sent(id);
         let readers = self.everyone().filter(move |_| to.is_none());
@@ -386,7 +386,7 @@ impl<'a> Oracle<'a> {
         self.faults_of(life, &[Fault::Pause, Fault::Suspend]).chain(cuts)
     }
 
-    /// Returns when nothing can be expected to pass between two processes.
+    /// Returns the periods in which messages between two processes may be delayed.
     pub(super) fn delays_between(&self, one: usize, other: usize) -> Spans {
         let absences = self.absences(one).chain(self.absences(other));
         self.delays.with(absences.filter(|_| self.accepts(Excuse::Absence)))
@@ -401,7 +401,7 @@ impl<'a> Oracle<'a> {
         })
     }
 
-    /// Returns when a member has counted as present, because no neighbour has seen it fail.
+    /// Returns the periods in which a failed member counted as present, as no neighbour noticed.
     pub(super) fn unnoticed_failures(&self) -> impl Iterator<Item = Span> {
         self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
             let end = self.lives[index].end.end;
@@ -415,8 +415,7 @@ impl<'a> Oracle<'a> {
         })
     }
 
-    /// Returns for how long the service waits for a process that has vanished just after its
-    /// return.
+    /// Returns how long the service waits for a process that crashed just after it reconnected.
     fn crash_after_return(&self, life: usize) -> Option<Span> {
         let end = self.lives[life].end.end;
         let mut absences = self.absences(life).chain(self.faults_of(life, &[Fault::Cut]));
@@ -424,7 +423,8 @@ impl<'a> Oracle<'a> {
         has_just_returned.then(|| end..end + RETURN)
     }
 
-    /// Returns when a newcomer cannot get a link, because it is placed behind such a process.
+    /// Returns the periods in which a newcomer has no link because it joined behind a process that
+    /// crashed unnoticed (see [`Self::crash_after_return`]).
     pub(super) fn waits_for_first_link(&self, newcomer: usize) -> impl Iterator<Item = Span> {
         let crashes = self.everyone().filter_map(move |it| {
             self.crash_after_return(it).filter(|span| self.is_unseen(it, span.start))
@@ -433,8 +433,8 @@ impl<'a> Oracle<'a> {
         crashes.filter(move |it| it.contains(&joined_at) && self.accepts(Excuse::UnseenFailure))
     }
 
-    /// Returns whether no neighbour has seen a process fail, for a reason that lies in the faults.
-    /// A healthy neighbour that merely overlooks the failure is no excuse.
+    /// Returns whether the injected faults explain why no neighbour saw a process fail. A healthy
+    /// neighbour that merely overlooks the failure is no excuse.
     fn is_unseen(&self, victim: usize, at: Millis) -> bool {
         let others = || self.everyone().filter(|it| *it != victim);
         let is_down = |it: &(Millis, Seen)| it.1 == Seen::Down && (at..at + REPAIR).contains(&it.0);
@@ -446,7 +446,7 @@ impl<'a> Oracle<'a> {
             || self.has_only_stale_links(victim, at)
             || self.outages.touches(at..around.end)
             || others().any(has_failed_too);
-        // If it has never had a link, any `Down` is due to another fault.
+        // If the victim never had a link, any `Down` is due to another fault.
         let is_link = |it: &(Millis, Seen)| it.1 == Seen::Up(self.lives[victim].id);
         let seen = || others().flat_map(|it| &self.lives[it].seen);
         lacks_witness && !(seen().any(is_down) && seen().any(is_link))
@@ -477,7 +477,7 @@ impl<'a> Oracle<'a> {
         self.outages.longest_break(life.joined_at..at) < time
     }
 
-    /// Returns whether one of these periods is so long, and lies in a message's way to a reader.
+    /// Returns whether a period in `by` lasts at least `time`, and can delay a message to a reader.
     fn is_held_up(&self, id: MessageId, reader: usize, by: &Spans, time: Millis) -> bool {
         let at = self.sent(id).at;
         let around = at.saturating_sub(REPAIR)..at + REPAIR;
@@ -486,7 +486,7 @@ impl<'a> Oracle<'a> {
         by.touching(around.start..due).any(|it| it.end - it.start >= time)
     }
 
-    /// Returns whether a reader was out of a message's reach for longer than it is owed anything.
+    /// Returns whether a reader was out of the sender's reach for so long that the message lapsed.
     pub(super) fn is_out_of_reach(&self, id: MessageId, reader: usize) -> bool {
         let apart = self.outages.with(self.absences(id.0).chain(self.absences(reader)));
         self.is_held_up(id, reader, &apart.bridged(REPAIR), ABSENCE)
@@ -501,7 +501,7 @@ impl<'a> Oracle<'a> {
             || self.accepts(Excuse::HistoryFull) && self.is_pushed_out(id, reader)
     }
 
-    /// Returns whether later messages have filled all that is kept for an absent reader.
+    /// Returns whether later messages overflowed the history or backlog kept for an absent reader.
     fn is_pushed_out(&self, id: MessageId, reader: usize) -> bool {
         let at = self.sent(id).at;
         let Some(missed_at) = self.gap_for(id, reader) else { return false };
@@ -524,8 +524,8 @@ impl<'a> Oracle<'a> {
         id.0 == other.0 && self.sent(id).to == self.sent(other).to
     }
 
-    /// Returns whether a message is certainly part of a backlog that was not uploaded. No other
-    /// traffic can then push it out.
+    /// Returns whether a message certainly stayed in its sender's backlog, without being uploaded
+    /// to the other members. Traffic to other recipients cannot evict it from there.
     fn stays_with_sender(&self, id: MessageId, reader: usize, until: Millis) -> bool {
         let (sender, Sent { at, to, .. }) = (&self.lives[id.0], self.sent(id));
         let earlier = (0..=id.1).map(|it| (id.0, it));
@@ -553,7 +553,7 @@ impl<'a> Oracle<'a> {
                 && self.is_held_up(id, id.0, &offline, KEPT - REPAIR)
     }
 
-    /// Returns whether a reader has come back for a message when nobody had stayed to keep it.
+    /// Returns whether a reader was absent while no other member stayed to keep a message.
     pub(super) fn is_unkept(&self, id: MessageId, reader: usize, at: Millis) -> bool {
         let sent_at = self.sent(id).at;
         let has_stayed = |it: usize| {
@@ -563,7 +563,7 @@ impl<'a> Oracle<'a> {
         self.was_absent(reader, sent_at..at) && !self.everyone().any(has_stayed)
     }
 
-    /// Returns whether a process had begun to leave at some time.
+    /// Returns whether a process had called `leave` by the time `at`.
     pub(super) fn is_leaving(&self, life: usize, at: Millis) -> bool {
         self.lives[life].calls.last().is_some_and(|call| call.act == Act::Leave && call.at <= at)
     }

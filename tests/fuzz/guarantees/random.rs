@@ -1,12 +1,12 @@
-//! Draws scripts. Each has only some kinds of fault, and its faults and messages come in clusters:
-//! an even mix of everything rarely makes two rare things meet.
+//! Generates random scripts. Each script uses only a few kinds of fault, and clusters its faults
+//! and messages in time, because a uniform mix would rarely make two rare events coincide.
 
 use super::{
     Millis, SECOND, TestRng,
     script::{Act, Fault, Mode, SERVICE, Script, Step},
 };
 
-/// For how long faults begin.
+/// The length of the period in which faults may begin.
 const LENGTH: Millis = 25 * SECOND;
 
 #[derive(Clone, Copy)]
@@ -39,7 +39,7 @@ struct Author {
     chance: TestRng,
     steps: Vec<Step>,
     members: Vec<char>,
-    /// Those that have not ended for good.
+    /// The members that have not exited permanently.
     staying: Vec<char>,
     has_poor_lines: bool,
 }
@@ -184,7 +184,7 @@ impl Author {
         }
     }
 
-    /// Has messages under way when something happens to a member.
+    /// Adds sends around the time of an incident, so that the incident hits messages in flight.
     fn talk_around(&mut self, member: char, at: Millis) {
         for sender in [member, self.chance.pick(&self.staying)] {
             let reach = self.chance.pick(&[50, 500, 2 * SECOND]);

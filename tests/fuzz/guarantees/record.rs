@@ -9,7 +9,7 @@ use super::{
     spans::Span,
 };
 
-/// A message: the index of its sender's process, and its index among that one's messages.
+/// A message's id: the index of the sending process, and the message's index within that process.
 pub type MessageId = (usize, usize);
 
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ pub struct Sent {
 /// An event that a program has read. Members are given by their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seen {
-    /// `is_verified` if it has its sender's key.
+    /// `is_verified` is true if the event carries the sender's key.
     Message {
         id: MessageId,
         from: Option<u64>,
@@ -68,7 +68,7 @@ pub struct Life {
     /// The node has started at some time in this period.
     pub start: Span,
     pub joined_at: Millis,
-    /// From the call that ends it until its exit, and how it has exited.
+    /// The period from the final `leave` or `detach` call until the exit. `exit` says how it ended.
     pub end: Span,
     pub exit: Option<Act>,
     pub sent: Vec<Sent>,
@@ -100,13 +100,13 @@ impl Life {
         self.exit.is_none() && self.calls.last().is_some_and(|call| call.result.is_none())
     }
 
-    /// Returns whether it had a link for certain, at a time that is only known to be in a period.
+    /// Returns whether the process certainly had a link throughout a period.
     pub(super) fn had_neighbour(&self, period: Span) -> bool {
         let ups = self.seen.iter().filter(|it| it.0 < period.start && matches!(it.1, Seen::Up(_)));
         ups.count() > self.seen.iter().filter(|it| it.0 <= period.end && it.1 == Seen::Down).count()
     }
 
-    /// Returns when it has first read each message.
+    /// Returns the time at which the process first read each message.
     pub fn arrivals(&self) -> BTreeMap<MessageId, Millis> {
         let arrival = |(at, seen): &(Millis, Seen)| {
             if let Seen::Message { id, .. } = seen { Some((*id, *at)) } else { None }
@@ -131,11 +131,11 @@ pub struct Record {
     /// By how many thousandths the fastest clock is faster than the slowest.
     pub drift: u64,
     pub has_small_tables: bool,
-    /// When the service has returned from a restore.
+    /// The times at which the service came back after a restore from a backup.
     pub restores: Vec<Millis>,
-    /// When a member has lost its UDP paths.
+    /// The times at which a member lost its UDP paths.
     pub udp_losses: Vec<Millis>,
-    /// How late something may have been recorded.
+    /// The maximum delay between an event and its recorded time.
     pub lag: Millis,
     pub now: Millis,
 }
@@ -169,7 +169,7 @@ impl Record {
         self.lives.iter().rev().filter(|life| life.member == member).find_map(|life| life.id)
     }
 
-    /// Returns when a member's faults of these kinds end, if it has one now.
+    /// Returns when a member's current faults of these kinds end, or `None` if there are none.
     pub fn suffers(&self, member: char, kinds: &[Fault]) -> Option<Millis> {
         let current = self.faults.iter().filter(|(victim, fault, span)| {
             *victim == member && self.now < span.end && kinds.contains(fault)
@@ -213,7 +213,7 @@ impl Record {
     }
 }
 
-/// Tells the history, one line for each event.
+/// Formats the history in time order, with one line for each event.
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut lines = Vec::new();

@@ -1,4 +1,4 @@
-//! What is done to a chain, as text. Steps are separated by lines or semicolons:
+//! Scripts of faults and messages, and their text format. Lines or semicolons separate the steps:
 //!
 //! ```text
 //! mode strict
@@ -7,8 +7,8 @@
 //! 3..9/0.5 a send all 20
 //! ```
 //!
-//! Each has a time in seconds, or a range with an interval, then a member and an [`Act`]. One that
-//! does not apply is skipped, so any part of a script is a script.
+//! A step has a time in seconds, or a range with an interval, then a member and an [`Act`]. A step
+//! that does not apply is skipped, so any subset of a script's steps is a valid script.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ impl Mode {
     }
 }
 
-/// Something that lasts for a time.
+/// A fault that lasts for a given duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// The process is stopped. Its clock runs on, and its sockets fill.
@@ -63,7 +63,7 @@ impl Fault {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
-    /// Starts a process, with the secret of the member's earlier ones.
+    /// Starts a process, with the same secret as the member's earlier processes.
     Start,
     /// Sets the round trip to the service, in seconds.
     Trip(Millis),
@@ -96,7 +96,7 @@ pub enum Act {
     Suffer(Fault, Millis),
 }
 
-/// Stands for the member in a step that concerns the service.
+/// The placeholder for `member` in a step that concerns the service.
 pub const SERVICE: char = '*';
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use super::Millis;
 
 pub(super) type Span = Range<Millis>;
 
-/// Periods in the order of their starts. They may overlap, and an empty one marks a moment.
+/// Periods, sorted by their starts. They may overlap, and an empty period marks an instant.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Spans(Vec<Span>);
 
@@ -31,7 +31,7 @@ impl Spans {
         self.touching(period).next().is_some()
     }
 
-    /// Returns the longest part of a period that is free of them.
+    /// Returns the length of the longest part of `period` that none of these periods covers.
     pub(super) fn longest_break(&self, period: Span) -> Millis {
         let (mut longest, mut free_from) = (0, period.start);
         for span in self.touching(period.clone()) {
@@ -41,7 +41,7 @@ impl Spans {
         longest.max(period.end.saturating_sub(free_from))
     }
 
-    /// Joins those that are at most `distance` apart.
+    /// Merges periods that are at most `distance` apart.
     pub(super) fn bridged(mut self, distance: Millis) -> Self {
         self.0.dedup_by(|next, last| {
             let is_near = next.start <= last.end + distance;

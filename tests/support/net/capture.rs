@@ -1,4 +1,4 @@
-//! Packet capture in the core.
+//! Packet capture in the core, the test network's central router.
 
 use std::sync::{Arc, Mutex, Weak};
 

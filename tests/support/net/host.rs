@@ -45,7 +45,7 @@ impl Host {
         Self { holder: ChildGuard(holder) }
     }
 
-    /// Returns a process in its namespaces.
+    /// Returns the id of the process that keeps this host's namespaces alive.
     pub(super) fn pid(&self) -> u32 {
         self.holder.id()
     }
@@ -57,7 +57,7 @@ impl Host {
         ["nsenter", &target, "--net", "--mount"].map(str::to_owned)
     }
 
-    /// Returns a command that runs here.
+    /// Returns a command that runs on this host.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let [nsenter, arguments @ ..] = self.wrapper();
         let mut command = Command::new(nsenter);

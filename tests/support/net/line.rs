@@ -103,7 +103,7 @@ enum Leg {
 #[derive(Debug)]
 struct State {
     sites: Vec<SiteLine>,
-    /// By sender and receiver. Such a lane replaces the sender's uplink.
+    /// The lanes for single pairs of sender and receiver. Such a lane replaces the sender's uplink.
     paths: BTreeMap<[u8; 2], Lane>,
     taps: Vec<Tap>,
     rng: TestRng,

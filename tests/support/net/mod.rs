@@ -180,18 +180,18 @@ impl Net {
         self.lines().set_delay(site, one_way);
     }
 
-    /// Puts a bottleneck before the packets from other sites to this one.
+    /// Adds a bottleneck to a site's downlink.
     pub fn throttle(&self, to: u8, bottleneck: Bottleneck) {
         self.lines().set_downlink(to, bottleneck);
     }
 
-    /// Puts a bottleneck before the packets from this site to others.
+    /// Adds a bottleneck to a site's uplink.
     pub fn throttle_uplink(&self, from: u8, bottleneck: Bottleneck) {
         self.lines().set_uplink(from, bottleneck);
     }
 
-    /// Puts a bottleneck before the packets from one site to another, in place of the sender's
-    /// uplink. [`Self::heal`] of the receiver removes it.
+    /// Adds a bottleneck for the packets from one site to another, which replaces the sender's
+    /// uplink for them. Calling [`Self::heal`] for the receiver removes it.
     pub fn throttle_path(&self, from: u8, to: u8, bottleneck: Bottleneck) {
         self.lines().set_path([from, to], bottleneck);
     }
@@ -207,7 +207,7 @@ impl Net {
     }
 
     /// Limits a site's line in both directions, with a queue of 50 ms. Unlike [`Self::throttle`],
-    /// it costs little processor time, but needs a kernel with the `tbf` queueing discipline.
+    /// it costs little CPU time, but needs a kernel with the `tbf` queueing discipline.
     pub fn shape(&self, site: u8, bits_per_second: u64) {
         let limit = format!("root tbf rate {bits_per_second}bit burst 32k latency 50ms");
         self.core.shell(&format!("tc qdisc replace dev site{site} {limit}"));
