@@ -30,12 +30,11 @@ const TOKEN: SecretHash = SecretHash([9; 32]);
 /// One command, and how it reaches the registry.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
-    /// How much log time passes before it.
+    /// How much log time passes before the command.
     pub(crate) wait_ms: u64,
     /// How far the leader's timestamp lags behind the registry's time. The registry must then keep
     /// its own time.
     pub(crate) behind_ms: u64,
-    /// The command to apply.
     pub(crate) command: Command,
     /// Whether the replica is rebuilt from the registry's image before this step.
     pub(crate) rebuild: bool,
@@ -59,22 +58,22 @@ pub(crate) struct Weights {
     /// Two neighbours report each other, once or twice.
     flap: u64,
     /// The percentage of requests with an unusual socket, source or chain. The chance of other
-    /// oddities, such as another spelling of a socket, is derived from it.
+    /// unusual input, such as another spelling of a socket, is derived from this percentage.
     mixed: u64,
     /// Whether the sequence begins with a policy that has small limits and short timeouts.
     tight: bool,
     /// Whether the sequence begins with a policy whose tables hold only a few entries each.
     crowd: bool,
-    /// The most clients that join before anything else happens. At least four do, unless this is 0.
+    /// The most clients that join before any other step. The minimum is four; 0 means no joins.
     joined: u64,
     /// Whether most clients speak protocol 2: two in three, or five in six with `outages`.
     protocol_2: bool,
     /// Whether the rules are raised to version 4 or 5, and most protocol 2 clients have `ice`.
     ice: bool,
-    /// Whether the rules are raised to version 6 instead.
+    /// With `ice`: whether the rules are raised to version 6, instead of 4 or 5.
     outages: bool,
-    /// Whether the rules are raised to version 7 or later instead, and most clients with `ice` have
-    /// keys.
+    /// With `ice`: whether the rules are raised to version 7 or later, and most clients that have
+    /// the `ice` capability also have keys.
     keys: bool,
     /// Whether the rules are raised to the newest version, whatever the fields above say.
     newest: bool,
@@ -219,27 +218,27 @@ pub(crate) const ICE: Weights = Weights {
     ..PROTOCOL_2
 };
 
-/// Instances fail while clients resume, report each other and answer probes, or do not.
+/// Instances fail, while clients resume, report each other, and answer or ignore probes.
 pub(crate) const OUTAGES: Weights =
     Weights { start: 10, tick: 24, policy: 2, joined: 8, ice: true, outages: true, ..CHURN };
 
-/// Clients bind keys, replace them and lose them, also in a strict chain.
+/// Clients bind, replace and lose keys, in ordinary chains and in a chain with strict mode.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
-/// The mixes that have only legacy clients.
+/// The weights that generate only legacy clients.
 pub(crate) const LEGACY_MIXES: &[Weights] = &[HONEST, ANYTHING, TIGHT, RUNS, HOLD_DOWNS, CROWD];
 
-/// The mixes that also have protocol 2 clients.
+/// The weights that also generate protocol 2 clients.
 pub(crate) const PROTOCOL_2_MIXES: &[Weights] = &[PROTOCOL_2, CHURN, ICE, OUTAGES, KEYS];
 
-/// Returns one of `mixes`, under the newest rules. By themselves, most mixes stay at the rules
-/// version that they were written for, which no new cluster uses.
+/// Picks one of `mixes`, and makes it use the newest rules. Most weights otherwise test an older
+/// rules version, which no new cluster uses.
 pub(crate) fn under_newest_rules(seed: u64, mixes: &[Weights]) -> Weights {
     Weights { newest: true, ..mixes[TestRng::from_seed(!seed).below(mixes.len())] }
 }
 
-/// Generates the steps of one sequence. It is shown the registry's effects, so that it knows which
-/// sessions are still open.
+/// Generates the steps of one sequence. The generator observes the registry's effects, so that it
+/// knows which sessions are still open.
 #[derive(Debug)]
 pub(crate) struct Generator {
     random: TestRng,
@@ -264,23 +263,22 @@ pub(crate) struct Generator {
     dead: BTreeSet<u64>,
     /// The sockets that report their partners next.
     reports: Vec<u64>,
-    /// A separate generator for what rules version 3 and later add, so that a seed has the same
-    /// basic steps under every version.
+    /// A separate random generator for the commands of rules version 3 and later, so that a seed
+    /// has the same basic steps under every version.
     extra: TestRng,
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
     is_raised: bool,
     has_graces: bool,
     has_operations: bool,
-    /// Whether the sequence uses the older of its possible rules versions: 4 with `ice`, or 7 with
-    /// `keys`.
+    /// Whether the sequence uses the oldest rules version that its weights allow: 4 with `ice`, or
+    /// 7 with `keys`.
     is_frozen: bool,
     /// Extra commands that come next, and do not count as steps.
     pending: Vec<Command>,
 }
 
 impl Generator {
-    /// Creates the generator for a seed.
     pub(crate) fn new(seed: u64, weights: Weights) -> Self {
         let mut random = TestRng::from_seed(seed);
         let left = 5 + random.under(6) + if random.percent(10) { random.under(30) } else { 0 };
@@ -409,8 +407,8 @@ impl Generator {
         Some(Step { wait_ms, behind_ms, command, rebuild: self.random.percent(8) })
     }
 
-    /// Adds what rules version 3 introduced: ages of requests, probes, and new operator commands.
-    /// With `keys`, it also adds the events of rules 29 and 39.
+    /// Adds the features of rules version 3: delayed requests, probes, and new operator commands.
+    /// With `keys`, it also adds the events that excuse members after outages (rules 29 and 39).
     fn extend(&mut self, command: Command) -> Command {
         let extra = &mut self.extra;
         if let Command::SignIn(request) = &command {
@@ -435,7 +433,7 @@ impl Generator {
         if extra.percent(15) { command.delayed(extra.under(12_000)) } else { command }
     }
 
-    /// Adds what only rules version 4 has: the capability, placeholders, signals and paths.
+    /// Adds the features of rules version 4: the `ice` capability, placeholders, signals and paths.
     fn add_ice(&mut self, mut command: Command) -> Command {
         let extra = &mut self.extra;
         if let Command::SignIn(request) = &mut command {
@@ -462,7 +460,7 @@ impl Generator {
         command
     }
 
-    /// Adds what only rules version 7 has: keys, the issuer and strict chains.
+    /// Adds the features of rules version 7: keys, the certificate issuer and strict chains.
     fn add_keys(&mut self, command: Command) -> Command {
         let extra = &mut self.extra;
         if extra.percent(3) {
@@ -544,7 +542,7 @@ impl Generator {
     /// Returns a protocol 2 CONNECT. Sometimes it has other sockets, a stale `seq`, or another
     /// client's secret.
     fn sign_in(&mut self, client: u64) -> Command {
-        // Sometimes reuse an open session, even that of another client.
+        // Sometimes reuse an open session, even another client's session.
         let any = self.random.under(self.clients);
         let v2_sessions =
             self.v2_sessions.get(if self.random.percent(70) { &client } else { &any }).copied();
@@ -588,7 +586,7 @@ impl Generator {
         }))
     }
 
-    /// Returns an operation of rules version 12, whose condition may or may not hold.
+    /// Returns a random operator's operation (rule 42), which the registry may accept or refuse.
     fn operation(&mut self) -> ChainOperation {
         let (extra, mut fields) = (&mut self.extra, PolicyFields::default());
         fields.token = extra.pick(&[None, None, Some(None), Some(Some(TOKEN))]);
@@ -691,8 +689,8 @@ impl Generator {
         self.request(source, socket)
     }
 
-    /// A client dies, and both of its living neighbours report it. Repeated deaths leave a run
-    /// whose clients did not join one after another, which random reports rarely do.
+    /// Kills a client, and makes both of its living neighbours report it. Repeated deaths create
+    /// runs of clients that did not join consecutively, which random reports rarely achieve.
     fn death(&mut self) -> Command {
         let client = self.random.under(self.clients);
         let living = |other: &u64| !self.dead.contains(other);

@@ -22,7 +22,7 @@ use crate::{
 /// The longest hold-down (rule 7): a short link's 60 s, plus 5 s.
 const HOLD_DOWN_MS_MAX: u64 = 65_000;
 
-/// A registry, and the partner that it last gave each socket.
+/// A registry, and the partner that the registry last gave each socket.
 #[derive(Default)]
 struct World {
     registry: Registry,
@@ -62,8 +62,8 @@ impl World {
         SessionId { instance, incarnation, connection: self.connections }
     }
 
-    /// Requests a partner for a socket: by CONNECT if it is waiting by CONNECT, and otherwise by
-    /// RECONNECT with a unique repair id.
+    /// Requests a partner for a socket. A socket that already waits on a CONNECT repeats the
+    /// CONNECT; any other socket sends a RECONNECT with a unique repair id.
     fn ask(&mut self, client: &Client, part: Part, id: u64) {
         let (session, socket) = (self.session(), client.socket(part).clone());
         self.asked.insert(session, (client.clone(), part));
@@ -226,7 +226,7 @@ impl World {
                 let is_lost = match client.side(part) {
                     Side::Open(_) => true,
                     Side::Asking(ask) => ask.line == Line::Detached,
-                    Side::Paired { .. } => true, // by a repair id of the random sequence
+                    Side::Paired { .. } => true, // paired by a repair id in the random sequence
                     Side::Linked { .. } => {
                         !neighbour.is_some_and(|it| living.contains(&it.head.0.endpoint()))
                     }

@@ -8,11 +8,11 @@
 //! reproduces it.
 //!
 //! A quarter of the sequences stay at rules version 2. A quarter are raised to a later version at a
-//! random step, and the rest at the start. The `Weights` choose that version.
+//! random step, and the other half at the start. The `Weights` choose the later version.
 //!
 //! - `EMNETCHAIN_TEST_SEED=7 cargo harness --test model` starts at that seed instead of 0.
 //! - `EMNETCHAIN_SEQUENCES=1000000 cargo harness --test model` runs that many sequences of each
-//! kind.
+//!   kind.
 
 mod answer_checks;
 mod client_sim;
@@ -84,19 +84,19 @@ properties! {
     honest_clients_live_together: 60, assert_scenarios_pass;
 }
 
-/// In this sequence, one end of the gap would be an obstacle once the gap is empty.
+/// The ends of a gap are linked when its window ends, before either is cut off as an obstacle.
 #[test]
-fn the_ends_of_a_gap_are_linked_as_its_window_passes() {
+fn the_ends_of_a_gap_are_linked_when_its_gather_window_ends() {
     assert_agrees(243_245_716, HOLD_DOWNS);
 }
 
 /// In this sequence, a request expires in the same millisecond as a hold-down earlier in the chain.
 #[test]
-fn the_end_of_a_hold_down_may_be_told_before_the_link() {
+fn older_rules_may_send_an_extra_update_when_a_hold_down_ends() {
     assert_agrees(390_467_556, OUTAGES);
 }
 
-/// The same coincidence, but the request belongs to the next client, so only the link is told.
+/// A request of the next client expires at the end of a hold-down, so only the new link is sent.
 #[test]
 fn a_neighbours_expiring_request_adds_no_update() {
     assert_agrees(856_144_615, ICE);
@@ -104,20 +104,20 @@ fn a_neighbours_expiring_request_adds_no_update() {
 
 /// In this sequence, a membership times out in the same millisecond as a hold-down.
 #[test]
-fn the_newest_rules_end_a_hold_down_with_only_the_link() {
+fn the_newest_rules_send_no_extra_update_when_a_hold_down_ends() {
     assert_newest_agrees(1_052_725_623, PROTOCOL_2_MIXES);
 }
 
 /// In this sequence, a newcomer replaces the first client of a cut-off run, and the rest of that
 /// run returns.
 #[test]
-fn a_run_returns_behind_a_newcomer_as_it_joins() {
+fn a_cut_off_run_returns_behind_a_joining_newcomer() {
     assert_agrees(390_467_683, ICE);
 }
 
-/// In this sequence, a socket retries an old id, leaves its client, and retries it 6 s later.
+/// A socket retries an old repair id, stops belonging to its client, and retries the id 6 s later.
 #[test]
-fn a_superseded_answer_expires() {
+fn the_cached_answer_to_a_superseded_repair_id_expires() {
     assert_agrees(1_032_330_299, RUNS);
 }
 
@@ -169,8 +169,8 @@ fn planted_answers_that_outlive_their_clients_are_detected() {
     assert_detected(under_newest_rules(0, &[ANYTHING]), &[Planted::AnswersOutliveClients]);
 }
 
-/// Removes, one at a time, the rules that protect honest clients from hostile or unlucky clients.
-/// Some scenario must fail without each rule.
+/// Disables each rule that protects honest clients from hostile or unlucky clients, one rule at a
+/// time. Without the rule, some scenario must fail.
 #[test]
 #[ignore = "long"]
 fn planted_bugs_that_harm_honest_clients_are_detected() {

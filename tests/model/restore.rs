@@ -8,7 +8,7 @@ use emnetchain::{
 
 use crate::generate::{Generator, Weights};
 
-/// The steps of a sequence between two backups.
+/// The number of steps between two backups.
 const BACKUP_EVERY: usize = 10;
 
 /// The instances at which the generator opens sessions.

@@ -29,7 +29,7 @@ use crate::{TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
 
-/// Every client presents this shared token, whether or not the chain has it.
+/// Every client presents this shared token, whether or not the chain's join policy requires it.
 const SHARED_TOKEN: SecretHash = SecretHash([99; 32]);
 
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ struct World {
     runs: [u32; 7],
     /// The secrets whose current process is refused, with the reason and the end of the refusal.
     dismissed: BTreeMap<u8, (&'static str, u64)>,
-    /// For each client, its last successful change of the room, and the result (rule 40).
+    /// For each client, its last successful change to the room, and the result (rule 40).
     receipts: BTreeMap<u64, (RoomCommand, u64)>,
     /// The user and the id of each replaced client, the oldest first.
     replaced: Vec<(Option<u8>, u64)>,
@@ -177,8 +177,8 @@ impl World {
         self.apply(Command::Operate(Box::new(operation))).operation_verdicts.remove(0).1
     }
 
-    /// Removes a client. The removal is refused in another chain, and when it is repeated; the ban
-    /// of a refused removal must not take effect (rule 42).
+    /// Removes a client. The removal must be refused if it names another chain or is repeated, and
+    /// the ban of a refused removal must not take effect (rule 42).
     fn remove_as_operator(&mut self, random: &mut TestRng) {
         let secret = 1 + random.under(6) as u8;
         let Some(Client { id, user, .. }) = self.clients.get(&secret).cloned() else { return };
@@ -356,7 +356,7 @@ impl World {
         }
     }
 
-    /// Whatever has happened since, a retry gets the first result and changes nothing.
+    /// Checks that a retry gets the original result and changes nothing, whatever happened since.
     fn retry(&mut self, client: u64, session: SessionId) {
         let Some((mut command, version)) = self.receipts.get(&client).cloned() else { return };
         command.session = session;
@@ -432,8 +432,8 @@ impl World {
         match random.under(12) {
             0 => self.sign_in(secret, random),
             1 => {
-                // An absence that is long enough to end the membership, but far shorter than the
-                // retention.
+                // The client stays away long enough to lose its membership, but for far less than
+                // the retention.
                 self.apply(Command::Disconnect { session });
                 self.clients.get_mut(&secret).unwrap().session = None;
                 self.pass(3_500);

@@ -48,7 +48,7 @@ impl Run {
     /// Advances the time with a separate `Tick` first, so that the checks can tell the effects of
     /// deadlines from those of the command.
     fn step(&mut self, step: &Step) -> Result<Vec<Effect>, String> {
-        // A window of length 0 is over when it opens, and is processed by the next command.
+        // A gather window of 0 ms is already due when it opens, but only a command processes it.
         let is_due = self.registry.next_deadline().is_some_and(|at| at <= self.registry.now());
         if step.wait_ms == 0 && !is_due {
             return self.command(step);
@@ -120,7 +120,7 @@ impl Run {
         Ok(effects)
     }
 
-    /// I9: an epoch has one host, and a chain's epoch never falls.
+    /// Checks I9: each epoch has one host, and a chain's epoch never decreases.
     fn follow_hosts(&mut self, changes: &[MemberChange]) -> Result<(), String> {
         for chain in changes.iter().map(|change| &change.chain) {
             let Some((epoch, host)) = self.registry.chain_members(chain, Serial(0)).next() else {
@@ -251,7 +251,7 @@ fn numbers_in(effect: &mut Effect) -> Vec<&mut Serial> {
 }
 
 /// Checks that each session gets the same messages in the same order, and that two new partners are
-/// told in the right order. Between other sessions the order is unspecified.
+/// notified in the right order. Otherwise the order across sessions is unspecified.
 fn same_effects(ours: &[Effect], expected: &ModelOutcome) -> Result<(), String> {
     let sort = |effects: &[Effect]| {
         let mut effects = effects.to_vec();
@@ -284,7 +284,7 @@ fn is_same_message(one: &Effect, other: &Effect) -> bool {
     one == other
 }
 
-/// Puts a session's answer for its tail before that for its head. If a run returns behind a
+/// Puts a session's answer for its tail before the answer for its head. If a run returns behind a
 /// newcomer at once, the order of the newcomer's two links is unspecified.
 fn tails_first(effects: &mut [Effect]) {
     for at in 1..effects.len() {

@@ -1,6 +1,6 @@
-//! The last phase of a random run. Once the cluster has recovered from the random faults, it meets
-//! a slow transfer or a stranger. Their properties bound bytes and seconds, or forbid any change,
-//! so they can be checked only while nothing else goes wrong.
+//! The last phase of a random run. After the cluster has recovered, this phase tests a slow
+//! transfer, or a *stranger*: a second host with a member's id. These checks limit bytes and
+//! seconds, or forbid any change, so they hold only while there is no other fault.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     world::World,
 };
 
-/// How long the members may take to serve after a restart of all.
+/// How long the members may take to serve again after they have all restarted.
 const SERVES_MAX: Duration = Duration::from_secs(15);
 
 /// The log counts as quiet after this long without an entry. By then every instance has announced
@@ -25,15 +25,14 @@ const QUIET_AFTER: Duration = Duration::from_secs(3);
 /// How long the registry's timers may keep the log busy after the last client has gone.
 const QUIET_MAX: Duration = Duration::from_secs(120);
 
-/// What happens in the last phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Aftermath {
     Transfer(Cargo),
     Stranger(Stranger),
 }
 
-/// The seed's remainder selects the phase, so that any ten consecutive seeds play every kind. Half
-/// of the seeds have none, which saves CPU time.
+/// The seed's last digit selects the phase, so that any ten consecutive seeds cover every kind.
+/// Half of the seeds skip the last phase, which saves CPU time.
 const ROTATION: [Option<Aftermath>; 10] = [
     Some(Aftermath::Transfer(Cargo::Entries)),
     Some(Aftermath::Stranger(Stranger::Twin)),
@@ -71,7 +70,7 @@ impl Aftermath {
     }
 }
 
-/// Fails unless consecutive seeds have completed each kind of phase as often as they should.
+/// Fails unless each kind of phase was completed at least once for every ten seeds.
 pub(crate) fn assert_coverage(all: &[Stats]) {
     let completed = |kind, stats: &Stats| match kind {
         Aftermath::Transfer(Cargo::Entries) => stats.thin_backlogs,
@@ -87,9 +86,9 @@ pub(crate) fn assert_coverage(all: &[Stats]) {
 }
 
 impl World {
-    /// Dismisses all clients, restarts the members, and waits until the log is quiet. The restart
-    /// ends what earlier faults have left behind, such as a pending change of membership or a
-    /// leader's distrust of a connection. It also sets the default retention, so that the state of
+    /// Disconnects all clients, restarts the members, and waits until the log is quiet. The restart
+    /// clears the remains of earlier faults, such as a pending membership change or a connection
+    /// that the leader considers faulty. It also sets the default retention, so that the state of
     /// an empty room outlasts a slow transfer. Returns false if the run has failed.
     pub(crate) async fn calm_down(&mut self) -> bool {
         self.clear_schedule();
@@ -109,8 +108,8 @@ impl World {
             if self.oracle.failure().is_some() {
                 return false;
             }
-            // Hundreds of the probers' records expire, each by an entry of its own. With slow disks
-            // they share entries, which saves CPU time.
+            // The probers have left hundreds of records, and each expiry writes a log entry. Slow
+            // disks make the leader batch those expiries, which saves CPU time.
             let pace = (entries > before + 3 && self.check_recovered().is_ok())
                 .then_some(Pace::Slow(400, 400));
             self.pace_logs(&self.ids(), pace);
@@ -127,9 +126,9 @@ impl World {
         false
     }
 
-    /// Returns the leader, and a random other voter without which the cluster keeps its quorum.
-    /// In a calm cluster, the memberships that deposed leaders have proposed no longer count.
-    /// There is no such voter if two concurrent removals have left only two voters.
+    /// Returns the leader, and a random other voter that the quorum does not need. Uncommitted
+    /// memberships of former leaders are ignored, because the cluster has settled. Returns `None`
+    /// if two concurrent removals have left only two voters.
     pub(crate) fn leader_and_follower(&mut self) -> Option<(InstanceId, InstanceId)> {
         let (leader, others) = self.roles();
         let members = self.oracle.members();

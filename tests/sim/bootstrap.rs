@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain::ids::InstanceId;
 
-/// What happened to a disk.
+/// How a disk lost its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// It was replaced with an empty disk.
+    /// The disk was replaced with an empty disk.
     Lost,
-    /// It was replaced with an older copy, which lacks data that the instance had acknowledged.
+    /// The disk was replaced with an older copy, which lacks data that the instance acknowledged.
     Older,
 }
 

@@ -1,6 +1,6 @@
 //! A simulated connection from a client to an instance. The real session code uses the
-//! [`ServerEnd`]. The world writes to the [`ClientEnd`], and gets what arrives there through its
-//! mailbox.
+//! [`ServerEnd`]. The simulator writes to the [`ClientEnd`], and receives the instance's responses
+//! through its mailbox.
 
 use std::{
     future::poll_fn,
@@ -26,7 +26,7 @@ pub(crate) struct ServerEnd {
     incoming: Arc<Pipe>,
     outgoing: Arc<Pipe>,
     arrival: Mutex<Option<Pin<Box<Sleep>>>>,
-    /// Whether it reports how long data has waited in the socket. False only for a planted bug.
+    /// Whether the stream reports how long data waited in the socket. Only a planted bug clears it.
     pub(crate) knows_ages: bool,
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct ClientEnd {
 }
 
 impl ClientEnd {
-    /// Opens a connection. What arrives at the client goes to `mailbox`, tagged with `number`.
+    /// Opens a connection. Bytes that reach the client go to `mailbox`, tagged with `number`.
     pub(crate) fn begin(
         number: u64,
         delays: [Duration; 2],
@@ -109,17 +109,16 @@ impl ClientEnd {
         (Self { there, back, listening }, Box::new(server_end))
     }
 
-    /// Sets the latency of what the client sends from now on.
+    /// Sets the latency from the client to the instance, for bytes that are sent from now on.
     pub(crate) fn slow_down(&self, delay: Duration) {
         self.there.set_delay(delay);
     }
 
-    /// Sets the latency of what the instance sends from now on.
+    /// Sets the latency from the instance to the client, for bytes that are sent from now on.
     pub(crate) fn set_response_delay(&self, delay: Duration) {
         self.back.set_delay(delay);
     }
 
-    /// Sends text to the instance.
     pub(crate) fn send(&self, text: String) {
         self.there.push(text.into_bytes());
     }

@@ -22,11 +22,11 @@ const POPULATION: usize = 9;
 /// both of its connections broke, the service may have removed it from the chain.
 const WAITS_MAX: u32 = 3;
 
-/// The limit on clients in one run, dead clients included. It keeps a run short.
+/// The most clients in one run, dead clients included. The limit keeps runs short.
 const CLIENTS_MAX: usize = 40;
 
 impl World {
-    /// Adds a client if there is room for it, and schedules the next arrival.
+    /// Adds a client unless a limit on clients is reached, and schedules the next arrival.
     pub(crate) fn add_client(&mut self) {
         if !self.injects_faults {
             return;
@@ -38,7 +38,7 @@ impl World {
         }
         let number = self.clients.len();
         if self.rng.percent(15) {
-            // Two unknown sockets (of no chain) that ask for each other with the same repair id.
+            // Two sockets that belong to no chain send the same repair id, and must be paired.
             let id = RepairId(format!("pair {number}").into());
             for number in [number, number + 1] {
                 let request = Request::Repair(Part::Head, id.clone());
@@ -271,8 +271,8 @@ impl World {
         if self.clients[number].requests.iter().any(repairs) {
             return;
         }
-        // The two sides of a gap either use the same repair id, which the departing client gave
-        // them, or each invents an id.
+        // The two ends of a gap either share a repair id, which the dead client between them handed
+        // out, or each end invents its own id.
         let me = self.clients[number].socket(part).endpoint();
         let knew_me = self.clients.iter().any(|other| {
             let told =

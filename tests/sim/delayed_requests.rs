@@ -9,8 +9,8 @@ use crate::{
     world::World,
 };
 
-/// Each step takes a few round trips. All of them together stay below the time after which the
-/// leader would end the paused instance's incarnation, and with it the stale request.
+/// The timeout of each repair, which takes a few round trips. The pause must end before the leader
+/// presumes the paused instance dead, because that would discard the stale request.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Client 1 of five sends a RECONNECT to a paused follower, gives up, and retries elsewhere, with
@@ -62,7 +62,7 @@ fn repair(part: Part, id: &str) -> Request {
     Request::Repair(part, RepairId(id.into()))
 }
 
-/// Kills the client before `beyond`, and waits until client 1 is linked to `beyond`.
+/// Kills client `beyond - 1`, and waits until client 1 is linked to client `beyond`.
 async fn repair_gap(world: &mut World, id: &str, beyond: usize, instance: InstanceId) -> bool {
     world.clients[beyond - 1].alive = false;
     world.start_request_at(1, repair(Part::Head, id), instance);

@@ -174,8 +174,8 @@ impl Disk {
         }
     }
 
-    /// Kills the process or cuts the power. A power cut loses all, some or none of the unsynced
-    /// data.
+    /// Simulates a killed process or a power cut. A power cut loses all, some or none of the
+    /// unsynced data.
     pub(crate) fn crash(&self) {
         let mut guard = self.lock();
         let state = &mut *guard;
@@ -249,7 +249,7 @@ impl Disk {
 }
 
 impl State {
-    /// Returns the faults by which a planted bug makes syncs do nothing.
+    /// Returns the faults that simulate a planted bug in which file or directory syncs do nothing.
     fn planted_faults(&self) -> Faults {
         Faults {
             file_sync_lies: self.planted == Planted::SyncRemoved,

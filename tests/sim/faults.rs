@@ -26,11 +26,10 @@ pub(crate) enum Fault {
     Paused(Vec<InstanceId>),
     /// A disk is slow or hangs in this directory.
     SlowDisk(InstanceId, &'static str),
-    /// A route has a high latency.
     SlowRoute(Route),
 }
 
-/// Both directions between two instances.
+/// Returns the routes in both directions between two instances.
 pub(crate) fn both((a, b): Route) -> [Route; 2] {
     [(a, b), (b, a)]
 }
@@ -45,7 +44,7 @@ impl World {
         self.rng.pick(&ids)
     }
 
-    /// Picks a random instance that is not spared.
+    /// Picks a random instance outside the quorum that is spared from faults.
     fn victim(&mut self) -> Option<InstanceId> {
         let ids: Vec<_> = self.ids().into_iter().filter(|id| !self.spared.contains(id)).collect();
         (!ids.is_empty()).then(|| self.rng.pick(&ids))
@@ -62,8 +61,8 @@ impl World {
         (ids[0], ids[1])
     }
 
-    /// Chooses a quorum that is spared from faults for the next 8 to 20 s, or sometimes none. That
-    /// quorum must keep serving, whatever happens to the other instances (L3).
+    /// Chooses a quorum that is spared from faults for the next 8 to 20 s; 30 % of the time, no
+    /// instance is spared. The quorum must keep serving, whatever happens to the rest (L3).
     pub(crate) fn choose_spared(&mut self) {
         self.schedule(8_000, 20_000, Event::Spare);
         self.spared.clear();
@@ -74,7 +73,7 @@ impl World {
         let mut voters: Vec<_> = members.voters().into_iter().collect();
         self.rng.shuffle(&mut voters);
         if let (true, Some(leader)) = (self.rng.percent(60), self.leader()) {
-            voters.sort_by_key(|id| *id == leader); // last, so that it is not spared
+            voters.sort_by_key(|id| *id == leader); // sort the leader last, to expose it to faults
         }
         let mut spared = BTreeSet::new();
         for voter in voters {
@@ -138,7 +137,7 @@ impl World {
         }
     }
 
-    /// A disk is slow or hangs, in one of its directories or in all.
+    /// Makes a random disk slow or hung, in one of its directories or in all of them.
     fn slow_disk(&mut self) {
         let Some(id) = self.victim() else { return };
         let pace = self.rng.pick(&[
@@ -220,8 +219,8 @@ impl World {
         self.cut(routes, most_ms);
     }
 
-    /// Crashes one instance, two, or all that are not spared. A single instance may be drained
-    /// first.
+    /// Crashes one, two or all of the instances that are not spared. If only one instance is
+    /// chosen, it may be drained first.
     fn crash_some(&mut self) {
         let mut ids = self.ids();
         self.rng.shuffle(&mut ids);
@@ -239,7 +238,7 @@ impl World {
         ids.into_iter().take(count).for_each(|id| self.crash_for_a_while(id));
     }
 
-    /// Stops an instance as an operator would: it first tells its clients to move elsewhere.
+    /// Stops an instance as an operator would: the instance first tells its clients to move.
     fn drain(&mut self, id: InstanceId) {
         self.oracle.note(format!("{id:?} takes no more clients"));
         self.instances[&id].drain();
@@ -289,7 +288,7 @@ impl World {
         self.instances.iter().find(|(_, instance)| leads(instance)).map(|(id, _)| *id)
     }
 
-    /// Starts the instances that are down, except those that were removed or have exited for good.
+    /// Starts the stopped instances, unless they were removed or have exited permanently.
     pub(crate) fn restart_all(&mut self) {
         self.ids().into_iter().for_each(|id| self.heal(Fault::Down(id)));
     }
@@ -299,7 +298,6 @@ impl World {
         self.request_change(Change::TransferLeader(Some(to)));
     }
 
-    /// Ends a fault.
     pub(crate) fn heal(&mut self, fault: Fault) {
         match fault {
             Fault::Cut(routes) => {
@@ -327,13 +325,13 @@ impl World {
         }
     }
 
-    /// Ends all faults, and stops injecting new faults.
+    /// Ends all current faults, and disables the injection of new faults.
     pub(crate) fn heal_all(&mut self) {
         self.injects_faults = false;
         self.heal_current();
     }
 
-    /// Ends all current faults.
+    /// Ends all current faults. New faults may still be injected.
     pub(crate) fn heal_current(&mut self) {
         self.spared.clear();
         let ids = self.ids();

@@ -21,9 +21,9 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long a quorum must have been healthy before it is checked, and how long it may then lack a
-/// leader or keep a client waiting. This allows for two elections, and for a follower to find the
-/// new leader.
+/// How long a quorum must be healthy before the check applies, and the longest that it may then
+/// lack a leader or keep a client waiting. This allows for two elections, and for a follower to
+/// find the new leader.
 const WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// How long an instance may keep a client waiting while some voter is connected to all instances.
@@ -35,19 +35,19 @@ pub(crate) const PROMPT_ANSWER: Duration = Duration::from_secs(1);
 /// The interval between two liveness checks.
 const CHECK_EVERY_MS: u64 = 200;
 
-/// The range of the interval at which an idle prober sends its next request.
+/// The shortest and the longest interval between two requests of a prober.
 const PAUSE_MS: (u64, u64) = (20, 250);
 
-/// A client that measures one instance's latency by sending request after request. It keeps its
-/// connection for as long as that lasts.
+/// A client that measures one instance's latency by sending one request after another. It
+/// reconnects only when its connection breaks.
 #[derive(Debug, Default)]
 struct Prober {
-    /// When it began to wait for the current answer.
+    /// When the prober began to wait for the current response.
     since: Option<Instant>,
     stream: Option<(u64, ClientEnd)>,
 }
 
-/// Since when each instance and route has been healthy, and the probers that measure the service.
+/// The time since which each instance and route has been healthy, and each instance's prober.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     instances: BTreeMap<InstanceId, Instant>,
@@ -58,7 +58,7 @@ pub(crate) struct Health {
     /// The last check at which Raft's rules allowed no voter to be elected.
     deadlocked: Cell<Option<Instant>>,
     probers: BTreeMap<InstanceId, Prober>,
-    /// Replaces [`PAUSE_MS`] in a scenario that needs few entries.
+    /// Overrides [`PAUSE_MS`] in a scenario in which the probers must write few log entries.
     pause_ms: Option<(u64, u64)>,
     /// The last check that found a leader.
     led: Option<Instant>,
@@ -66,7 +66,7 @@ pub(crate) struct Health {
     answered: Option<Instant>,
 }
 
-/// Keeps in `known` the time since which a condition has held for `what` without a break.
+/// Records in `known` since when the condition `holds` has been true for the key `what`.
 fn since<T: Ord>(known: &mut BTreeMap<T, Instant>, what: T, holds: bool) {
     if holds {
         known.entry(what).or_insert_with(now);
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    /// Sends the next request of an instance's prober, unless that is still waiting for an answer.
+    /// Sends the next request of an instance's prober, unless the prober still awaits a response.
     pub(crate) fn probe(&mut self, id: InstanceId) {
         let (least, most) = self.health.pause_ms.unwrap_or(PAUSE_MS);
         self.schedule(least, most, Event::Probe(id));
@@ -259,9 +259,9 @@ impl World {
         if healthy.len() < voters.len() {
             self.oracle.count(|stats| stats.degraded_checks += 1);
         }
-        // Any connected quorum may be the quorum that serves, even if it leaves out a healthy
-        // instance. So take the quorum whose probers have waited least. The followers of a leader
-        // need not reach each other, because Raft sends nothing between them.
+        // The serving quorum may leave out a healthy instance, so judge the connected quorum whose
+        // probers have waited least. The followers of a leader need not reach each other, because
+        // Raft sends nothing between them.
         let leads = |id: &InstanceId| {
             let cluster = self.instances[id].cluster();
             cluster.is_some_and(|cluster| cluster.status().role == "leader")

@@ -47,8 +47,8 @@ use crate::{
     witness::Witness,
 };
 
-/// How many applied entries can queue their effects for the witness, which takes them one entry at
-/// a time.
+/// The capacity of the queue that carries the effects of applied entries to the witness. The
+/// witness empties the queue after each entry.
 const EFFECTS_MAX: usize = 64;
 
 /// The log is compacted early, so that a lagging instance often needs a snapshot.
@@ -64,26 +64,26 @@ pub(crate) struct Shared {
     pub(crate) members: BTreeMap<InstanceId, Member>,
     pub(crate) policy: Policy,
     pub(crate) planted: Planted,
-    /// The newest rules version that a new instance supports. `None` means that of this build.
+    /// The newest rules version that a new instance supports. `None` means this build's newest.
     pub(crate) newest: Option<Rules>,
 }
 
 /// An instance, running or not.
 pub(crate) struct Instance {
     id: InstanceId,
-    /// Its place in the network. This differs from `id` only for a stranger.
+    /// The instance's address in the network. It differs from `id` only in `strangers.rs`.
     pub(crate) host: InstanceId,
     disk: Arc<Disk>,
     shared: Shared,
-    /// The initial member list that it is started with.
+    /// The initial member list in the instance's configuration.
     pub(crate) list: BTreeMap<InstanceId, Member>,
-    /// The newest rules version that it supports. `None` means that of this build.
+    /// The newest rules version that the instance supports. `None` means this build's newest.
     pub(crate) newest: Option<Rules>,
-    /// Set by a scenario: the instance may exit for good with an error that contains this text.
+    /// Set by a scenario: the instance may exit permanently with an error that contains this text.
     pub(crate) expected_exit: Option<&'static str>,
     exit_message: Arc<Mutex<Option<String>>>,
     running: Option<Running>,
-    /// Whether it was a member of the cluster at the last check.
+    /// Whether the instance was a member of the cluster at the last check.
     is_member: bool,
     is_retired: bool,
 }
@@ -133,17 +133,17 @@ impl Instance {
         self.shared.policy = policy;
     }
 
-    /// Whether it has exited for good.
+    /// Whether the instance has exited permanently, with the error that its scenario expects.
     pub(crate) fn has_exited(&self) -> bool {
         self.exit_message().is_some()
     }
 
-    /// Returns the error with which it has exited for good, if it has.
+    /// Returns the error with which the instance has exited permanently, if any.
     pub(crate) fn exit_message(&self) -> Option<String> {
         self.exit_message.lock().unwrap().clone()
     }
 
-    /// Returns its own explanation of why it does not serve.
+    /// Returns the instance's own explanation of why it does not serve.
     pub(crate) fn status_text(&self) -> String {
         let Some(running) = &self.running else { return String::new() };
         let trouble = self.cluster().and_then(Cluster::unready_reason).unwrap_or_default();
@@ -154,29 +154,27 @@ impl Instance {
         self.running.is_some()
     }
 
-    /// Whether it has left the cluster.
+    /// Whether the instance has been removed from the cluster.
     pub(crate) fn is_retired(&self) -> bool {
         self.is_retired
     }
 
-    /// Records whether it is a member of the cluster. Returns true if it has just been removed.
+    /// Records whether the instance is a cluster member. Returns true if it has just been removed.
     pub(crate) fn set_member(&mut self, is_member: bool) -> bool {
         let was_member = std::mem::replace(&mut self.is_member, is_member);
         self.is_retired |= was_member && !is_member;
         was_member && !is_member
     }
 
-    /// Whether clients are served.
     pub(crate) fn is_serving(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.witness.open_incarnation().is_some())
     }
 
-    /// Returns its handle on the cluster, once Raft has started.
+    /// Returns the instance's handle on the cluster, once Raft has started.
     pub(crate) fn cluster(&self) -> Option<&Cluster> {
         self.running.as_ref()?.cluster.get()
     }
 
-    /// Returns the metrics of its running process.
     pub(crate) fn metrics(&self) -> Option<&Metrics> {
         self.running.as_ref().map(|running| &running.metrics)
     }
@@ -188,12 +186,11 @@ impl Instance {
         }
     }
 
-    /// Whether its process is paused.
     pub(crate) fn is_paused(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.process.is_paused())
     }
 
-    /// Pauses or resumes its process, as SIGSTOP and SIGCONT do.
+    /// Pauses or resumes the instance's process, as SIGSTOP and SIGCONT do.
     pub(crate) fn set_paused(&self, paused: bool) {
         let Some(running) = &self.running else { return };
         if paused {
@@ -208,7 +205,8 @@ impl Instance {
     /// Makes a running instance refuse new clients, and tell its clients to move elsewhere.
     pub(crate) fn drain(&self) {
         if let Some(running) = &self.running {
-            // The channel would wake the sessions in random order, so wake them first, in order.
+            // The watch channel would wake the sessions in random order, so first wake them in a
+            // fixed order.
             if !running.process.is_paused() {
                 running.process.resume();
             }
@@ -216,7 +214,7 @@ impl Instance {
         }
     }
 
-    /// Corrupts its registry in memory, so that it diverges from the other replicas.
+    /// Corrupts the instance's registry in memory, so that it diverges from the other replicas.
     pub(crate) fn damage(&self) {
         self.running.as_ref().expect("it runs").witness.corrupt_registry();
     }
@@ -231,7 +229,6 @@ impl Instance {
         }
     }
 
-    /// Whether its disk is healthy.
     pub(crate) fn has_good_disk(&self) -> bool {
         self.disk.is_good()
     }
@@ -240,7 +237,6 @@ impl Instance {
         &self.disk
     }
 
-    /// Starts the process.
     pub(crate) fn start(&mut self) {
         let (boot, disk) = self.disk.open();
         self.shared.oracle.on_start(self.id, self.newest.unwrap_or(Rules::NEWEST));
@@ -311,7 +307,7 @@ impl Instance {
         self.running = Some(running);
     }
 
-    /// Kills the process at once. Its disk may lose unsynced data.
+    /// Kills the process at once. The disk may lose unsynced data.
     pub(crate) fn crash(&mut self) {
         let Some(running) = self.running.take() else { return };
         running.witness.on_crash();
@@ -380,7 +376,7 @@ fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::S
     sender
 }
 
-/// Serves a connection from another process, and counts it if that is a stranger who is accepted.
+/// Serves a Raft connection, and counts a successful handshake by a stranger (`strangers.rs`).
 async fn serve(
     service: Arc<Service>,
     incoming: Incoming,

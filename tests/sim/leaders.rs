@@ -25,8 +25,8 @@ pub(crate) type Position = (Leader, u64);
 /// One process of an instance: the instance's id, and the number of crashes before its start.
 pub(crate) type Boot = (InstanceId, u64);
 
-/// How far log time may run ahead of the leader's running time, at first and again for each pause.
-/// This covers two readings of the clock, one before and one after the pause.
+/// How far log time may run ahead of the leader's running time. Each pause adds this allowance
+/// again, to cover one reading of the clock before the pause and one after it.
 const AHEAD_MAX_MS: u64 = 600;
 
 /// Returns the position of an entry.
@@ -57,9 +57,9 @@ impl Running {
 
 /// The baseline against which one leader's timestamps are checked.
 struct ClockBaseline {
-    /// The log time before its first proposal.
+    /// The log time before the leader's first proposal.
     began_at_ms: u64,
-    /// The running time of its instance when it wrote its first entry.
+    /// The running time of the leader's instance when it wrote its first entry.
     ran_ms: u64,
     pauses: u64,
 }

@@ -1,5 +1,5 @@
-//! A thin line: one direction of a route whose bandwidth its connections share. They take turns,
-//! one packet each, as TCP connections roughly do behind a router with a short queue.
+//! A *thin line*: one direction of a route with limited bandwidth. Its connections take turns to
+//! send one packet each, as TCP connections roughly do behind a router with a short queue.
 
 use std::{
     sync::{
@@ -27,7 +27,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// Creates a line, which transmits for as long as it exists.
+    /// Creates a line, and spawns a task that transmits its packets until the line is dropped.
     pub(crate) fn new(bytes_per_second: u32) -> Arc<Self> {
         let (turns, waiting) = mpsc::unbounded_channel();
         let line = Arc::new(Self { turns, carried: AtomicU64::new(0) });
@@ -35,13 +35,13 @@ impl Line {
         line
     }
 
-    /// Gives a pipe one turn, after the pipes that are waiting already.
+    /// Queues a pipe to send one packet, behind the pipes that are already waiting.
     pub(crate) fn request_turn(&self, pipe: Weak<Pipe>) {
         // This fails only while the runtime shuts down.
         drop(self.turns.send(pipe));
     }
 
-    /// Returns how many bytes it has transmitted.
+    /// Returns how many bytes the line has transmitted.
     pub(crate) fn carried(&self) -> u64 {
         self.carried.load(Ordering::Relaxed)
     }
@@ -57,7 +57,7 @@ async fn transmit(
         if let (Some(line), Some(pipe)) = (line.upgrade(), pipe.upgrade()) {
             pipe.transmit_packet(&line, |bytes| {
                 line.carried.fetch_add(bytes as u64, Ordering::Relaxed);
-                // A late timer must not cost bandwidth.
+                // Timers fire up to one step late. Backdate the start, so no bandwidth is lost.
                 let start = free_at.max(now() - TIMER_STEP);
                 free_at = start + Duration::from_secs(bytes as u64) / bytes_per_second;
                 free_at
@@ -84,8 +84,8 @@ mod tests {
         (End::new(&back, &there), End::new(&there, &back))
     }
 
-    /// Sends bytes over a new connection. Returns the tenths of a second until the last write has
-    /// returned, and until the last byte has arrived.
+    /// Sends bytes over a new connection. Returns the time until the last write returned, and the
+    /// time until the last byte arrived, both in tenths of a second.
     async fn copy(line: &Arc<Line>, bytes: usize) -> (u128, u128) {
         let ((mut sender, mut receiver), begun) = (connection(line), now());
         let tenths = || (now() - begun).as_millis() / 100;

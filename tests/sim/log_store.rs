@@ -136,7 +136,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
-        // The entries after `last` may disappear from now on, so stop requiring them first.
+        // Truncation may delete entries at any moment, so first stop expecting them to be durable.
         self.observers.disk.update_durable(self.observers.boot, |durable| durable.truncate(last));
         self.log.truncate_after(last).await
     }
@@ -187,8 +187,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(entries)
     }
 
-    /// openraft reads the entries to apply through this stream. When it asks for the next entry, it
-    /// has applied the previous entry, which is then reported to the witness.
+    /// openraft reads the entries to apply through this stream. It asks for the next entry only
+    /// after applying the previous entry, so each request reports that entry to the witness.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

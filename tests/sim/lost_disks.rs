@@ -49,8 +49,8 @@ enum Moment {
     DuringBootstrap(u64),
     /// After all members have bootstrapped the cluster and served clients.
     AfterBootstrap,
-    /// This member crashed as soon as all had the bootstrap entry. The other two have served
-    /// clients since.
+    /// This member crashed as soon as all members had the bootstrap entry. The other two members
+    /// have served clients since.
     Behind(InstanceId),
 }
 
@@ -90,13 +90,11 @@ impl Case {
         cases
     }
 
-    /// Picks a random case.
     pub(crate) fn drawn(rng: &mut TestRng) -> Self {
         rng.pick(&Self::all())
     }
 }
 
-/// Runs one case.
 pub(crate) async fn play(world: &mut World, case: &Case) {
     world.oracle.note(format!("{case:?}"));
     IDS.into_iter().for_each(|id| world.create_instance(id));
@@ -158,7 +156,7 @@ async fn run_until_loss(world: &mut World, case: &Case) {
     world.clear_schedule();
 }
 
-/// Checks that the running instances serve if they can, and otherwise report whom they wait for.
+/// Checks that the running instances serve if they can, or else name the members that are missing.
 async fn check_running_instances(world: &mut World, case: &Case, holders: &BTreeSet<InstanceId>) {
     let is_up = |id: &InstanceId| world.instances[id].is_running();
     // A crash may have lost the bootstrap entry. That shows only once the log has been reopened.

@@ -32,7 +32,6 @@ impl Mailbox {
         self.0.1.notify_one();
     }
 
-    /// Takes the next notice, if there is any.
     pub(crate) fn take(&self) -> Option<Notice> {
         self.0.0.lock().unwrap().pop_front()
     }

@@ -8,8 +8,7 @@
 //!   `EMNETCHAIN_SIM_SECONDS=60`, it continues with the next seeds for that long, and with
 //!   `EMNETCHAIN_SIM_SEEDS=1000` until it has run that many.
 //! - `EMNETCHAIN_SIM_SECONDS=3600 cargo test --profile sim --features extra-tests --test sim seeds
-//! -- --ignored` runs
-//!   seeds for an hour. With `--nocapture`, it prints statistics.
+//!   -- --ignored` runs seeds for an hour. With `--nocapture`, it prints statistics.
 //!
 //! To read the code, start with `run.rs` (one run), `world.rs` (the event loop) and `oracle.rs`
 //! (the safety checks).
@@ -92,7 +91,7 @@ use run::{Outcome, STATES_EVERY, Scenario, run};
 const SEEDS_QUICK: u64 = 3;
 const SEEDS_LONG: u64 = 24;
 
-/// The minimum averages per seed. Usual runs are well above them.
+/// The fewest crashes and links that the runs must average per seed. Usual runs are well above.
 const CRASHES_PER_SEED: u64 = 1;
 const LINKS_PER_SEED: u64 = 8;
 
@@ -169,7 +168,7 @@ fn the_seeds_that_once_failed_pass() {
 
 #[test]
 #[ignore = "long"]
-fn random_runs() {
+fn the_cluster_survives_random_faults() {
     explore(TestRng::given_seed(), SEEDS_LONG, Duration::ZERO);
 }
 
@@ -178,7 +177,7 @@ fn explore(first: Option<u64>, count: u64, budget: Duration) {
     assert_coverage(&run_seeds(first, count, budget), count);
 }
 
-/// Fails if the runs did too little for their success to mean anything.
+/// Fails if the runs had so few crashes, links or other events that passing proves nothing.
 fn assert_coverage(all: &[Stats], seeds: u64) {
     assert!(all.len() as u64 >= seeds, "only {} seeds", all.len());
     let crashes: u64 = all.iter().map(|it| it.crashes).sum();
@@ -206,7 +205,7 @@ fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
             }
             let seed = first.wrapping_add(number);
             let outcome = run(seed, Scenario::Wild, Planted::Nothing);
-            // A refactoring must leave these lines as they were.
+            // The digest identifies the run, so a pure refactoring must not change this output.
             eprintln!("seed {seed}: digest of all events {:016x}", outcome.digest);
             all.push(outcome.stats);
             if let Some(failure) = &outcome.failure {
@@ -284,7 +283,7 @@ fn assert_scenario_passes(scenario: Scenario, seeds: std::ops::Range<u64>) {
     }
 }
 
-/// Regression test: with syncs of 100 ms, version 0.2.0 never elected a leader.
+/// An election needs several syncs, so slow disks must not make every vote time out.
 #[test]
 #[ignore = "long"]
 fn slow_disks_elect() {
@@ -293,13 +292,13 @@ fn slow_disks_elect() {
 
 #[test]
 #[ignore = "long"]
-fn a_leader_on_another_continent_is_replaced_and_the_next_one_stays() {
+fn elects_a_stable_leader_after_a_crash_with_300_ms_round_trips() {
     assert_scenario_passes(Scenario::FarApart, 0..2);
 }
 
 #[test]
 #[ignore = "long"]
-fn an_older_copy_is_refused_before_it_votes() {
+fn an_instance_with_a_rolled_back_disk_exits_before_it_votes() {
     assert_scenario_passes(Scenario::OlderCopy, 0..4);
 }
 
@@ -310,13 +309,13 @@ fn a_member_list_with_a_foreign_instance_is_refused() {
 
 #[test]
 #[ignore = "long"]
-fn a_replica_that_differs_leaves_service() {
+fn a_diverged_replica_stops_serving() {
     assert_scenario_passes(Scenario::Damaged, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_leader_that_no_majority_reaches_is_replaced() {
+fn a_leader_that_cannot_reach_a_quorum_is_replaced() {
     assert_scenario_passes(Scenario::LeaderCutOff, 0..3);
 }
 
@@ -339,8 +338,8 @@ fn leadership_is_transferred_only_to_a_live_voter() {
     assert_scenario_passes(Scenario::HandsOver, 0..3);
 }
 
-/// A rolled-back disk is detected only if a member that knows its later state is running. Here none
-/// is, so the histories diverge, and the former leader must notice that when it returns.
+/// A rolled-back disk is detected only by a running member that knows the disk's later state. No
+/// such member runs here, so the logs diverge, and the former leader must notice on its return.
 #[test]
 fn an_instance_exits_if_its_applied_entries_were_replaced() {
     assert_scenario_passes(Scenario::Forgotten, 0..4);
@@ -353,38 +352,38 @@ fn followers_that_were_presumed_dead_serve_again() {
 }
 
 #[test]
-fn a_member_that_moves_is_reached() {
+fn a_member_is_reached_at_its_new_address() {
     assert_scenario_passes(Scenario::Moves, 0..3);
 }
 
 #[test]
 #[ignore = "long"]
-fn a_request_that_waited_at_a_paused_instance_ends_no_newer_link() {
+fn a_request_delayed_at_a_paused_instance_does_not_end_a_newer_link() {
     assert_scenario_passes(Scenario::LateRequest, 0..6);
 }
 
 #[test]
-fn an_outage_changes_no_order_host_or_membership() {
+fn an_outage_preserves_the_chain_order_the_host_and_the_members() {
     let seed = TestRng::given_seed().unwrap_or_default();
     assert_scenario_passes(Scenario::Outages, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
-fn many_outages_change_no_order_host_or_membership() {
+fn many_outages_preserve_the_chain_order_the_host_and_the_members() {
     assert_scenario_passes(Scenario::Outages, 1..12);
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_state_of_a_room_outlasts_leaders_and_hosts() {
+fn room_state_survives_changes_of_leader_and_host() {
     let seed = TestRng::given_seed().unwrap_or_default();
     assert_scenario_passes(Scenario::Rooms, seed..seed + 1);
 }
 
 #[test]
 #[ignore = "long"]
-fn the_states_of_many_rooms_outlast_leaders_and_hosts() {
+fn room_state_survives_changes_of_leader_and_host_with_many_seeds() {
     assert_scenario_passes(Scenario::Rooms, 1..12);
 }
 

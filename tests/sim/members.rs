@@ -18,7 +18,7 @@ const INSTANCES_MAX: usize = 7;
 /// No instance is added while the cluster has this many members.
 const VOTERS_MAX: usize = 5;
 
-/// This many initial members always stay, because a new instance finds the cluster through them.
+/// How many initial members must stay, because a new instance finds the cluster through them.
 const INITIAL_MEMBERS_MIN: usize = 2;
 
 /// The membership in one log entry.

@@ -27,7 +27,7 @@ impl World {
     }
 }
 
-/// Replaces the release of one instance after another, and then raises the rules version.
+/// Upgrades the instances one by one to the current release, and then raises the rules version.
 pub(crate) async fn play(world: &mut World) {
     let some_time = |world: &mut World, least, most| {
         let time = world.rng.between(least, most);

@@ -41,20 +41,20 @@ pub(crate) type Route = (InstanceId, InstanceId);
 /// in the other direction work both ways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Firewall {
-    /// It drops their packets.
+    /// The firewall silently drops all packets of these connections.
     Drops,
-    /// It drops new connections, and lets established connections pass.
+    /// The firewall drops new connections, and lets established connections pass.
     DropsNew,
-    /// It resets or refuses them.
+    /// The firewall resets established connections, and refuses new connections.
     Rejects,
 }
 
 /// An accepted connection.
 pub(crate) struct Incoming {
     pub(crate) stream: Box<dyn Stream>,
-    /// The id in the certificate of the process that opened it.
+    /// The instance id in the certificate of the process that opened the connection.
     pub(crate) peer: InstanceId,
-    /// Where that process runs. This differs from `peer` only for a stranger.
+    /// The host of the connecting process. It differs from `peer` only in `strangers.rs`.
     pub(crate) host: InstanceId,
 }
 
@@ -67,7 +67,7 @@ struct State {
     delays: BTreeMap<Route, (u64, u64)>,
     cut: BTreeSet<Route>,
     impairments: BTreeMap<Route, Impairment>,
-    /// The lines of the thin routes.
+    /// The line of each route that has limited bandwidth.
     lines: BTreeMap<Route, Arc<Line>>,
     firewalls: BTreeMap<Route, Firewall>,
     listeners: BTreeMap<InstanceId, mpsc::UnboundedSender<Incoming>>,
@@ -142,7 +142,7 @@ impl Network {
         })))
     }
 
-    /// Moves an instance to another address. Connections to any other address of it are refused.
+    /// Moves an instance to a new address. Connections to its earlier addresses are refused.
     pub(crate) fn move_to(&self, at: InstanceId, address: &str) {
         self.lock().addresses.insert(at, address.to_owned());
     }
@@ -183,7 +183,6 @@ impl Network {
         pipes.iter().for_each(|pipe| pipe.reset());
     }
 
-    /// Cuts a route, or heals it.
     pub(crate) fn set_cut(&self, route: Route, cut: bool) {
         let mut state = self.lock();
         let changed = if cut { state.cut.insert(route) } else { state.cut.remove(&route) };
@@ -204,7 +203,7 @@ impl Network {
         state.update_pipes(route);
     }
 
-    /// Returns how many bytes a route has carried since it became thin.
+    /// Returns how many bytes a route has carried since its bandwidth was limited.
     pub(crate) fn carried(&self, route: Route) -> u64 {
         self.lock().lines.get(&route).map_or(0, |line| line.carried())
     }
@@ -222,7 +221,6 @@ impl Network {
         state.update_pipes(route);
     }
 
-    /// Whether a route is cut.
     pub(crate) fn is_cut(&self, route: Route) -> bool {
         self.lock().cut.contains(&route)
     }

@@ -46,7 +46,6 @@ struct CommittedEntry {
     effects: Vec<Effect>,
 }
 
-/// Counts what has happened in a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stats {
     pub(crate) entries: u64,
@@ -67,12 +66,12 @@ pub(crate) struct Stats {
     pub(crate) disk_faults: u64,
     /// Large states that a back end wrote amid random faults.
     pub(crate) states_amid_faults: u64,
-    /// The transfers over thin lines that were completed: of missed entries, of forwarded writes,
-    /// and of snapshots.
+    /// The completed transfers over thin lines: of missed entries, of forwarded writes, and of
+    /// snapshots.
     pub(crate) thin_backlogs: u64,
     pub(crate) thin_proposals: u64,
     pub(crate) slow_snapshots: u64,
-    /// The total duration of the slow snapshots, and how many of them met an outage.
+    /// The total duration of the slow snapshots, and how many of them an outage interrupted.
     pub(crate) slow_snapshot_seconds: u64,
     pub(crate) interrupted_snapshots: u64,
     pub(crate) twins: u64,
@@ -116,14 +115,14 @@ struct State {
     bootstrap: BootstrapCheck,
     /// The newest rules version that each instance supports.
     programs: BTreeMap<InstanceId, Rules>,
-    /// The instance whose registry a scenario has corrupted. Its digests and answers are not
-    /// checked.
+    /// The instance whose registry a scenario has corrupted. The oracle does not check that
+    /// instance's digests and answers.
     excused: Option<InstanceId>,
-    /// The requests that have taken effect, to detect a request that does so twice (S1).
+    /// The requests that have taken effect, kept to detect a request that takes effect twice (S1).
     done: BTreeSet<(SessionId, String)>,
-    /// Effects that were carried out: the index of the entry and the number of the effect.
+    /// The effects that were passed to sessions, by log index and position within the entry.
     carried_out: BTreeSet<(u64, usize)>,
-    /// Whether the checks of what instances write, apply and answer are switched off.
+    /// Whether the oracle has stopped checking the instances' writes, applied entries and answers.
     checks_disabled: bool,
     is_restored: bool,
     failure: Option<String>,
@@ -162,7 +161,6 @@ impl Oracle {
         self.mailbox.send(Notice::Failure);
     }
 
-    /// Returns the first failure, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
@@ -213,7 +211,7 @@ impl Oracle {
         self.lock().checks_disabled = true;
     }
 
-    /// Whether the registry of an instance was damaged.
+    /// Whether a scenario has corrupted the registry of any instance.
     pub(crate) fn excuses_any(&self) -> bool {
         self.lock().excused.is_some()
     }
@@ -234,7 +232,7 @@ impl Oracle {
         self.lock().programs.insert(who, newest);
     }
 
-    /// Records that an instance has opened its log, and whether that was empty.
+    /// Records that an instance has opened its log, and whether the log was empty.
     pub(crate) fn on_log_opened(&self, who: InstanceId, is_empty: bool) {
         self.lock().bootstrap.on_log_opened(who, is_empty);
     }
@@ -300,7 +298,7 @@ impl Oracle {
         });
     }
 
-    /// Checks an entry that an instance has applied, and the instance's registry after it.
+    /// Checks an entry that an instance has applied, and the instance's resulting registry.
     pub(crate) fn on_applied(&self, who: InstanceId, entry: &Entry, view: &RegistryView) {
         let (index, entry_digest) = (entry.log_id.index, digest(entry));
         if self.lock().is_restored {
@@ -473,7 +471,7 @@ impl State {
     }
 
     /// Applies a proposal one command at a time, and checks the invariants on the clients' answers
-    /// after each command. The effects must equal those of the whole batch (S11).
+    /// after each command. Together, the commands must have the same effects as the batch (S11).
     fn check_commands(&mut self, proposal: &Proposal, applied: &Applied) -> Result<(), String> {
         let takes_effect = applied.verdict == Verdict::Applied && !proposal.commands.is_empty();
         let commands = if takes_effect { &proposal.commands[..] } else { &[Command::Tick] };
@@ -532,8 +530,8 @@ impl State {
     }
 }
 
-/// Returns the command by which the chain rules judge a command's answers. They reject the orders
-/// of back ends, because a ban ends links. A write of a state may do no more than a tick.
+/// Returns the command to show to the answer checks, which refuse a back end's orders because a ban
+/// ends links. A write to a room's state must not affect links, so it is checked as a `Tick`.
 fn for_chain_rules(command: &Command) -> &Command {
     match command {
         Command::Order(order) if matches!(order.action, OrderAction::SetState { .. }) => {
@@ -543,7 +541,7 @@ fn for_chain_rules(command: &Command) -> &Command {
     }
 }
 
-/// Returns a key that identifies a command, if a session sends that command only once.
+/// Returns a key that identifies a command, or `None` if a session may send the command repeatedly.
 fn request_of(command: &Command) -> Option<(SessionId, String)> {
     match command {
         Command::AddPeer { session, address, .. } => Some((*session, format!("add {address}"))),
@@ -559,7 +557,7 @@ fn request_of(command: &Command) -> Option<(SessionId, String)> {
 }
 
 #[test]
-fn the_chain_rules_accept_a_back_ends_write_of_a_state_and_no_other_order() {
+fn the_answer_checks_accept_a_set_state_order_and_reject_a_ban() {
     use emnetchain::{
         ids::ChainName,
         registry::{BanTarget, RoomOrder, Serial, StateBytes},

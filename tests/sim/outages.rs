@@ -1,5 +1,5 @@
-//! The outage scenario (I10): instances are killed under a chain whose nodes all stay alive. The
-//! nodes behave like the real client at its slowest: relayed links die with the service, and a
+//! The outage scenario (I10): instances are killed while all nodes of a chain stay alive. The nodes
+//! behave like the real client at its slowest: relayed links break when the service fails, and a
 //! reconnect takes up to the longest backoff.
 //!
 //! The scenarios in `rooms.rs` and `restore.rs` use these nodes too.
@@ -25,7 +25,7 @@ const PING_INTERVAL: u64 = 10_000;
 
 const PARTS: [&str; 2] = ["tail", "head"];
 
-/// What has arrived on a connection that a scenario reads itself.
+/// The bytes received on a connection that a scenario reads itself, bypassing `clients.rs`.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     pub(crate) bytes: Vec<u8>,
@@ -49,11 +49,11 @@ pub(crate) struct Node {
     /// The connection that got MOVE stays open, and unread, until the next WELCOME.
     previous: Option<ClientEnd>,
     pub(crate) is_welcomed: bool,
-    /// The instance and the number of its latest connection.
+    /// The instance and the number of the node's latest connection.
     pub(crate) at: Option<(InstanceId, u64)>,
     /// The node is frozen until this time.
     pub(crate) paused_until: u64,
-    /// The answers to its requests about the room.
+    /// The responses to the node's requests about the room.
     pub(crate) answers: Vec<Value>,
     /// The time of the next connection attempt, WELCOME timeout or PING.
     due: u64,
@@ -224,7 +224,7 @@ impl Room {
         }
     }
 
-    /// Breaks about 80 % of the links, as if they were relayed. The rest stand for direct links.
+    /// Breaks about 80 % of the links, as if they were relayed. The other links count as direct.
     pub(crate) fn break_links(&mut self, world: &mut World) {
         let heads = self.nodes.iter().filter_map(|node| node.links[1]);
         self.broken.extend(heads.map(|end| end.number).filter(|_| world.rng.percent(80)));
@@ -244,7 +244,7 @@ fn victims(world: &mut World, count: usize) -> Vec<InstanceId> {
     ids
 }
 
-/// Kills instances for 2 to 25 s under a chain of one to five nodes, and starts them one by one.
+/// Kills instances for 2 to 25 s while one to five nodes form a chain, then restarts them in turn.
 pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -273,7 +273,7 @@ pub(crate) async fn play(world: &mut World) {
             room.run_for_ms(world, pause).await;
         }
         room.wait_until_whole(world).await;
-        // The next outage often finds links that were only just repaired.
+        // Usually pause only briefly, so that the next outage hits freshly repaired links.
         let pause = world.rng.pick(&[1_000, 1_000, 1_000, 16_000]);
         room.run_for_ms(world, pause).await;
     }

@@ -1,6 +1,6 @@
-//! Partial failures: routes that lose large packets, are thin or can be dialled only one way, and
-//! disks that are slow. Random runs mix them with the other faults. Each scripted failure lasts,
-//! and is checked against the bounds in `proto-docs/internals/leadership.md`.
+//! Partial failures: slow disks, and routes that lose large packets, have little bandwidth or can
+//! be dialled only one way. Random runs mix them with the other faults. A scripted failure is not
+//! healed, and is checked against the bounds in `proto-docs/internals/leadership.md`.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -19,10 +19,10 @@ use crate::{
     world::{Event, World},
 };
 
-/// How long a lasting failure is watched.
+/// How long the cluster is observed under a scripted failure.
 const WATCHED: Duration = Duration::from_secs(25);
 
-/// A tunnel with a wrong MTU.
+/// A tunnel with a wrong MTU, which drops packets of more than 1,400 bytes.
 const TUNNEL: Impairment = Impairment { packet_bytes_max: Some(1400), bytes_per_second: None };
 
 /// A link of 256 kbit/s.
@@ -36,7 +36,6 @@ pub(crate) enum Direction {
     Both,
 }
 
-/// A scripted failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PartialFailure {
     /// The leader's routes lose large packets.
@@ -51,17 +50,17 @@ pub(crate) enum PartialFailure {
     AllDisksSlow,
     /// The syncs of one follower take 1.5 s.
     OneDiskSlow,
-    /// Only the leader of five instances reaches all, and the target of a transfer stalls.
+    /// Five instances form a star around the leader, and a leadership transfer's target stalls.
     StarWithFailedTransfer,
-    /// Only the leader of five instances reaches all, and all disks stall for 3 s.
+    /// Five instances form a star around the leader, and all disks stall for 3 s.
     StarWithStalledDisks,
     /// One of five instances is down, and the leader reaches only a follower that lags behind a
     /// thin link.
     BacklogOnThinLink,
-    /// The leader and one follower lose each other.
+    /// The link between the leader and one follower is cut.
     OneLinkCut,
-    /// The same, just after that follower has restarted with entries that were never committed. It
-    /// needs a snapshot, so this is the slowest way back into service.
+    /// Like `OneLinkCut`, just after the follower has restarted with entries that were never
+    /// committed. The follower needs a snapshot, so this is the slowest way back into service.
     OneLinkCutAfterRestart,
     /// The link between the leader and one follower is cut and healed every 4 s.
     OneLinkFlaps,
@@ -94,7 +93,7 @@ impl PartialFailure {
             Self::OneDiskSlow => (1, Some(8), 0),
             Self::StarWithFailedTransfer | Self::StarWithStalledDisks => (6, Some(6), 0),
             Self::OneLinkCut | Self::OneLinkFlaps => (1, Some(15), 1),
-            // The follower's gap includes its downtime. The oracle checks the 15 s from its start.
+            // The follower's wait includes its downtime. The oracle checks 15 s from its restart.
             Self::OneLinkCutAfterRestart => (1, None, 2),
         };
         let any_gap = any_gap.map(Duration::from_secs);
@@ -126,8 +125,8 @@ impl World {
         ids.iter().for_each(|id| self.instances[id].disk().set_pace("raft", pace));
     }
 
-    /// Impairs or firewalls one route, one link, or the routes of one instance, which is often the
-    /// leader. Returns the routes.
+    /// Impairs or firewalls some or all routes of one instance, which is often the leader. Returns
+    /// the affected routes.
     pub(crate) fn inject_partial_failure(&mut self) -> Vec<Route> {
         let any = self.any_instance();
         let id = self.leader().filter(|_| self.rng.percent(60)).unwrap_or(any);
@@ -152,8 +151,8 @@ impl World {
         routes
     }
 
-    /// Sends so many long requests to an instance at once that their entries take several
-    /// kilobytes each.
+    /// Sends 120 long requests to an instance at once, so that they are batched into log entries of
+    /// several kilobytes each.
     async fn write_large_entries(&mut self, at: InstanceId) {
         let mut streams = Vec::new();
         for host in 0..120 {
@@ -167,7 +166,7 @@ impl World {
         self.run_for(ms(100)).await;
     }
 
-    /// Cuts all links between followers, and lets the instances notice that.
+    /// Cuts all links between followers, and waits 5 s for the instances to notice the cuts.
     async fn leave_only_the_leaders_links(&mut self, followers: &[InstanceId]) {
         for (n, id) in followers.iter().enumerate() {
             self.cut_pairs(&Vec::from_iter(followers[..n].iter().map(|other| (*id, *other))));
@@ -193,7 +192,6 @@ impl World {
         self.cut_pairs(&[(leader, id)]);
     }
 
-    /// Starts a scripted failure.
     async fn inject(&mut self, failure: PartialFailure) {
         let (leader, others) = self.roles();
         let incoming = self.routes_of(leader, Direction::Incoming);
@@ -251,7 +249,7 @@ impl World {
         clusters.map(|cluster| cluster.status().term).max().unwrap_or_default()
     }
 
-    /// Returns the sum of all instances' incarnations, according to the leader.
+    /// Returns the sum of all instances' incarnations, which rises whenever sessions are ended.
     pub(crate) fn incarnations(&self) -> Option<u64> {
         let view = self.instances[&self.leader()?].cluster()?.view();
         Some(view.read(|registry| self.ids().iter().map(|id| registry.incarnation(*id).0).sum()))
@@ -264,7 +262,7 @@ pub(crate) async fn play(world: &mut World, failure: PartialFailure) {
         return;
     }
     world.start_liveness_checks();
-    // The leader declares an instance lost only if it has sessions.
+    // Add clients, because the leader declares an instance lost only if that instance has sessions.
     (0..10).for_each(|_| world.add_client());
     world.cancel(|event| matches!(event, Event::Join));
     let settling = world.rng.between(7_000, 8_000);
@@ -309,8 +307,8 @@ pub(crate) async fn play(world: &mut World, failure: PartialFailure) {
     }
 }
 
-/// Replaces a random run's faults by up to three partial failures or cuts, which last for long
-/// enough that L3 applies to every instance. The leadership must come to rest meanwhile (L5).
+/// Replaces a random run's faults with up to three partial failures or cuts, which last long enough
+/// for L3 to apply to every instance. Meanwhile the leader must stop changing (L5).
 pub(crate) async fn random_lasting_failures(world: &mut World) {
     world.cancel(|event| {
         matches!(event, Event::Fault | Event::ChangeMembers | Event::Spare | Event::Heal(_))
@@ -336,7 +334,7 @@ pub(crate) async fn random_lasting_failures(world: &mut World) {
     }
 }
 
-/// The random runs rely on the oracle alone, so it must notice a single instance that is left out.
+/// Random runs have no check but the oracle, so it must notice a single instance that cannot serve.
 #[test]
 #[ignore = "long"]
 fn the_oracle_rejects_a_leader_that_leaves_one_instance_unserved() {
@@ -347,7 +345,7 @@ fn the_oracle_rejects_a_leader_that_leaves_one_instance_unserved() {
 
 #[test]
 #[ignore = "slow"]
-fn a_leader_behind_a_wrong_mtu_gives_way() {
+fn a_leader_whose_routes_drop_large_packets_is_replaced() {
     assert_scenario_passes(Scenario::Partial(PartialFailure::WrongMtu(Direction::Both)), 0..1);
 }
 

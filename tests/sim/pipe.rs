@@ -26,11 +26,11 @@ use crate::{
 /// wait.
 const BYTES_MAX: usize = 256 * 1024;
 
-/// How a route half works.
+/// The limits of a route that works only in part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Impairment {
-    /// A longer write does not arrive, and holds back all later bytes of its connection, as when
-    /// TCP retransmits a packet that is too large for a tunnel.
+    /// A write of more bytes than this never arrives, and blocks all later bytes of its connection,
+    /// as when TCP keeps retransmitting a packet that is too large for a tunnel.
     pub(crate) packet_bytes_max: Option<usize>,
     /// The bandwidth, which all connections on the route share.
     pub(crate) bytes_per_second: Option<u32>,
@@ -43,7 +43,7 @@ pub(crate) struct Pipe(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     me: Weak<Pipe>,
-    /// The line, if the route is thin.
+    /// The shared line, if the route has limited bandwidth.
     line: Option<Arc<Line>>,
     /// The writes that wait for the line. An empty write marks the end of the stream.
     unsent: VecDeque<VecDeque<u8>>,
@@ -79,7 +79,7 @@ impl State {
         self.packet_bytes_max.is_none_or(|most| bytes.len() <= most).then_some(*due)
     }
 
-    /// Puts a chunk in flight, which leaves the sender at `sent`.
+    /// Puts a chunk in flight. The chunk leaves the sender at the time `sent`.
     fn launch(&mut self, sent: Instant, bytes: Vec<u8>) {
         let due = sent + self.delay;
         let due = self.chunks.back().map_or(due, |(last, _)| due.max(*last));
@@ -133,7 +133,6 @@ impl State {
 }
 
 impl Pipe {
-    /// Creates a pipe with this latency.
     pub(crate) fn new(delay: Duration) -> Arc<Self> {
         Arc::new_cyclic(|me| Self(Mutex::new(State { me: me.clone(), delay, ..State::default() })))
     }
@@ -155,7 +154,7 @@ impl Pipe {
         state.wake();
     }
 
-    /// Holds back every chunk that is longer than this, and all later bytes.
+    /// Holds back any chunk that exceeds `packet_bytes_max`, and all bytes after that chunk.
     pub(crate) fn set_packet_limit(&self, packet_bytes_max: Option<usize>) {
         let mut state = self.lock();
         state.packet_bytes_max = packet_bytes_max;
@@ -171,8 +170,8 @@ impl Pipe {
         }
     }
 
-    /// Takes the pipe's turn on a line. `occupy` gets the length of the packet, and returns when
-    /// the line will have transmitted it.
+    /// Sends one packet when the pipe has its turn on a line. `occupy` gets the packet's length,
+    /// and returns the time at which the line will have transmitted the packet.
     pub(crate) fn transmit_packet(&self, line: &Arc<Line>, occupy: impl FnOnce(usize) -> Instant) {
         let mut state = self.lock();
         if !state.line.as_ref().is_some_and(|own| Arc::ptr_eq(own, line)) {
@@ -188,7 +187,6 @@ impl Pipe {
         }
     }
 
-    /// Breaks the connection.
     pub(crate) fn reset(&self) {
         let mut state = self.lock();
         state.reset = true;
@@ -210,12 +208,11 @@ impl Pipe {
         self.lock().unread = true;
     }
 
-    /// Whether the reader is gone.
     pub(crate) fn is_unread(&self) -> bool {
         self.lock().unread
     }
 
-    /// Whether everything has arrived.
+    /// Whether all bytes that are in flight have reached the receiver.
     ///
     /// # Errors
     /// If the connection is broken.
@@ -334,7 +331,6 @@ pub(crate) struct End {
 }
 
 impl End {
-    /// The end that reads from `incoming`.
     pub(crate) fn new(incoming: &Arc<Pipe>, outgoing: &Arc<Pipe>) -> Self {
         let (incoming, outgoing) = (Arc::clone(incoming), Arc::clone(outgoing));
         Self { incoming, outgoing, arrival: None }

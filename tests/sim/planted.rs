@@ -18,7 +18,7 @@ pub(crate) enum Planted {
     Nothing,
     /// An instance cannot tell how long a request has waited in its socket.
     AgesUnknown,
-    /// An instance answers when it has written an entry, and not when it has applied it.
+    /// An instance answers as soon as it has written an entry, before the entry is applied.
     AnswerBeforeCommit,
     /// A retried batch loses its number, so it can be applied twice.
     AppliedTwice,
@@ -86,7 +86,7 @@ pub(crate) enum Planted {
     SidesSwapped,
     /// Snapshots omit the unknown sockets that wait with a repair id.
     SnapshotWithoutCallers,
-    /// The cluster stays at rules version 2, which takes a superseded request for a new one.
+    /// The cluster stays at rules version 2, which treats a superseded request as a new request.
     StaleRequestsCount,
     /// The store id is derived from the instance's id instead of being random, so a wiped disk
     /// looks like the old disk.
@@ -116,11 +116,10 @@ pub(crate) enum Planted {
 /// The number of seeds within which a planted bug must be caught.
 const SEEDS_MAX: u64 = 20;
 
-/// The scenario and seeds with which a planted bug is searched for.
+/// The scenario and the seeds that are run to catch a planted bug.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Search {
     scenario: Scenario,
-    /// The first seed.
     seed: u64,
 }
 
@@ -130,7 +129,7 @@ impl fmt::Display for Search {
     }
 }
 
-/// The failure of a run without a planted bug, or `None` if it passes. It is computed once.
+/// The failure of a run without a planted bug, or `None` if the run passes. Each run is done once.
 type Verdict = Arc<OnceLock<Option<String>>>;
 
 /// Caches the results of runs without a planted bug, because many tests need the same run.
@@ -168,7 +167,7 @@ fn assert_found(planted: Planted, Search { scenario, seed }: Search, property: &
 /// start of the expected failure message. Alternative messages are separated by " or ".
 macro_rules! found {
     ($($test:ident $planted:ident $scenario:ident $seed:literal $property:literal)*) => {
-        /// Every planted bug, with where it is searched for and the failure that it must cause.
+        /// Every planted bug, with its scenario, its first seed and the failure that it must cause.
         pub(crate) const TABLE: &[(Planted, Search, &str)] = &[
             $((
                 Planted::$planted,

@@ -16,7 +16,7 @@ use crate::{
     world::{Event, World},
 };
 
-/// The range of a slow CONNECT's delay, in milliseconds. It lets newer CONNECTs overtake it.
+/// The range of a slow CONNECT's delay in ms, which is long enough for newer CONNECTs to overtake.
 const SLOW_MS: (u64, u64) = (300, 2_500);
 
 const LEAVE: &str = "{\"msg\":\"LEAVE\"}\n";
@@ -51,9 +51,8 @@ impl World {
         self.connections.insert(connection, session);
     }
 
-    /// Sends an impostor's CONNECT from another address (P5). It claims the sockets of a linked
-    /// client, with a wrong secret whose hash has the same first byte as that of the client's
-    /// secret.
+    /// Sends an impostor's CONNECT from another address (P5). The impostor claims a linked client's
+    /// sockets with a wrong secret. The hashes of the two secrets share their first byte.
     fn start_impostor(&mut self, number: usize) {
         let (instance, source) = (self.any_instance(), [10, 8, 8, 8].into());
         let Some((connection, stream)) = self.open_connection(instance, Protocol::Chain, source)
@@ -77,7 +76,7 @@ impl World {
         let connection = &self.connections[&number];
         let (client, seq) = (connection.client, connection.seq);
         if connection.request == Request::Impostor {
-            // The impostor may have the sockets if their client has left or changed them meanwhile.
+            // The impostor may get the sockets if their owner has since died or reconnected.
             let SimClient { alive, v2, .. } = &self.clients[client];
             let is_there = *alive && v2.as_ref().is_some_and(|v2| v2.seq == seq);
             if message["msg"] == "WELCOME" && !is_there {

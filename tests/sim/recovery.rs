@@ -9,7 +9,6 @@ use emnetchain::{
 use crate::{sim_client::SimClient, world::World};
 
 impl World {
-    /// Returns an error that describes what has not recovered yet.
     pub(crate) fn check_recovered(&self) -> Result<(), String> {
         self.instances_agree()?;
         if !self.has_common_ids {
@@ -95,7 +94,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks that each two unknown sockets with the same repair id got each other's address.
+    /// Checks that every pair of unknown sockets with the same repair id got each other's address.
     fn pairs_are_told(&self) -> Result<(), String> {
         let strangers: Vec<&SimClient> =
             self.clients.iter().filter(|client| !client.joins_chain).collect();

@@ -13,7 +13,7 @@ use crate::{
     world::World,
 };
 
-/// The probers write enough entries for a snapshot in this time.
+/// The time in which the probers write enough log entries to trigger a snapshot.
 const SNAPSHOT_MS: u64 = 10_000;
 
 /// The instance that is restored from the backup.
@@ -65,8 +65,8 @@ pub(crate) async fn play(world: &mut World) {
     join(1, &mut room, world).await;
     join(3, &mut room, world).await;
     let backup = world.instances[&InstanceId(1)].disk().newest_snapshot();
-    // The watcher learns of a member that the backup lacks (2). Neither that member nor one member
-    // of the backup (3) returns after the restore.
+    // Client 2 joins after the backup, so the watcher knows a member that the backup lacks. Neither
+    // client 2 nor client 3, which is in the backup, returns after the restore.
     join(2, &mut room, world).await;
     room.nodes.truncate(1);
     world.ids().into_iter().for_each(|id| _ = world.crash(id));

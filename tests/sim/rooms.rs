@@ -20,7 +20,7 @@ use crate::{
     world::World,
 };
 
-/// Keeps the state small enough for one message.
+/// The most lines in the room's state, so that the state fits into one message.
 const LINES_MAX: usize = 150;
 
 /// A writer gives up on a request after this long, as the client library does, and continues with
@@ -37,11 +37,11 @@ fn state_of(registry: &Registry) -> State {
 
 #[derive(Default)]
 struct Writer {
-    /// The last epoch in which it was the host. A deposed host keeps writing with that epoch.
+    /// The last epoch in which the writer was the host. A deposed host keeps using that epoch.
     epoch: Option<u64>,
-    /// The last two states that it has read, the newest first.
+    /// The last two states that the writer has read, the newest first.
     read: [State; 2],
-    /// Its unanswered request, and the connection on which that was last sent.
+    /// The writer's unanswered request, and the connection on which the request was last sent.
     pending: Option<(Value, u64)>,
     next_at: u64,
 }
@@ -49,7 +49,7 @@ struct Writer {
 #[derive(Default)]
 struct History {
     requests: u64,
-    /// The version of each acknowledged request.
+    /// For each acknowledged request id, the version of the state that the request created.
     acknowledged: BTreeMap<u64, u64>,
     deposed_writes: u64,
 }

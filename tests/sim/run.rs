@@ -44,9 +44,9 @@ pub(crate) const STATES_EVERY: u64 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
     /// Random faults of every kind, for 15 to 40 s. Every third run ends with lasting partial
-    /// failures. After the recovery, most runs continue with an [`Aftermath`].
+    /// failures. After the recovery, half of the runs continue with an [`Aftermath`].
     Wild,
-    /// One partial failure, which lasts.
+    /// One partial failure, which is not healed while the cluster is observed.
     Partial(PartialFailure),
     /// The leader repeatedly crashes, and restarts before the followers notice.
     LeaderComesBack,
@@ -76,8 +76,8 @@ pub(crate) enum Scenario {
     LeaderHangs,
     /// The leadership is handed over while a voter is down.
     HandsOver,
-    /// An instance restarts from an older copy of its disk, while no running member can detect
-    /// that.
+    /// An instance restarts from an older copy of its disk, and no running member can detect the
+    /// rollback.
     Forgotten,
     /// A legacy request waits at a paused follower while its client moves on.
     LateRequest,
@@ -86,7 +86,7 @@ pub(crate) enum Scenario {
     /// Instances of two releases run side by side under random faults, and the rules version is
     /// raised.
     Mixed,
-    /// One, two or all instances are killed under a chain whose nodes stay alive.
+    /// One, two or all instances are killed, while the nodes of a chain stay alive.
     Outages,
     /// Hosts write their room's state, while hosts are paused and leaders die.
     Rooms,
@@ -100,12 +100,12 @@ pub(crate) enum Scenario {
     SlowSnapshot,
     /// Another host starts with a follower's id and an empty disk.
     Twin,
-    /// A copy of a quiet leader's disk boots on another host.
+    /// Another host starts with a copy of the leader's disk, while no entries are being written.
     Clone,
 }
 
 impl Scenario {
-    /// Returns the number of initial instances that the scenario needs, or `None` if any will do.
+    /// Returns how many initial instances the scenario needs, or `None` if any number will do.
     fn instances(self) -> Option<u64> {
         match self {
             Self::Wild | Self::LeaderComesBack | Self::SlowDisks | Self::FarApart | Self::Mixed => {
@@ -127,7 +127,6 @@ impl Scenario {
     }
 }
 
-/// The result of a run.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) failure: Option<String>,
@@ -204,7 +203,7 @@ async fn wild(world: &mut World, seed: u64) {
     if world.rng.percent(33) {
         partial::random_lasting_failures(world).await;
     }
-    // A planted bug of this scenario must be caught by the property of the random faults.
+    // Skip the aftermath with a planted bug, which must be caught during the random faults.
     let aftermath = Aftermath::of_seed(seed).filter(|_| world.shared.planted == Planted::Nothing);
     if let Some(aftermath) = aftermath.filter(|_| world.oracle.failure().is_none()) {
         heal_and_await_recovery(world).await;

@@ -1,5 +1,5 @@
 //! Scripted scenarios for events that random faults would rarely produce. Each scenario targets one
-//! property, and fails if that is violated.
+//! property, and fails if the property is violated.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -74,7 +74,7 @@ impl World {
         (leader, others)
     }
 
-    /// Waits until an instance has exited with its expected error, and otherwise fails `property`.
+    /// Waits for an instance to exit with its expected error. A timeout violates `property`.
     async fn expect_exit(&mut self, id: InstanceId, property: &str) {
         let over = |world: &Self| world.instances[&id].exit_message().is_some();
         if !self.wait_for(ENDS_MAX, over).await {
@@ -148,9 +148,9 @@ pub(crate) async fn far_apart(world: &mut World) {
     }
 }
 
-/// An instance restarts from an older copy of its disk. The only member that knows its later state
-/// is slow to reach, while the third member, which has restarted and forgotten that state, asks for
-/// its vote. The instance must exit without voting.
+/// An instance restarts from an older copy of its disk. Only the leader knows its later state, and
+/// the route to the leader is slow. Meanwhile the third member, which has restarted and forgotten
+/// that state, requests a vote. The rolled-back instance must exit without voting.
 pub(crate) async fn older_copy(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -233,8 +233,8 @@ pub(crate) async fn leader_cut_off(world: &mut World) {
 }
 
 /// L3: the leader of five instances reaches only two followers. If these two reach each other,
-/// either can serve all five instances. Otherwise the best voter serves four, and the fifth
-/// instance must report that it is not ready, because that sends its clients elsewhere.
+/// either can lead all five instances. Otherwise the best-connected voter leads four, and the fifth
+/// instance must report that it is not ready, so that its clients go elsewhere.
 pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
     if !world.all_serve().await {
         return;
@@ -264,7 +264,7 @@ pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
     }
 }
 
-/// A member restarts at another address, which the operator has told the cluster.
+/// A member restarts at a new address, which the operator has announced to the cluster.
 pub(crate) async fn moves(world: &mut World) {
     if !world.all_serve().await {
         return;
@@ -290,8 +290,8 @@ pub(crate) async fn moves(world: &mut World) {
 }
 
 impl World {
-    /// Whether the cluster must recover fully after the scenario. It need not if an instance has
-    /// exited for good, or was corrupted on purpose.
+    /// Whether the cluster must recover fully after the scenario. Recovery is not required if an
+    /// instance has exited permanently, or was corrupted on purpose.
     pub(crate) fn must_recover(&self) -> bool {
         self.instances.values().all(|it| it.exit_message().is_none()) && !self.oracle.excuses_any()
     }
@@ -328,7 +328,7 @@ pub(crate) async fn answers_lost(world: &mut World) {
 }
 
 impl World {
-    /// Starts the checks of L3, without starting random faults.
+    /// Starts the probers and the liveness checks (L3), without starting random faults.
     pub(crate) fn start_liveness_checks(&mut self) {
         self.clear_schedule();
         self.injects_faults = true;

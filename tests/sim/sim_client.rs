@@ -19,14 +19,14 @@ use crate::client_stream::ClientEnd;
 pub(crate) struct SimClient {
     pub(crate) number: usize,
     pub(crate) alive: bool,
-    /// Whether it joins the chain. If not, it only sends a RECONNECT for a socket of no chain.
+    /// Whether the client joins the chain. If not, it only sends a RECONNECT for an unknown socket.
     pub(crate) joins_chain: bool,
     pub(crate) head: Socket,
     pub(crate) tail: Socket,
-    /// The partners that the service last gave its head and its tail.
+    /// The partners that the service last gave the client's head and tail.
     pub(crate) told_head: Option<Endpoint>,
     pub(crate) told_tail: Option<Endpoint>,
-    /// Its open requests, whether they are on a connection or about to be retried.
+    /// The client's unanswered requests, whether they are in flight or about to be retried.
     pub(crate) requests: Vec<Request>,
     /// The sockets whose partner was dead, or had another partner, at the last link check.
     pub(crate) suspected: Vec<Part>,
@@ -40,11 +40,11 @@ pub(crate) struct SimClient {
 #[derive(Clone, Debug)]
 pub(crate) struct Protocol2State {
     pub(crate) secret: String,
-    /// The `seq` of its last CONNECT.
+    /// The `seq` of the client's last CONNECT.
     pub(crate) seq: u64,
     /// The highest `seq` that was answered with WELCOME.
     pub(crate) welcomed: u64,
-    /// How many times it has changed its sockets.
+    /// How many times the client has changed its sockets.
     moves: u16,
     /// The link number in the latest update for each socket.
     pub(crate) link_numbers: BTreeMap<Part, u64>,
@@ -119,7 +119,6 @@ impl SimClient {
         }
     }
 
-    /// Creates a protocol 2 client.
     pub(crate) fn new_v2(number: usize) -> Self {
         let (secret, link_numbers) = (format!("{number:0>22}"), BTreeMap::new());
         let v2 = Some(Protocol2State { secret, seq: 0, welcomed: 0, moves: 0, link_numbers });
@@ -169,12 +168,12 @@ impl SimClient {
         }
     }
 
-    /// Whether it has an open request for this socket.
+    /// Whether the client has an unanswered request for the socket `part`.
     pub(crate) fn is_asking(&self, part: Part) -> bool {
         self.requests.iter().any(|request| request.covers(part))
     }
 
-    /// Whether both its sockets have a partner.
+    /// Whether both of the client's sockets have a partner.
     pub(crate) fn knows_both(&self) -> bool {
         self.told_head.is_some() && self.told_tail.is_some()
     }
@@ -183,7 +182,7 @@ impl SimClient {
         self.head.endpoint() == endpoint || self.tail.endpoint() == endpoint
     }
 
-    /// Returns the address that it connects from.
+    /// Returns the IP address that the client connects from.
     pub(crate) fn source(&self) -> IpAddr {
         let number = u32::try_from(self.number).expect("few people");
         IpAddr::V4(Ipv4Addr::from(0x0a00_0001 + number))

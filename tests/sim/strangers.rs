@@ -1,5 +1,5 @@
-//! Another host starts with the id of a running instance, while the members' addresses still lead
-//! to the original. The members must refuse that stranger, and nothing else may change.
+//! A *stranger* is another host that starts with the id of a running instance. The members still
+//! dial the original's address. They must refuse the stranger, and nothing else may change.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -21,33 +21,32 @@ use crate::{
     world::World,
 };
 
-/// The stranger's place in the network. No instance has this id.
+/// The stranger's address in the network. No instance has this id.
 pub(crate) const STRANGERS_HOST: InstanceId = InstanceId(100);
 
-/// How long the log stays quiet after the stranger's start. The first entry makes a clone an older
-/// copy, which is easier to refuse.
+/// How long no entry is written after the stranger's start. Any new entry would turn a clone's disk
+/// into an older copy, which the members can detect more easily.
 const QUIET: Duration = Duration::from_secs(6);
 
-/// How long the cluster is watched. A fault of a path is reported after about 7 s.
+/// How long the cluster is observed. An instance reports a faulty route only after about 7 s.
 const WATCHED: Duration = Duration::from_secs(10);
 
-/// The kinds of stranger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stranger {
-    /// It has an empty disk, and so another store.
+    /// The stranger has an empty disk, and therefore a different store id.
     Twin,
-    /// It has a copy of the original's disk.
+    /// The stranger has a copy of the original's disk.
     Clone,
 }
 
-/// What a stranger must not change.
+/// The state of the cluster that a stranger must not change.
 #[derive(Debug, PartialEq, Eq)]
 struct Condition {
     leader: Option<InstanceId>,
     term: u64,
     incarnations: Option<u64>,
     failure_tolerance: Option<i64>,
-    /// The members' reasons for not being ready, and the faults of paths that they report.
+    /// The members' reasons for not being ready, and the faulty routes that they report.
     complaints: Vec<String>,
 }
 
@@ -69,8 +68,8 @@ impl World {
         Condition { leader, term, incarnations, failure_tolerance, complaints }
     }
 
-    /// Starts a stranger with an instance's id. It gets an oracle without checks, because what it
-    /// does to its own disk does not matter.
+    /// Starts a stranger with an instance's id. The stranger gets its own oracle with the checks
+    /// disabled, because its writes to its own disk do not matter.
     fn start_stranger(&mut self, kind: Stranger, original: InstanceId) -> Instance {
         let disk = match kind {
             Stranger::Twin => Disk::new(self.rng.fork(), self.shared.planted),
@@ -86,7 +85,7 @@ impl World {
         stranger
     }
 
-    /// Transfers the leadership to an instance, and returns the error if that fails.
+    /// Transfers the leadership to an instance, and returns the error if the transfer fails.
     async fn make_leader(&mut self, id: InstanceId) -> Result<(), String> {
         let answer = Arc::new(OnceLock::new());
         let told = Arc::clone(&answer);
@@ -99,13 +98,13 @@ impl World {
     }
 }
 
-/// Starts a stranger with the id of the leader or of a follower, in a calm cluster. With
-/// `is_quiet`, the clients return only some seconds later.
+/// Starts a stranger with the id of the leader or of a follower, in a cluster without faults. With
+/// `is_quiet`, no client writes until [`QUIET`] has passed.
 pub(crate) async fn play(world: &mut World, kind: Stranger, of_leader: bool, is_quiet: bool) {
     let Some((leader, follower)) = world.leader_and_follower() else { return };
     let original = if of_leader { leader } else { follower };
     world.oracle.note(format!("a {kind:?} of {original:?} starts, and {leader:?} leads"));
-    // An instance that was removed and has not been stopped keeps dialling.
+    // Count only the members' connections, because a removed instance may keep dialling.
     let members = world.oracle.members().all();
     let (before, dials) = (world.condition(), world.network.dials_of(&members));
     let mut stranger = world.start_stranger(kind, original);
@@ -156,6 +155,6 @@ fn a_refused_twin_changes_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn the_clone_of_a_quiet_leader_is_refused() {
+fn a_host_with_a_copy_of_an_idle_leaders_disk_is_refused() {
     assert_scenario_passes(Scenario::Clone, 0..1);
 }

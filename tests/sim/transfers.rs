@@ -1,5 +1,5 @@
-//! Large transfers over thin lines. An instance must catch up within a time that follows from the
-//! bytes and the line's rate, and without much being sent twice.
+//! Large transfers over routes with little bandwidth (*thin lines*). An instance must catch up in a
+//! time that depends on the size and the bandwidth, and few bytes may be sent twice.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,14 +24,13 @@ use crate::{
     world::{Event, World},
 };
 
-/// The largest state of a room.
 const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
 
-/// The bytes per second that heartbeats, probes and announcements may take of a line. The large
-/// probe alone takes 2,048.
+/// The bandwidth, in bytes per second, that is set aside for heartbeats, probes and announcements.
+/// The large probe alone takes 2,048.
 const UPKEEP: u64 = 3_500;
 
-/// How many percent of the necessary bytes may be sent, and of the necessary time be taken.
+/// A transfer may use up to this percentage of the bytes and the time that it strictly needs.
 const PERCENT_MAX: u64 = 130;
 
 /// The allowance for handshakes and small entries, and for a frame that an outage has cut short.
@@ -43,7 +42,7 @@ const EXTRA_TIME: Duration = Duration::from_secs(5);
 /// How long a cluster with a healthy quorum may take to commit a write, or to take a snapshot.
 const COMMIT_MAX: Duration = Duration::from_secs(6);
 
-/// What has to cross the thin line.
+/// The kind of data that has to cross the thin line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cargo {
     /// The entries that a follower has missed.
@@ -54,7 +53,6 @@ pub(crate) enum Cargo {
     Snapshot,
 }
 
-/// The parameters of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Transfer {
     cargo: Cargo,
@@ -74,10 +72,10 @@ pub(crate) struct Transfer {
 /// An interruption of the line.
 #[derive(Clone, Copy, Debug)]
 struct Outage {
-    /// It begins when this share of the bytes has crossed the line.
+    /// The outage begins when this percentage of the bytes has crossed the line.
     at_percent: u64,
     length: Duration,
-    /// Whether it breaks the connections, as the kernel does after 3 s without an acknowledgement.
+    /// Whether the outage resets the connections, as the kernel does after 3 s without an ACK.
     resets: bool,
 }
 
@@ -104,8 +102,8 @@ impl Transfer {
         ..Self::ENTRIES
     };
 
-    /// Draws the parameters. The lines are very thin, because bytes cost CPU time while simulated
-    /// seconds cost little.
+    /// Picks random parameters. The bandwidths are very low, because each byte costs CPU time while
+    /// simulated seconds cost little.
     pub(crate) fn drawn(cargo: Cargo, rng: &mut TestRng) -> Self {
         let (states, bytes_per_second) = match cargo {
             Cargo::Snapshot => (rng.between(60, 72), rng.pick(&[10_000, 12_000])),
@@ -190,7 +188,7 @@ impl World {
         while now() < deadline && self.oracle.failure().is_none() {
             let size = self.instances[&leader].metrics()?.snapshot_bytes.get().unsigned_abs();
             if size >= bytes {
-                // The log is purged at its next check. Until then a follower would get entries.
+                // Wait for the log to be purged, or a follower would get entries, not the snapshot.
                 self.run_for(ms(1_500)).await;
                 return Some(size);
             }
@@ -201,7 +199,7 @@ impl World {
         None
     }
 
-    /// Makes all routes of an instance thin.
+    /// Limits the bandwidth, and sets the latency, of all routes to and from an instance.
     fn put_behind_thin_lines(&mut self, id: InstanceId, transfer: &Transfer) {
         let bytes_per_second = Some(transfer.bytes_per_second);
         for route in self.routes_of(id, Direction::Both) {
@@ -211,7 +209,7 @@ impl World {
         }
     }
 
-    /// Returns the bytes that these routes have carried in `time`, apart from their upkeep.
+    /// Returns the bytes that these routes have carried in `time`, minus the [`UPKEEP`] allowance.
     fn payload(&self, routes: &[Route], time: Duration) -> u64 {
         let upkeep = UPKEEP * time.as_secs();
         routes.iter().map(|route| self.network.carried(*route).saturating_sub(upkeep)).sum()
@@ -231,8 +229,8 @@ impl World {
         self.oracle.count(|stats| stats.interrupted_snapshots += 1);
     }
 
-    /// Prepares the cargo, and starts its transfer. Returns the instance behind the thin lines, and
-    /// the bytes that it needs.
+    /// Prepares the data, and starts its transfer. Returns the instance behind the thin lines, and
+    /// the number of bytes that the instance needs.
     async fn begin_transfer(
         &mut self,
         transfer: &Transfer,
@@ -266,16 +264,16 @@ impl World {
     }
 }
 
-/// Plays a transfer in a calm cluster, and checks its bounds. The other instances must keep serving
-/// meanwhile (L3).
+/// Runs a transfer in a cluster without other faults, and checks its limits on bytes and time. The
+/// other instances must keep serving meanwhile (L3).
 pub(crate) async fn play(world: &mut World, transfer: Transfer) {
     world.oracle.note(format!("{transfer:?}"));
-    // These rooms differ from the rooms of `write_some_states`.
+    // Start at 100, to avoid the rooms that `write_some_states` has written.
     let rooms = Vec::from_iter(100..100 + transfer.states);
     let Some((id, bytes)) = world.begin_transfer(&transfer, &rooms).await else { return };
     let (begun, time_max, mut outage) = (now(), transfer.time_max(bytes), transfer.outage);
-    // The simulated log is compacted 300 times as often as a real log, so clients must be as much
-    // slower. Otherwise every snapshot would be outdated before it has arrived.
+    // The simulated log is compacted 300 times as often as a real log, so the probers must write
+    // much more rarely. Otherwise every snapshot would be outdated before it arrives.
     world.health.slow_down_probers(time_max / 5);
     world.start_liveness_checks();
     let [incoming, outgoing] =
@@ -323,12 +321,12 @@ pub(crate) async fn play(world: &mut World, transfer: Transfer) {
 
 #[test]
 #[ignore = "slow"]
-fn a_follower_catches_up_with_large_entries_over_a_thin_line() {
+fn a_follower_catches_up_on_large_entries_with_little_bandwidth() {
     assert_scenario_passes(Scenario::ThinLine, 0..1);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_snapshot_that_takes_minutes_outlasts_an_outage() {
+fn a_slow_snapshot_transfer_resumes_after_an_outage() {
     assert_scenario_passes(Scenario::SlowSnapshot, 0..1);
 }

@@ -1,6 +1,6 @@
-//! Checks R4 in every scenario, by simulating a back end that watches all chains. It keeps
-//! switching instances, even in the middle of an entry's events, and is sometimes offline. The
-//! registry that it rebuilds from its events must equal the instance's registry.
+//! Checks R4 in every scenario, with a *watcher*: a simulated back end that follows the events of
+//! all chains. It keeps switching instances, even within an entry's events, and is sometimes
+//! offline. The registry that it rebuilds from the events must equal the instance's registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,13 @@ use crate::mirror::Mirror;
 
 #[derive(Default)]
 pub(crate) struct Watcher {
-    /// Planted bug: it misses every seventh event.
+    /// Planted bug: the watcher misses every seventh event.
     pub(crate) omits: bool,
     mirror: Mirror,
     last: Option<FeedId>,
-    /// The last event id that it got before a restore, until it has been told of that restore.
+    /// The id of the last event before a restore, kept until the watcher is told of the restore.
     stale: Option<FeedId>,
-    /// The instances whose registry it has been compared with since the last restore.
+    /// The instances whose registries the mirror has been compared with since the last restore.
     pub(crate) agreed_with: BTreeSet<InstanceId>,
     events: u64,
     /// The first and the last entry that each instance has applied since its start or snapshot.
@@ -42,7 +42,7 @@ impl Watcher {
         self.applied.remove(&who);
     }
 
-    /// Called when an instance has applied an entry. Sometimes the watcher then reads from it.
+    /// Records that an instance has applied an entry, and sometimes reads that instance's events.
     pub(crate) fn on_applied(
         &mut self,
         who: InstanceId,

@@ -1,7 +1,7 @@
-//! A witness observes one boot of an instance from inside. The Raft log shows it every entry that
-//! is appended or applied, and it reports those to the oracle. It also passes each entry's effects
-//! to the instance's client sessions, in place of the service's dispatcher. Many planted bugs are
-//! injected here.
+//! A witness observes one boot of an instance from inside. The Raft log shows the witness every
+//! appended or applied entry, and the witness reports the entry to the oracle. It also passes each
+//! entry's effects to the client sessions, in place of the service's dispatcher. Many planted bugs
+//! are injected here.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,6 @@ use tokio::sync::mpsc;
 
 use crate::{now_ms, oracle::Oracle, planted::Planted};
 
-/// Observes one boot of an instance.
 pub(crate) struct Witness {
     instance: InstanceId,
     boot: u64,
@@ -48,11 +47,11 @@ pub(crate) struct Witness {
 
 #[derive(Default)]
 struct State {
-    /// The index after the last one applied.
+    /// The index that follows the last applied entry.
     next: u64,
     /// The term of the last entry applied.
     term: u64,
-    /// The installed snapshots that the statistics have counted.
+    /// How many installed snapshots have already been added to the statistics.
     snapshots: u64,
     /// Counts down the entries whose effects [`Planted::WaiterNotTold`] drops.
     entries_to_drop: u32,
@@ -73,7 +72,7 @@ impl State {
     }
 }
 
-/// Mirrors a link number, so that increasing numbers decrease.
+/// Subtracts a link number from `u32::MAX`, so that an increasing sequence decreases.
 fn mirror_number(link: &mut Serial) {
     link.0 = u64::from(u32::MAX) - link.0;
 }
@@ -106,7 +105,7 @@ impl ClientSessions for &Witness {
         }
     }
 
-    /// A simulated instance is drained and then killed; it never shuts down.
+    /// Never returns, because a simulated instance is killed instead of shut down gracefully.
     async fn stopping(&self) {
         std::future::pending().await
     }
@@ -154,13 +153,12 @@ impl Witness {
         self.state.lock().unwrap().open
     }
 
-    /// Records that the instance has crashed.
     pub(crate) fn on_crash(&self) {
         let mut state = self.state.lock().unwrap();
         (state.open, state.is_over) = (None, true);
     }
 
-    /// Whether it has crashed.
+    /// Whether this boot of the instance has crashed.
     pub(crate) fn is_over(&self) -> bool {
         self.state.lock().unwrap().is_over
     }
@@ -175,7 +173,7 @@ impl Witness {
         effects.into_iter().filter(is_mine).collect()
     }
 
-    /// Reports that the instance has opened its log, and whether that was empty.
+    /// Reports that the instance has opened its log, and whether the log was empty.
     pub(crate) fn on_log_opened(&self, is_empty: bool) {
         self.oracle.on_log_opened(self.instance, is_empty);
     }
@@ -250,8 +248,7 @@ impl Witness {
         }
     }
 
-    /// Planted bug: returns whether to drop this entry's effects, as it does for the first entries
-    /// of each term.
+    /// Planted bug: returns true for the first entries of each term, whose effects are dropped.
     fn drops_effects(&self, entry: &Entry) -> bool {
         let mut state = self.state.lock().unwrap();
         let term = entry.log_id.committed_leader_id().term;
@@ -301,8 +298,7 @@ impl Witness {
         entries.into_iter().map(alter).collect()
     }
 
-    /// Planted bugs: rewrites a write to a room's state, so that it passes the check of its version
-    /// or of its epoch.
+    /// Planted bugs: alters a `SetState` request so that it passes the version or the epoch check.
     fn forge_write(&self, command: &mut Command) {
         let (Command::Room(request), Some(view)) = (command, self.view.get()) else { return };
         let RoomAction::SetState { epoch, version, .. } = &mut request.action else { return };
@@ -316,14 +312,13 @@ impl Witness {
         });
     }
 
-    /// Records that the process is paused or resumed.
     pub(crate) fn set_paused(&self, paused: bool) {
         let mut state = self.state.lock().unwrap();
         state.paused_ms = state.paused_ms();
         state.paused_at = paused.then(now_ms);
     }
 
-    /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. It also
+    /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. Also
     /// counts the snapshots that were installed since the previous entry.
     pub(crate) fn alter_applied(&self, mut entry: Entry) -> Entry {
         let follows = {

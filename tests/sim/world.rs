@@ -25,20 +25,17 @@ use crate::{
     sim_client::{Connection, Request, SimClient},
 };
 
-/// An event that can be scheduled.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
     /// A connection of a client breaks.
     Break,
-    /// The operator changes the members.
+    /// The operator changes the cluster's membership.
     ChangeMembers,
-    /// A client dies.
     KillClient,
     /// A random fault hits an instance, a disk or the network.
     Fault,
     /// A client closes its sending side.
     HalfClose(u64),
-    /// A fault ends.
     Heal(Fault),
     /// A client connects, and sends or retries a request.
     SendRequest(usize, Request),
@@ -46,7 +43,7 @@ pub(crate) enum Event {
     Join,
     /// L3 is checked: a healthy quorum must serve.
     CheckLiveness,
-    /// A client finds its connection gone.
+    /// A client notices that its connection is closed or broken.
     ConnectionLost(u64),
     /// A client notices that the partner of one of its sockets does not answer.
     PartnerLost(usize, Part, Endpoint),
@@ -60,7 +57,7 @@ pub(crate) enum Event {
     Spare,
     /// A drained instance stops.
     Stop(InstanceId),
-    /// A back end writes large states of rooms.
+    /// A back end writes large room states.
     WriteStates,
 }
 
@@ -80,14 +77,14 @@ pub(crate) struct World {
     pub(crate) clients: Vec<SimClient>,
     /// Checks the messages that the protocol 2 clients send and receive.
     pub(crate) links: Links,
-    /// Whether the two sides of a gap may use the same repair id. That pairs them regardless of any
-    /// clients between them by then, so such a run does not require one path in the end.
+    /// Whether the two ends of a gap may use the same repair id. A common id pairs them even if
+    /// other clients are between them, so such a run need not end with a single path.
     pub(crate) has_common_ids: bool,
     /// Whether random faults, deaths of clients and new clients still occur.
     pub(crate) injects_faults: bool,
     mailbox: Mailbox,
     pub(crate) connections: BTreeMap<u64, Connection>,
-    /// The connections that a scenario reads itself.
+    /// The received bytes of the connections that a scenario reads itself, by connection number.
     pub(crate) inboxes: BTreeMap<u64, Inbox>,
     scheduled: BTreeMap<(Instant, u64), Event>,
     /// A counter that gives unique numbers to events, connections and requests.
@@ -174,12 +171,10 @@ impl World {
         self.oracle.count(|_| {}).told
     }
 
-    /// Cancels all scheduled events.
     pub(crate) fn clear_schedule(&mut self) {
         self.scheduled.clear();
     }
 
-    /// Cancels the scheduled events that match.
     pub(crate) fn cancel(&mut self, matches: impl Fn(&Event) -> bool) {
         self.scheduled.retain(|_, event| !matches(event));
     }

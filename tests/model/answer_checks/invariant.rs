@@ -1,6 +1,5 @@
-//! The invariants on the answers to legacy clients. Names with I are those of
-//! `proto-docs/protocol/chains.md`, and names with S are the simulator's
-//! (`proto-docs/internals/simulation.md`).
+//! The invariants on the answers to legacy clients. `proto-docs/protocol/chains.md` defines I1, I2
+//! and so on, and `proto-docs/internals/simulation.md` defines S1, S2 and so on.
 
 use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
 
@@ -65,7 +64,7 @@ impl Told {
         require(!(other && self.in_force(&tell.me)), "S1: a socket has one partner")
     }
 
-    /// If a socket gets a new partner, that partner gets this socket.
+    /// Partnership is symmetric: if socket A is given B as its new partner, B is given A.
     pub(super) fn invariant_s2_i2_symmetric(
         &self,
         me: &Key,
@@ -135,8 +134,8 @@ impl Told {
             let free = !remembered || !tell.request.stranger;
             require(free, "S7: a retry of a repair is told the same partner")?;
         }
-        // Only checked for unknown sockets: a client's partner may have switched to another repair
-        // id on a new session while its address was offered.
+        // Only unknown sockets are checked, because the partner of a client may have switched to
+        // another repair id on a new session while its address was offered.
         let waited = |r: &Request| r.id.as_ref() == Some(id) && covers(r, tell.partner);
         // An offer can become the cached answer without a further message (rules 14 and 15), and
         // that answer outlasts the socket's client.
@@ -149,7 +148,7 @@ impl Told {
         Ok(())
     }
 
-    /// A socket is given out as a partner only if it has a request on a session that is still open.
+    /// A socket is named as a partner only if it has a request on a session that is still open.
     pub(super) fn invariant_s9_i5_no_phantom(&self, tell: &Tell<'_>) -> Result<(), String> {
         let asks = |r: &&Request| !r.gone && covers(r, tell.partner);
         let mut fitting =
@@ -194,8 +193,8 @@ mod tests {
         Seen { command: &Command::Tick, applied, since, now, policy, known: &[], clients: (0, 0) }
     }
 
-    /// Gives a RECONNECT a protocol 2 partner: as an offer to a client's socket, or as the answer
-    /// to the same socket after its client was removed.
+    /// Answers a RECONNECT with a protocol 2 partner. `Then::Confirm` makes the answer an offer to
+    /// a client's socket; any other value answers the same socket after its client was removed.
     fn answer(told: &mut Told, id: &str, port: u16, then: Then) -> Result<bool, String> {
         let [socket, partner] =
             [1, port].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
@@ -219,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_removal_of_either_client_under_rules_13_excuses_an_unanswered_retry() {
+    fn a_retry_may_go_unanswered_only_if_either_client_was_removed_under_version_13() {
         let [socket, partner, other] =
             [1, 2, 3].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
         let [source, alien] = [1, 2].map(|it| Source::from(IpAddr::from([10, 0, 0, it])));

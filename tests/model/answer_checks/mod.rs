@@ -32,35 +32,35 @@ struct Request {
     chain: Option<ChainName>,
     sockets: Vec<(Endpoint, Option<Part>)>,
     id: Option<RepairId>,
-    /// Whether it is a RECONNECT for an unknown socket.
+    /// Whether the request is a RECONNECT for an unknown socket.
     stranger: bool,
-    /// Its session is closed or lost.
+    /// Whether the request's session is closed or lost.
     gone: bool,
 }
 
-/// The partner that a socket was given, and when by [`Told::clock`].
+/// The partner that a socket was given, and the value of [`Told::clock`] at that moment.
 #[derive(Clone, Debug)]
 struct Fact {
     partner: Endpoint,
     at: u64,
-    /// Whether it may come from a common repair id, and so need not be a link of a path.
+    /// Whether a common repair id may have paired the sockets, so that they need not be neighbours.
     by_id: bool,
 }
 
-/// A legacy client, as far as its requests show it.
+/// A legacy client, reconstructed from its requests.
 #[derive(Clone, Debug, PartialEq)]
 struct KnownClient {
     chain: ChainName,
     head: Endpoint,
     tail: Endpoint,
     source: Source,
-    /// When it was first seen, and when it made its last request.
+    /// The logical times of the client's first and latest requests.
     first: u64,
     last: u64,
-    /// Since when its tail has waited for a partner.
+    /// Since when the client's tail has waited for a partner.
     waits: Option<Timestamp>,
-    /// When it may last have returned from being cut off: its tail got a partner after waiting for
-    /// a whole gather window, or the registry noted its return.
+    /// The latest logical time at which the client may have returned from being cut off: its tail
+    /// got a partner after waiting for a whole gather window, or the registry noted its return.
     back: u64,
 }
 
@@ -102,15 +102,15 @@ pub(crate) struct Told {
     facts: BTreeMap<Key, Fact>,
     /// The offers to half-closed sessions whose delivery is not confirmed yet.
     offers: BTreeMap<Key, (Endpoint, SessionId)>,
-    /// The partner that each RECONNECT was offered, unless that offer has expired untaken.
+    /// The partner that each RECONNECT was offered, unless the offer expired without delivery.
     offered_repairs: BTreeMap<SessionId, (Key, Endpoint)>,
     /// When each socket's answer last stopped being in force.
     invalidated_at: BTreeMap<Key, u64>,
     /// When all answers last stopped being in force.
     all_invalidated_at: u64,
-    /// The answer to each RECONNECT, with a time at or before which it was first given.
+    /// The answer to each RECONNECT, and a lower bound on the time when it was first given.
     answers: BTreeMap<(RepairId, Endpoint, Source), (Endpoint, Timestamp)>,
-    /// When the first superseded retry of such a RECONNECT came.
+    /// When the first superseded retry of each answered RECONNECT arrived.
     superseded: BTreeMap<(RepairId, Endpoint, Source), Timestamp>,
     /// Whether the rules in force delete the answers of a removed client (rule 14).
     deletes_answers: bool,
@@ -144,7 +144,8 @@ impl Told {
         self.new_policy |= matches!(seen.command, Command::SetPolicy(_));
         self.deletes_answers |=
             matches!(seen.command, Command::Raise { rules } if *rules >= Rules(13));
-        // Both before and after the step's answers, because a removal may precede or follow them.
+        // This runs before and after the step's answers, because a removal may precede or follow
+        // them.
         self.delete_answers(seen);
         let refused = seen.applied.effects.iter().any(|e| matches!(e, Effect::Refuse { .. }));
         (self.gone, self.said) = (Vec::new(), Vec::new());
@@ -195,8 +196,8 @@ impl Told {
         if news { self.invariant_s4_i3_paths() } else { Ok(()) }
     }
 
-    /// Marks the answers for the sockets of the clients that this step has removed, and the answers
-    /// that name those sockets (rule 14).
+    /// Marks as deleted the cached answers that were given to, or that name, a socket of a client
+    /// that this step has removed (rule 14).
     fn delete_answers(&mut self, seen: Seen<'_>) {
         let removals = seen.applied.notes.iter().filter(|it| matches!(it.what, What::TakenOut(_)));
         let taken_out = Vec::from_iter(removals.flat_map(|note| note.about).flatten());
@@ -378,8 +379,8 @@ impl Told {
         let answer = self.answers.remove(&key);
         let remembered = answer.map(|(partner, _)| partner).filter(|_| !known);
         let told = told(seen.applied, session);
-        // If the old partner is itself waiting with this id, getting it again is a new pair, and
-        // not the answer to a retry.
+        // If the old partner is itself waiting with this id, then an answer that names the old
+        // partner is a new pair, and not a cached answer to a retry.
         let waits = |request: &Request| {
             let covers = |socket| request.stranger && !request.gone && covers(request, socket);
             request.id.as_ref() == Some(&key.0) && lost.is_some_and(covers)
@@ -473,7 +474,7 @@ impl Told {
         (!may_have_read).then_some(*session)
     }
 
-    /// Whether a repair id gave this partner to a socket before its client joined.
+    /// Whether a socket was paired with `partner` by a repair id before the socket's client joined.
     fn was_answered(&self, (socket, source, _): &Key, partner: Endpoint) -> bool {
         let mut answers = self.answers.iter();
         answers.any(|((_, of, by), (told, _))| (of, by, *told) == (socket, source, partner))
@@ -499,8 +500,8 @@ impl Told {
         }
     }
 
-    /// Whether more clients may have been removed than the `explained` clients that the command
-    /// accounts for.
+    /// Whether the step may have removed more clients than `explained`, which is the number of
+    /// removals that the command accounts for. If so, any earlier answer may be out of date.
     fn unsure(&self, seen: Seen<'_>, explained: usize) -> bool {
         let notes = &seen.applied.notes;
         let is_over =

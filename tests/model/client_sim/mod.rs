@@ -3,8 +3,8 @@
 //! connections, or hang up right after an answer. Hostile clients answer no partner, and try to
 //! keep their place between two honest clients.
 //!
-//! The checks use the outcome for honest clients. So they find a rule that lets one client harm
-//! another, even if the registry and the model agree on that rule.
+//! The checks look only at the outcome for honest clients. So they find a rule that lets one client
+//! harm another client, even if the registry and the model agree on that rule.
 
 mod scenarios;
 
@@ -73,14 +73,14 @@ struct World<S> {
     /// The client of each session. Connection `n` is at index `n - 1`.
     sessions: Vec<usize>,
     later: Vec<(u64, Command)>,
-    /// Since when each honest client that is cut off has been so.
+    /// For each honest client that is cut off, the time at which it was cut off.
     cut: BTreeMap<usize, u64>,
     /// A log of the answers that clients got, for a failure message.
     log: Vec<String>,
     failure: Option<String>,
 }
 
-/// Runs a scenario, and returns the first violation together with a picture of the chain.
+/// Runs a scenario, and returns the first violation together with a text diagram of the chain.
 pub(crate) fn run_scenario(
     service: impl Service,
     seed: u64,
@@ -121,7 +121,7 @@ impl<S: Service> World<S> {
         for who in 0..self.clients.len() {
             let client = self.clients[who].clone();
             if client.exits <= self.now {
-                self.hang_up(who); // does nothing once its sessions are closed
+                self.hang_up(who); // does nothing once the client's sessions are closed
             } else if self.now < client.joins {
                 self.step_before_joining(who);
             } else if !client.joined {
@@ -153,14 +153,14 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// One step of an honest client's socket.
+    /// Runs one step for a socket of an honest client.
     fn step_honest(&mut self, who: usize, part: usize) {
         let answers = self.answers(who, part);
         let (now, notices) = (self.now, self.clients[who].notices);
         let side = &mut self.clients[who].sides[part];
         if side.read.is_some() {
             if side.session.is_none() {
-                self.connect(who); // it hung up after reading an offer, and retries
+                self.connect(who); // the client hung up after reading an offer, so it retries
             }
             return;
         }
@@ -171,7 +171,7 @@ impl<S: Service> World<S> {
                 (true, _) => {}
                 (false, true) => self.reconnect(who, part, ""),
                 (false, false) if part == HEAD => self.connect(who),
-                (false, false) => {} // it may be the first of its chain
+                (false, false) => {} // the client may be the first of its chain
             };
         }
         let since = *side.silent.get_or_insert(now);
@@ -181,8 +181,8 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// One step of a hostile client's socket: it asks again if its partner has left it, or reports
-    /// that partner first.
+    /// Runs one step for a socket of a hostile client. The client requests a repair if its partner
+    /// has left it. With some behaviours, it reports the partner before the partner can report it.
     fn step_hostile(&mut self, who: usize, part: usize) {
         let (behaviour, side) =
             (self.clients[who].behaviour, self.clients[who].sides[part].clone());
@@ -240,7 +240,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    /// All connections of a client break.
+    /// Breaks all connections of a client.
     fn hang_up(&mut self, who: usize) {
         for part in [TAIL, HEAD] {
             if let Some(connection) = self.clients[who].sides[part].session.take() {

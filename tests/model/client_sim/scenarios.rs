@@ -7,11 +7,10 @@ use emnetchain_fuzz::TestRng;
 pub(super) const TAIL: usize = 0;
 pub(super) const HEAD: usize = 1;
 
-/// What happens to a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scenario {
-    /// One or two hostile clients sit between honest clients. With one of them, a client also
-    /// exits.
+    /// One or two hostile clients sit between honest clients. If only one client is hostile, a
+    /// random client also exits.
     Hostile,
     /// Clients exit, one of them at the end of the chain, just before a newcomer joins.
     Losses,
@@ -32,19 +31,19 @@ impl Scenario {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Behaviour {
     Honest,
-    /// It answers no partner, and asks for a repair whenever its partner has left it.
+    /// The client answers no partner, and requests a repair whenever its partner has left it.
     Asks,
-    /// As `Asks`, but only for its head.
+    /// Like `Asks`, but the client requests repairs only for its head.
     AsksAhead,
-    /// As `Asks`, but it half-closes and never acknowledges an offer.
+    /// Like `Asks`, but the client half-closes its connection and never acknowledges an offer.
     AsksDeaf,
-    /// It reports its partners before they report it.
+    /// The client reports its partners as lost before they can report it.
     Reports,
-    /// It talks to its later neighbour until it is cut off, or for 100 s, and then reports that
-    /// neighbour first.
+    /// The client answers its later neighbour until the client is cut off or 100 s have passed. It
+    /// then reports that neighbour as lost.
     Betrays,
-    /// It reports its earlier neighbour first, and uses a repair id to pair its tail with an extra
-    /// socket of its own.
+    /// The client reports its earlier neighbour as lost, and uses a repair id to pair its tail with
+    /// an extra socket of its own.
     Pairs,
 }
 
@@ -60,14 +59,14 @@ const HOSTILE: [Behaviour; 6] = [
 #[derive(Clone, Debug, Default)]
 pub(super) struct Side {
     pub(super) partner: Option<Endpoint>,
-    /// Since when it has had this partner.
+    /// Since when the socket has had this partner.
     pub(super) since: u64,
     /// Since when the partner has been silent.
     pub(super) silent: Option<u64>,
     pub(super) session: Option<u64>,
-    /// Whether it ever had a partner.
+    /// Whether the socket has ever had a partner.
     pub(super) had: bool,
-    /// The partner in an offer that it read before it hung up. Its retry must get the same partner.
+    /// The partner in an offer that the client read before hanging up. A retry must get it again.
     pub(super) read: Option<Endpoint>,
 }
 
@@ -76,16 +75,15 @@ pub(super) struct SimClient {
     pub(super) behaviour: Behaviour,
     pub(super) joins: u64,
     pub(super) joined: bool,
-    /// When it exits.
+    /// When the client exits.
     pub(super) exits: u64,
-    /// How long it takes to notice that a partner is silent.
+    /// How long the client takes to notice that a partner is silent.
     pub(super) notices: u64,
-    /// When its connections break.
+    /// When the client's connections break.
     pub(super) breaks: u64,
     pub(super) sides: [Side; 2],
 }
 
-/// Generates the clients of a scenario.
 pub(super) fn generate_clients(random: &mut TestRng, scenario: Scenario) -> Vec<SimClient> {
     let count = 4 + random.under(5) as usize;
     let mut clients: Vec<SimClient> = (0..count)

@@ -23,7 +23,7 @@ fn heap_of(payload: Payload, fill: impl FnOnce(&mut Driver)) -> (Driver, u64) {
     (driver, u64::try_from(allocated() - before).unwrap())
 }
 
-/// Allows 20 % on top of the heap, for the allocator's headers and fragmentation.
+/// Asserts that an entry's heap, plus 20 % for allocator overhead, fits its documented budget.
 #[track_caller]
 fn assert_within_budget(bound: &str, heap_each: u64) {
     assert!(heap_each * 6 / 5 <= budget(bound), "{heap_each} bytes for each of {bound}");
@@ -43,7 +43,7 @@ fn a_client_in_an_abandoned_room_of_two_takes_about_a_kilobyte() {
 }
 
 #[test]
-fn rooms_that_come_and_go_leave_nothing_after_the_retention() {
+fn the_memory_of_short_lived_rooms_is_freed_after_the_retention() {
     let mut peak = 0;
     let (driver, left) = heap_of(Payload::Plain, |driver| {
         let before = allocated();
@@ -87,7 +87,7 @@ fn stranger(number: u64) -> (SessionId, Source, Socket) {
 }
 
 #[test]
-fn the_largest_repairs_and_peers_stay_within_the_documented_budgets() {
+fn the_largest_repair_requests_and_emnet_entries_stay_within_the_documented_budgets() {
     const COUNT: u64 = 1000;
     // The first COUNT sockets pair up, and each leaves a cached answer. Another COUNT keep waiting.
     let callers = (0..2 * COUNT).map(|number| {

@@ -18,7 +18,7 @@ fn number_after<'a>(text: &'a str, marker: &str) -> (u64, &'a str) {
     (digits.parse().unwrap(), rest)
 }
 
-/// Returns a column of a row of the sizing table.
+/// Returns the value in one cell of the sizing table.
 fn documented<T: FromStr<Err: Debug>>(row: &str, column: usize) -> T {
     let page = read("sizing.md").replace(['`', ','], "");
     let line = page.lines().find(|line| line.starts_with(&format!("| {row} |"))).unwrap();
@@ -31,7 +31,7 @@ pub(crate) fn budget(row: &str) -> u64 {
 }
 
 #[test]
-fn the_bounds_of_each_manifest_fit_its_memory_limit() {
+fn the_table_limits_of_each_manifest_fit_its_memory_limit() {
     let with_copies = |row| budget(row) * documented::<u64>(row, 2);
     for (name, marker, gibibytes) in [
         ("kubernetes/statefulset.yaml", "limits: {memory:", "Gi"),
@@ -58,7 +58,7 @@ fn the_bounds_of_each_manifest_fit_its_memory_limit() {
 
 /// A memory limit without lower table limits would turn a full registry into a crash loop.
 #[test]
-fn the_systemd_unit_has_no_limit_that_the_default_bounds_exceed() {
+fn the_systemd_unit_sets_no_memory_limit() {
     let unit = read("systemd/emnetchain.service");
     assert!(!unit.contains("MemoryMax=") && !unit.contains("MemoryHigh="));
 }

@@ -1,5 +1,5 @@
-//! The model's eviction (rule 19): which entry a full table gives up for a newcomer. Every count is
-//! computed afresh from all entries.
+//! The model's eviction (rule 19): which entry a full table evicts to admit a newcomer. Every count
+//! is computed afresh from all entries.
 
 use std::collections::BTreeMap;
 
@@ -19,15 +19,15 @@ enum Exceeded {
 }
 
 impl Model {
-    /// Evicts up to two clients for a newcomer. Returns whether the newcomer is admitted, which it
-    /// always is without a planted bug.
+    /// Evicts up to two clients for a newcomer. Returns whether the newcomer is admitted; only a
+    /// planted bug refuses a newcomer.
     pub(super) fn evict_for_client(&mut self, source: Source, chain: &ChainName) -> bool {
         for evicted in 0..2 {
             let sources: Vec<Source> = self.clients.iter().map(|client| client.source).collect();
             let policy = &self.policy;
             let (table_max, quota) = (policy.clients_max, policy.clients_per_source_max);
             let Some(exceeded) = self.exceeded(&sources, source, table_max, quota) else { break };
-            let abandoned = self.oldest_over(&self.abandoned(), source, &exceeded); // 24
+            let abandoned = self.oldest_over(&self.abandoned(), source, &exceeded); // rule 24
             let victim = match exceeded {
                 _ if abandoned.is_some() => abandoned,
                 Exceeded::SourceQuota => self.newest(|client| client.source == source),
@@ -94,8 +94,8 @@ impl Model {
         most.into_iter().filter_map(&victim_of).max()
     }
 
-    /// Returns a group's newest client in the first class that has any: lone clients, silent
-    /// clients, all clients.
+    /// Returns the newest client of the group that `is_theirs` selects. It prefers lone clients
+    /// (see `is_lone`), then silent clients, and otherwise takes any client.
     fn newest(&self, is_theirs: impl Fn(&Client) -> bool) -> Option<Name> {
         let theirs: Vec<&Client> = self.clients.iter().filter(|client| is_theirs(client)).collect();
         let newest = |may: &dyn Fn(&Client) -> bool| {
@@ -125,7 +125,7 @@ impl Model {
         self.is_silent(client.name) && has_none && !lost
     }
 
-    /// Evicts up to two waiting strangers for a new stranger.
+    /// Evicts up to two waiting unknown sockets, to make room for another unknown socket.
     pub(super) fn evict_for_stranger(&mut self, source: Source) {
         for _ in 0..2 {
             let waits = |ask: &Ask| match &ask.by {
@@ -228,8 +228,7 @@ impl Model {
     }
 
     /// Returns the networks that have the most of these sources. Spared networks are left out,
-    /// unless all are spared. If the newcomer's network is among the rest, only that network is
-    /// returned.
+    /// unless that would leave no network. If the newcomer's network remains, it is returned alone.
     fn largest_networks(
         &self,
         sources: &[Source],

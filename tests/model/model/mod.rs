@@ -2,8 +2,8 @@
 //! alone. It is as naive as possible: each run is a list of clients, all requests are in one list,
 //! and every question is answered by a linear search.
 //!
-//! A number in a comment, such as (15), names a rule of that page. Two terms differ from the
-//! page's: an *ask* is a socket's request for a partner, and a *stranger* is an unknown socket.
+//! "Rule N" in a comment refers to that page. Two terms differ from the page's: an *ask* is a
+//! socket's request for a partner, and a *stranger* is an unknown socket.
 
 mod eviction;
 mod planted;
@@ -53,24 +53,24 @@ enum Past {
     Parted(Parted),
 }
 
-/// The stored duration of a link whose failure an absence has explained (7).
+/// A marker stored as a link's duration if a client's absence explains the failure (rule 7).
 const EXPLAINED_MS: u64 = 1 << 31;
 
-/// Records that a link ended because one side reported the other (7).
+/// Records that a link ended because one side reported the other (rule 7).
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Parted {
     from: Name,
     since: Timestamp,
-    /// How long the link lasted, if it was a relink. Only then can it be short.
+    /// How long the link lasted, if it was a relink. Only a relink can count as short.
     lasted_ms: Option<u64>,
-    /// Whether this socket is the reported side, and has not asked since.
+    /// Whether this socket is the reported side, and has made no request since the report.
     reported: bool,
 }
 
 /// A client. Each array has the tail's value and then the head's.
 #[derive(Clone, Debug)]
 struct Client {
-    /// Also the node id that a protocol 2 client is told.
+    /// The client's id, which a protocol 2 client also receives as its node id.
     name: Name,
     chain: ChainName,
     sockets: [Socket; 2],
@@ -79,7 +79,7 @@ struct Client {
     since: [Timestamp; 2],
     /// Whether each partner came from a repair, rather than from a join.
     repaired: [bool; 2],
-    /// Whether each link is a relink: its two sockets had parted just before (7).
+    /// Whether each link is a relink: its two sockets had parted just before (rule 7).
     again: [bool; 2],
     pasts: [Past; 2],
     source: Source,
@@ -95,7 +95,7 @@ struct Client {
 #[derive(Clone, Debug)]
 struct Run {
     chain: ChainName,
-    /// When it was cut off, or `None` for the path.
+    /// When the run was cut off, or `None` if the run is the path.
     cut: Option<Timestamp>,
     clients: Vec<Name>,
 }
@@ -119,11 +119,11 @@ struct Ask {
     until: Timestamp,
     id: Option<RepairId>,
     half_closed: bool,
-    /// The ask whose socket has been offered to this ask (15).
+    /// The ask whose socket has been offered to this ask (rule 15).
     offered: Option<Name>,
 }
 
-/// A cached answer to a RECONNECT (14).
+/// A cached answer to a RECONNECT (rule 14).
 #[derive(Clone, Debug)]
 struct Answer {
     name: Name,
@@ -166,13 +166,14 @@ pub(crate) struct Model {
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
     members: Vec<(Name, Option<Timestamp>)>,
-    /// The members that are away (41).
+    /// The members that are away (rule 41).
     away: Vec<Name>,
     /// The memberships that the current command has ended.
     departures: Vec<(Name, DepartureReason)>,
-    /// The end of the latest recovery (29).
+    /// The end of the latest recovery (rule 29).
     recovery: Option<Timestamp>,
-    /// When that recovery began, and the returns that have not extended it yet (39).
+    /// When the latest recovery began, and how many members returned since its last extension
+    /// (rule 39).
     failed_at: Option<Timestamp>,
     returns: u64,
     has_returned: bool,
@@ -181,35 +182,34 @@ pub(crate) struct Model {
     verdicts: Vec<(u64, OperationVerdict)>,
     /// A planted bug, which tests that the sequences can detect it.
     planted: Planted,
-    /// The indexes in `effects` of each two messages that tell new partners of each other.
+    /// For each new link or pair, the indexes in `effects` of the messages to its two sockets.
     pairs: Vec<(usize, usize)>,
 }
 
-/// The results of a command.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ModelOutcome {
-    /// Their order matters only within each session.
+    /// The order of the effects matters only within each session.
     pub(crate) effects: Vec<Effect>,
     pub(crate) ice_effects: Vec<IceEffect>,
-    /// The two messages that tell new partners of each other, in the required order.
+    /// For each new link or pair, the messages to its two sockets, in the required order.
     pub(crate) pairs: Vec<(Effect, Effect)>,
-    /// The clients whose memberships have ended, and why (28).
+    /// The clients whose memberships have ended, and why (rule 28).
     pub(crate) departures: Vec<(Name, DepartureReason)>,
-    /// Whether a run has returned (10).
+    /// Whether a cut-off run has returned to the path (rule 10).
     pub(crate) has_returned: bool,
-    /// The id of each operation, and its verdict (42).
+    /// The id of each operation, and its verdict (rule 42).
     pub(crate) verdicts: Vec<(u64, OperationVerdict)>,
 }
 
 const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
-/// How long an offer stands (15).
+/// The timeout of an offer (rule 15).
 const OFFER_MS: u64 = 5_000;
 
-/// How long an offer still stands after its recipient has disconnected (15).
+/// How long an offer stays valid after its recipient has disconnected (rule 15).
 const RETURN_MS: u64 = 2_000;
 
-/// A protocol 2 client's relink is short if it is reported within this time (7).
+/// A protocol 2 client's relink is short if it is reported within this time (rule 7).
 const SHORT_V2_MS: u64 = 10_000;
 
 impl Model {
@@ -229,12 +229,10 @@ impl Model {
         ModelOutcome { effects, ice_effects, pairs, departures, has_returned, verdicts }
     }
 
-    /// Creates a model with a planted bug.
     pub(crate) fn with(planted: Planted) -> Self {
         Self { planted, ..Self::default() }
     }
 
-    /// Returns the time of the next deadline.
     pub(crate) fn next_deadline(&self) -> Option<Timestamp> {
         self.next_due().map(|(at, _)| at)
     }
@@ -279,7 +277,7 @@ impl Model {
         all.into_iter().min()
     }
 
-    /// Returns when a client is removed if it stays silent (18).
+    /// Returns when a client is removed if it stays silent (rule 18).
     fn forgotten_at(&self, client: &Client) -> Option<Timestamp> {
         let policy = &self.policy;
         let reported = client.pasts.iter().filter_map(|past| match past {
@@ -302,14 +300,14 @@ impl Model {
     fn expire(&mut self, due: Due) {
         match due {
             Due::Ask(_, name) => match self.found(name).offered {
-                Some(other) if self.is_attached(name) => self.fail_offer(name, other), // 15
-                Some(_) | None => self.give_up(name, Why::Expired),                    // 18
+                Some(other) if self.is_attached(name) => self.fail_offer(name, other), // rule 15
+                Some(_) | None => self.give_up(name, Why::Expired),                    // rule 18
             },
             Due::Forget(account) if self.owner_of(account).is_some() => {
-                self.member_is_due(self.owner_of(account).expect("just found")); // 28 and 29
+                self.member_is_due(self.owner_of(account).expect("just found")); // rules 28 and 29
             }
             Due::Forget(name) if self.is_present(name) => {
-                self.client_mut(name).refreshed = self.now; // 21 and 24
+                self.client_mut(name).refreshed = self.now; // rules 21 and 24
             }
             Due::Forget(name) => {
                 if self.clients.iter().any(|client| client.name == name) {
@@ -318,9 +316,9 @@ impl Model {
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
             }
-            Due::Gap(head) => self.close_gap(head),   // 9
-            Due::Front(client) => self.front(client), // 10 and 12
-            Due::Free(_) => {}                        // 11
+            Due::Gap(head) => self.close_gap(head), // rule 9
+            Due::Front(client) => self.front(client), // rules 10 and 12
+            Due::Free(_) => {}                      // rule 11
         }
     }
 
@@ -345,7 +343,7 @@ impl Model {
                 self.connect(*session, *source, chain, head, tail);
             }
             Command::Delivered { session } => {
-                self.end_probe(*session); // 23
+                self.end_probe(*session); // rule 23
                 for ask in self.held_by(*session) {
                     if ask.offered.is_some() {
                         self.conclude_offer(ask.name);
@@ -366,7 +364,7 @@ impl Model {
             Command::Lose { session, part, link } => self.lose(*session, *part, link.0),
             Command::Leave { session } => {
                 if let Some(name) = self.client_of_session(*session) {
-                    self.end_member(name, DepartureReason::Left); // 28
+                    self.end_member(name, DepartureReason::Left); // rule 28
                     self.forget(name, Why::Left);
                 }
             }
@@ -416,7 +414,7 @@ impl Model {
 
     fn end_handshake(&mut self, session: SessionId) {
         if let Some(name) = self.client_of_session(session) {
-            self.client_mut(name).v2.as_mut().expect("it listens").resumed = None; // 29
+            self.client_mut(name).v2.as_mut().expect("it listens").resumed = None; // rule 29
         }
     }
 
@@ -431,14 +429,14 @@ impl Model {
     fn drop_chain(&mut self, chain: &ChainName) {
         while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
             let name = client.name;
-            self.end_member(name, DepartureReason::Removed); // 28
-            self.forget(name, Why::Expired); // 22
+            self.end_member(name, DepartureReason::Removed); // rule 28
+            self.forget(name, Why::Expired); // rule 22
         }
     }
 
     fn add_peer(&mut self, session: SessionId, source: Source, address: &str, candidate: PeerId) {
         let mut free = (0..1_000_000).map(|n| PeerId((candidate.0 + n) % 1_000_000));
-        self.evict_for_peer(source); // 19
+        self.evict_for_peer(source); // rule 19
         let id = free.find(|id| !self.peers.contains_key(id)).expect("few are");
         let until = self.now.plus_ms(self.policy.retention_ms);
         let entry = (self.new_name(), source, address.to_owned(), until);
@@ -462,7 +460,7 @@ impl Model {
             .iter()
             .any(|owner| is_strange(owner) && !self.has_free_sockets(owner.name, source))
         {
-            return self.refuse(session, Refusal::NotOwner); // 1
+            return self.refuse(session, Refusal::NotOwner); // rule 1
         }
         let same = |owner: &&Client| {
             owner.v2.is_none()
@@ -470,25 +468,25 @@ impl Model {
                 && PARTS.iter().all(|p| same(&owner.sockets[at(*p)], &sockets[at(*p)]))
         };
         if let Some(known) = owners.iter().find(same) {
-            return self.resume(session, known.name); // 2
+            return self.resume(session, known.name); // rule 2
         }
         if self
             .terms
             .get(chain)
             .is_some_and(|it| !it.takes_legacy || it.requires_encryption || it.is_strict)
         {
-            return self.refuse(session, Refusal::BadToken); // 22
+            return self.refuse(session, Refusal::BadToken); // rule 22
         }
         if owners.is_empty() && !self.evict_for_client(source, chain) {
             return self.refuse(session, Refusal::NotOwner); // only with a planted bug
         }
         let partners = match owners.is_empty() {
-            // 4
+            // rule 4
             true => sockets.clone().map(|socket| self.partner_by_id(&socket, source, &sockets)),
             false => [None, None],
         };
         for owner in owners {
-            self.forget(owner.name, Why::TakenOut); // 3
+            self.forget(owner.name, Why::TakenOut); // rule 3
         }
         let name = self.new_name();
         self.clients.push(Client {
@@ -509,12 +507,12 @@ impl Model {
             v2: None,
         });
         self.place_newcomer(chain, name);
-        self.ask_by_connect(name, session); // 4
+        self.ask_by_connect(name, session); // rule 4
         self.tell_partners(name, session);
     }
 
-    /// Returns the partner that a socket got by a repair id before its client joined, if that pair
-    /// still holds (4).
+    /// Returns the partner that a repair id gave a socket before the socket's client joined, if the
+    /// pair still exists (rule 4).
     fn partner_by_id(&self, socket: &Socket, source: Source, own: &[Socket; 2]) -> Option<Socket> {
         if self.planted == Planted::JoinersForget {
             return None;
@@ -534,7 +532,7 @@ impl Model {
     fn resume(&mut self, session: SessionId, name: Name) {
         for ask in self.asks_of(name) {
             if self.find(ask).is_some_and(|ask| ask.offered.is_some()) {
-                self.conclude_offer(ask); // 15
+                self.conclude_offer(ask); // rule 15
             }
         }
         self.client_mut(name).refreshed = self.now;
@@ -553,7 +551,7 @@ impl Model {
         }
     }
 
-    /// Makes each socket of a client that has no partner wait on this session (4).
+    /// Makes each socket of a client that has no partner wait on this session (rule 4).
     fn ask_by_connect(&mut self, name: Name, session: SessionId) {
         for part in PARTS {
             let chain = &self.client(name).chain;
@@ -574,7 +572,7 @@ impl Model {
         let stranger = Asker::Stranger(socket.clone(), source);
         let before = self.asks.iter().find(|ask| is_same(ask, &stranger, id)).cloned();
         if let Some(ask) = before.filter(|ask| owner.is_some() && self.source(&ask.by) == source) {
-            self.give_up(ask.name, Why::Superseded); // 13
+            self.give_up(ask.name, Why::Superseded); // rule 13
         }
         let waiting = self.asks.iter().find(|ask| is_same(ask, &by, id)).cloned();
         let theirs = waiting.filter(|ask| self.source(&ask.by) != source);
@@ -582,9 +580,9 @@ impl Model {
         if let Some(n) = self.answers.iter().position(asked) {
             if let Some((name, _)) = owner.filter(|side| self.is_old_id(n, id, *side)) {
                 self.client_mut(name).refreshed = self.now;
-                return self.ignore(session, owner); // 25
+                return self.ignore(session, owner); // rule 25
             }
-            let partner = self.answers[n].partner.clone(); // 14
+            let partner = self.answers[n].partner.clone(); // rule 14
             let still = |(name, part)| {
                 self.partner(name, part).is_some_and(|p| same(&p, &partner))
                     && !self.is_partner_suspect(name, part)
@@ -599,7 +597,7 @@ impl Model {
             self.answers.remove(n);
         }
         if theirs.is_some() {
-            return self.refuse(session, Refusal::NotOwner); // 13
+            return self.refuse(session, Refusal::NotOwner); // rule 13
         }
         match owner {
             Some((name, part)) => self.repair(session, id, name, part),
@@ -607,7 +605,8 @@ impl Model {
         }
     }
 
-    /// Whether a socket's partner has been reported or cut off since the two became partners (14).
+    /// Whether a socket's partner has been reported or cut off since the two became partners
+    /// (rule 14).
     fn is_partner_suspect(&self, name: Name, part: Part) -> bool {
         let since = self.client(name).since[at(part)];
         let Some(partner) = self.partner(name, part) else { return false };
@@ -630,7 +629,7 @@ impl Model {
         self.ask(Asker::Client(name, part), session, Some(id.clone()));
     }
 
-    /// Handles a client's report that the partner of a socket is gone (7).
+    /// Handles a client's report that the partner of a socket is gone (rule 7).
     fn report(&mut self, name: Name, part: Part) {
         let client = self.client(name);
         let is_again = client.again[at(part)] || self.planted == Planted::HoldDownOnFirstReport;
@@ -639,7 +638,7 @@ impl Model {
         let lasted_ms = (is_again && !has_path).then(|| self.now.ms_since(client.since[at(part)]));
         let since = self.now;
         let has_own_threshold = self.is_v3() && self.planted != Planted::WorkingLinksHeldDown;
-        let is_disrupted = self.is_disrupted(client.since[at(part)]); // 29
+        let is_disrupted = self.is_disrupted(client.since[at(part)]); // rule 29
         let parted = |owner: &Client, from, reported| {
             let is_quick = has_own_threshold && owner.v2.is_some();
             let lasted_ms = lasted_ms.filter(|ms| !is_quick || *ms < SHORT_V2_MS && !is_disrupted);
@@ -651,13 +650,13 @@ impl Model {
             for (owner, part, from) in [(gone, side, name), (name, part, gone)] {
                 let client = self.client_mut(owner);
                 client.partners[at(part)] = Partner::None;
-                client.pasts[at(part)] = parted(client, from, owner == gone); // 7
+                client.pasts[at(part)] = parted(client, from, owner == gone); // rule 7
             }
-            self.begin_probe(gone); // 23
-            self.alert_beyond(gone, side); // 41
+            self.begin_probe(gone); // rule 23
+            self.alert_beyond(gone, side); // rule 41
             if !self.is_member(gone) {
-                self.end_hold_downs(gone); // 7
-                self.spread_probes(gone); // 30
+                self.end_hold_downs(gone); // rule 7
+                self.spread_probes(gone); // rule 30
             }
         }
     }
@@ -672,14 +671,15 @@ impl Model {
         let by = Asker::Stranger(socket.clone(), source);
         let retry = self.asks.iter().any(|ask| is_same(ask, &by, id));
         if !retry {
-            self.evict_for_stranger(source); // 19
+            self.evict_for_stranger(source); // rule 19
         }
         self.ask(by, session, Some(id.clone()));
     }
 
     fn disconnect(&mut self, session: SessionId) {
-        self.end_session(session, true); // 21
-        let stays = |ask: &Ask| ask.offered.is_some() && self.planted != Planted::ResetsFree; // 15
+        self.end_session(session, true); // rule 21
+        // An offer outlasts the disconnect, because the client may have read it (rule 15).
+        let stays = |ask: &Ask| ask.offered.is_some() && self.planted != Planted::ResetsFree;
         let (stay, held): (Vec<Ask>, Vec<Ask>) = self.held_by(session).into_iter().partition(stays);
         let ends = self.now.plus_ms(RETURN_MS);
         for ask in self.asks.iter_mut().filter(|ask| stay.iter().any(|it| it.name == ask.name)) {
@@ -687,10 +687,10 @@ impl Model {
         }
         for ask in held {
             if ask.offered.is_none() {
-                self.conclude_offer(ask.name); // 15
+                self.conclude_offer(ask.name); // rule 15
             }
             if self.find(ask.name).is_some() {
-                self.end_ask(ask.name); // 16
+                self.end_ask(ask.name); // rule 16
             }
         }
     }
@@ -701,7 +701,8 @@ impl Model {
         self.incarnations.get(&instance).is_none_or(|life| *life <= incarnation)
     }
 
-    /// Ends the ask `name`, because its offer of the ask `other` was not delivered in time (15).
+    /// Ends the ask `name`, because its offer of the ask `other` was not delivered in time
+    /// (rule 15).
     fn fail_offer(&mut self, name: Name, other: Name) {
         let (silent, other) = (self.found(name), self.found(other));
         if let (Asker::Client(from, _), Asker::Client(left, part)) = (&silent.by, &other.by)
@@ -726,14 +727,14 @@ impl Model {
             return;
         }
         if std::mem::replace(known, incarnation) > Incarnation(0) {
-            self.recover(); // 29
+            self.recover(); // rule 29
         }
         let listen = self.clients.iter().filter_map(|client| client.v2.as_ref()?.session);
         let gone = |it: &SessionId| it.instance == instance && it.incarnation < incarnation;
         for session in listen.filter(gone).collect::<Vec<_>>() {
-            self.end_session(session, false); // 21
+            self.end_session(session, false); // rule 21
         }
-        let grace = self.now.plus_ms(self.policy.resume_grace_ms); // 17
+        let grace = self.now.plus_ms(self.policy.resume_grace_ms); // rule 17
         for ask in &mut self.asks {
             if ask.session.instance == instance && ask.session.incarnation < incarnation {
                 (ask.until, ask.half_closed) = (ask.until.min(grace), false);
@@ -741,8 +742,8 @@ impl Model {
         }
     }
 
-    /// Makes the sockets of two asks partners, or makes an offer if a session is half-closed (15).
-    /// Always returns true, which tells `settle` that something changed.
+    /// Makes the sockets of two asks partners, or makes an offer if a session is half-closed
+    /// (rule 15). Always returns true, which tells `settle` that something changed.
     fn link_or_offer(&mut self, a: Name, b: Name) -> bool {
         let (a, b) = (self.found(a), self.found(b));
         let (first, other) = match (a.half_closed, b.half_closed) {
@@ -754,7 +755,7 @@ impl Model {
             (true, true) | (false, true) => (b, a),
             (true, false) => (a, b),
         };
-        self.tell_partner(&first, &self.socket(&other.by), Then::Confirm); // 15
+        self.tell_partner(&first, &self.socket(&other.by), Then::Confirm); // rule 15
         let lasts_ms = if self.planted == Planted::OffersLast { 60_000 } else { OFFER_MS };
         let ends = self.now.plus_ms(lasts_ms);
         let ask = self.asks.iter_mut().find(|ask| ask.name == first.name).expect("just found");
@@ -771,7 +772,7 @@ impl Model {
         }
     }
 
-    /// Whether an absence has explained why the socket of an ask lost its partner (7).
+    /// Whether the ask's socket lost its partner because either client was absent (rule 7).
     fn is_explained(&self, ask: &Ask) -> bool {
         let Asker::Client(name, part) = ask.by else { return false };
         let past = self.client(name).pasts[at(part)];
@@ -806,11 +807,11 @@ impl Model {
             if let Asker::Client(name, part) = one.by {
                 let client = self.client_mut(name);
                 client.refreshed = now;
-                client.counts_as_first &= !(linked && part == Part::Tail); // 12
+                client.counts_as_first &= !(linked && part == Part::Tail); // rule 12
                 client.since[at(part)] = now;
                 client.repaired[at(part)] = repaired;
                 client.again[at(part)] = again;
-                client.pasts[at(part)] = Past::Lost; // applies once this link ends
+                client.pasts[at(part)] = Past::Lost; // takes effect when this link ends
                 client.partners[at(part)] = match other.by {
                     Asker::Client(its_name, its_part) if linked => {
                         Partner::Linked(its_name, its_part)
@@ -824,14 +825,14 @@ impl Model {
                     .retain(|x| x.id != *id || !same(&x.socket, &own) || x.source != source);
                 let (name, id) = (self.new_name(), id.clone());
                 self.answers.push(Answer { name, id, socket: own, source, partner: socket, until });
-                self.trim_answers(); // 19
+                self.trim_answers(); // rule 19
             }
         }
         let ends = [&a.by, &b.by].into_iter().filter_map(|by| match by {
             Asker::Client(name, part) => Some((*name, *part)),
             Asker::Stranger(..) => None,
         });
-        self.number_link(ends.collect()); // 21
+        self.number_link(ends.collect()); // rule 21
         let place = self.effects.len();
         let is_v2 = |by: &Asker| match by {
             Asker::Client(name, _) => self.client(*name).v2.is_some(),
@@ -858,14 +859,14 @@ impl Model {
         matches!(by, Asker::Client(name, part) if self.client(*name).pasts[at(*part)] == Past::New)
     }
 
-    /// Removes a client, ends its links and closes its sessions (16).
+    /// Removes a client, ends its links and closes its sessions (rule 16).
     fn forget(&mut self, name: Name, why: Why) {
         if why == Why::TakenOut {
-            self.end_member(name, DepartureReason::Removed); // 28
+            self.end_member(name, DepartureReason::Removed); // rule 28
         }
         for ask in self.asks_of(name) {
             if self.find(ask).is_some_and(|ask| ask.offered.is_none()) {
-                self.conclude_offer(ask); // 15: its socket was offered to another ask
+                self.conclude_offer(ask); // rule 15: this client was offered to another ask
             }
         }
         for part in PARTS {
@@ -882,13 +883,13 @@ impl Model {
         }
         self.leave(name);
         if let Some(session) = session_of {
-            self.effects.push(Effect::Release { session, why }); // 21
+            self.effects.push(Effect::Release { session, why }); // rule 21
         }
     }
 
     fn leave(&mut self, name: Name) {
-        self.end_member(name, DepartureReason::Silent); // 28, unless it had another reason
-        self.delete_answers_of(name); // 14
+        self.end_member(name, DepartureReason::Silent); // rule 28, unless it had another reason
+        self.delete_answers_of(name); // rule 14
         self.clients.retain(|client| client.name != name);
         for run in &mut self.runs {
             run.clients.retain(|client| *client != name);
@@ -896,7 +897,7 @@ impl Model {
         self.runs.retain(|run| !run.clients.is_empty());
     }
 
-    /// Ends an ask as a disconnect does (16).
+    /// Ends an ask as a disconnect does (rule 16).
     fn end_ask(&mut self, name: Name) {
         let (ask, is_detached) = (self.found(name), !self.is_attached(name));
         self.asks.retain(|other| other.name != name);
@@ -907,7 +908,7 @@ impl Model {
                 let is_reported = self.is_reported(client, *part);
                 self.is_open(client, *part) && (is_new || forgets && !is_reported)
             };
-            let stays = self.is_v6() && self.is_member(client); // 29
+            let stays = self.is_v6() && self.is_member(client); // rule 29
             let stays = stays && (is_detached || self.is_excused(client));
             if PARTS.iter().all(leaves)
                 && self.session_of(client).is_none()
@@ -919,13 +920,14 @@ impl Model {
         }
     }
 
-    /// Whether a client has keys, which from version 8 on keep a disconnect from removing it (16).
+    /// Whether a client has keys. From rules version 8 on, a client with keys is not removed when
+    /// it disconnects (rule 16).
     fn has_keys(&self, name: Name) -> bool {
         self.rules >= Rules::V8 && self.client(name).v2.as_ref().is_some_and(|it| it.keys.is_some())
     }
 
     fn give_up(&mut self, name: Name, why: Why) {
-        self.conclude_offer(name); // 15
+        self.conclude_offer(name); // rule 15
         if let Some(ask) = self.find(name) {
             self.end_ask(name);
             self.release_if_done(ask.session, why);
@@ -954,7 +956,7 @@ impl Model {
                 self.release_if_done(old, Why::Superseded);
             }
             if let Some(other) = offered {
-                self.conclude(name, other, None); // 15
+                self.conclude(name, other, None); // rule 15
             }
         } else {
             if let Asker::Client(name, part) = by
@@ -971,11 +973,11 @@ impl Model {
                 let past = match id {
                     Some(_) => Past::Parted(said_too),
                     None if parted.was_short() && self.client(name).v2.is_some() => {
-                        Past::Parted(Parted { reported: false, ..parted }) // 21
+                        Past::Parted(Parted { reported: false, ..parted }) // rule 21
                     }
                     None => Past::Lost,
                 };
-                self.client_mut(name).pasts[at(part)] = past; // 7
+                self.client_mut(name).pasts[at(part)] = past; // rule 7
             }
             let (name, since) = (self.new_name(), self.now);
             let (half_closed, offered) = (false, None);

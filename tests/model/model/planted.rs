@@ -7,17 +7,17 @@ pub(crate) enum Planted {
     /// No bug: the model follows the specification.
     #[default]
     Nothing,
-    /// Abandoned clients are evicted no sooner than others.
+    /// Abandoned clients are not evicted before other clients.
     AbandonedStay,
     /// A late request is treated as a fresh request.
     AgesIgnored,
-    /// A hold-down applies although no other client could take the place.
+    /// A hold-down applies although no other client could replace the held-down neighbour.
     EndsHeldDown,
     /// A client without a session is abandoned although its neighbour is connected.
     NeighboursIgnored,
     /// A RECONNECT with a client's earlier repair id reports its current partner.
     OldIdsCount,
-    /// A probed client keeps its asks.
+    /// A probed client keeps its pending requests.
     ProbedTipsAsk,
     /// A relink counts as short for 60 s even for protocol 2 clients, instead of 10 s.
     WorkingLinksHeldDown,
@@ -49,7 +49,7 @@ pub(crate) enum Planted {
     FullRefuses,
     /// The operator's own networks have quotas too.
     LocalsBounded,
-    /// A hold-down starts again with each new ask.
+    /// A hold-down starts again with each new request.
     HoldDownRestarts,
     /// A hold-down lasts 5 s, regardless of the link's duration.
     HoldDownTooShort,
@@ -59,9 +59,9 @@ pub(crate) enum Planted {
     HoldDownOnFirstReport,
     /// There are no hold-downs.
     NoHoldDowns,
-    /// A cut-off run is not split behind a waiting head, even if the next tail holds it down.
+    /// A cut-off run is not split behind a waiting head, even if the next tail holds the head down.
     FrontsHold,
-    /// A newcomer always joins at the tip.
+    /// A newcomer always joins at the tip, even if two neighbours cannot reach each other.
     GapsStay,
     /// A member that returns gets its old place in the list.
     HostsComeBack,
@@ -71,9 +71,9 @@ pub(crate) enum Planted {
     LostCountAsLone,
     /// Link numbers do not increase.
     LinksGoBack,
-    /// A waiting newcomer counts as a witness of a gap (9).
+    /// A waiting newcomer counts as a witness of a gap (rule 9).
     NewcomersCut,
-    /// An offer stands for 60 s instead of 5 s.
+    /// An offer times out after 60 s instead of 5 s.
     OffersLast,
     /// An expired offer causes no hold-down, so the same neighbour gets the same offer again.
     OffersRenew,
@@ -83,26 +83,26 @@ pub(crate) enum Planted {
     OldestEvicted,
     /// Reported clients are evicted before the clients of a larger source.
     ReportedEvictedFirst,
-    /// A client without a partner is removed after the retention, which is too early (18).
+    /// A client without a partner is removed after the retention, which is too early (rule 18).
     ReportedSoonForgotten,
     /// A reset cancels an offer at once, although the client may have read it.
     ResetsFree,
     /// Secrets are compared only by the first byte of their hashes.
     SecretsByPrefix,
-    /// An IPv6 /48 has no quota; only each of its sources has.
+    /// Only single sources have a quota, and an IPv6 /48 has none.
     SitesUnbounded,
-    /// A signal or a path report counts whatever its link number.
+    /// A signal or a path report is accepted even if it has a stale link number.
     StaleSignalsPass,
     /// A disconnect ends the links of its client.
     SuspectsTear,
-    /// Among equally large sources, the highest address loses an entry.
+    /// Among equally large sources, the source with the highest address loses an entry.
     TiesByAddress,
-    /// Among equally large sources, the tip's source is not passed over.
+    /// Among equally large sources, eviction does not spare the source of the tip.
     TipEvicted,
 }
 
 impl Planted {
-    /// The bugs in eviction (19), and in how long a client without a partner is kept (18).
+    /// The bugs in eviction (rule 19), and in the timeout of a client without a partner (rule 18).
     pub(crate) const EVICTION_BUGS: [Self; 14] = [
         Self::AnswersByAge,
         Self::WaitingEvictedEarly,
@@ -120,7 +120,7 @@ impl Planted {
         Self::TipEvicted,
     ];
 
-    /// The bugs in hold-downs and obstacles (7 and 8).
+    /// The bugs in hold-downs, and in cutting off obstacles (rules 7 and 8).
     pub(crate) const HOLD_DOWN_BUGS: [Self; 5] = [
         Self::HoldDownRestarts,
         Self::HoldDownTooShort,
@@ -129,7 +129,7 @@ impl Planted {
         Self::NoHoldDowns,
     ];
 
-    /// The bugs in what rules version 3 adds.
+    /// The bugs in the features of rules version 3.
     pub(crate) const CHURN_BUGS: [Self; 7] = [
         Self::AbandonedStay,
         Self::AgesIgnored,
@@ -140,18 +140,18 @@ impl Planted {
         Self::WorkingLinksHeldDown,
     ];
 
-    /// The bugs in what rules versions 4 and 5 add.
+    /// The bugs in the features of rules versions 4 and 5.
     pub(crate) const ICE_BUGS: [Self; 3] =
         [Self::GapsStay, Self::HostsComeBack, Self::StaleSignalsPass];
 
-    /// The bugs in what rules version 6 adds.
+    /// The bugs in the features of rules version 6.
     pub(crate) const OUTAGE_BUGS: [Self; 3] =
         [Self::ExcusedAreCut, Self::LostEndsStay, Self::ProbesStop];
 
-    /// The bugs in what rules version 7 adds.
+    /// The bugs in the features of rules version 7.
     pub(crate) const KEY_BUGS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
 
-    /// The bugs in the handling of protocol 2 clients (21).
+    /// The bugs in the handling of protocol 2 clients (rule 21).
     pub(crate) const PROTOCOL_2_BUGS: [Self; 4] =
         [Self::LinksGoBack, Self::OldSeqs, Self::SecretsByPrefix, Self::SuspectsTear];
 

@@ -22,18 +22,18 @@ pub(super) struct Protocol2State {
     pub(super) session: Option<SessionId>,
     pub(super) probe: ProbeState,
     pub(super) profile: Profile,
-    /// The last update for its tail and its head: the link number, and the reason if there is no
-    /// partner.
+    /// The last update for the client's tail and head: the link number, and the reason if the
+    /// socket has no partner.
     last_updates: [(u64, Option<Lack>); 2],
     /// Whether the state of both sockets must be sent again, after a resume or a spreading probe.
     pub(super) again: bool,
-    /// The id of its account, which orders its deadlines among equal deadlines.
+    /// The id of the client's account, which breaks ties between equal deadlines.
     pub(super) account: Name,
-    /// Until when it is excused (29).
+    /// Until when the client is excused, so that an outage does not end its membership (rule 29).
     pub(super) excused: Option<Timestamp>,
-    /// When it resumed on its current session, until the handshake has ended (29).
+    /// When the client resumed on its current session. Cleared when the handshake ends (rule 29).
     pub(super) resumed: Option<Timestamp>,
-    /// The keys of its last CONNECT (32).
+    /// The keys in the client's last CONNECT (rule 32).
     pub(super) keys: Option<BoundKeys>,
 }
 
@@ -49,16 +49,16 @@ impl Model {
         if let Some(why) =
             self.policy_refusal(request, known.as_ref().is_some_and(|it| self.takes_seat(it)))
         {
-            return self.refuse(*session, why); // 22
+            return self.refuse(*session, why); // rule 22
         }
         let is_strict = self.terms.get(chain).is_some_and(|it| it.is_strict);
         if is_strict && keys.is_none() && self.planted != Planted::StrictAdmitsAll {
-            return self.ice_effects.push(IceEffect::IdentityRequired(*session)); // 22
+            return self.ice_effects.push(IceEffect::IdentityRequired(*session)); // rule 22
         }
         if self.terms.get(chain).is_some_and(|it| it.requires_encryption)
             && !request.profile.has_ice
         {
-            return self.ice_effects.push(IceEffect::EncryptionRequired(*session)); // 22
+            return self.ice_effects.push(IceEffect::EncryptionRequired(*session)); // rule 22
         }
         let newest = known.as_ref().and_then(|known| known.v2.as_ref()).map(|it| it.seq);
         let stale = newest.filter(|newest| *seq <= *newest && self.planted != Planted::OldSeqs);
@@ -66,7 +66,7 @@ impl Model {
             return self.refuse(*session, Refusal::TakenOver { newest });
         }
         let known = known.map(|known| known.name);
-        let request = &self.with_placeholders(request, known); // 26
+        let request = &self.with_placeholders(request, known); // rule 26
         let sockets = [request.tail.0.clone(), request.head.0.clone()];
         if self.client_of_session(*session).is_some_and(|name| Some(name) != known) {
             self.disconnect(*session);
@@ -101,16 +101,16 @@ impl Model {
         }
     }
 
-    /// Replaces a client's keys with those of its new CONNECT (32).
+    /// Replaces a client's keys with those of its new CONNECT (rule 32).
     fn rebind(&mut self, name: Name, keys: Option<BoundKeys>) {
         if keys.is_none() && self.planted == Planted::KeysStay {
             return;
         }
         let v2 = self.client_mut(name).v2.as_mut().expect("it was found by its secret");
         let before = std::mem::replace(&mut v2.keys, keys);
-        let [before, keys] = [before, keys].map(|it| it.map(|it| it.with_grace_ms(0))); // 41
+        let [before, keys] = [before, keys].map(|it| it.map(|it| it.with_grace_ms(0))); // rule 41
         if before.is_some() && before != keys {
-            self.end_member(name, DepartureReason::Restarted); // 28
+            self.end_member(name, DepartureReason::Restarted); // rule 28
         }
     }
 
@@ -151,7 +151,7 @@ impl Model {
         self.ask_by_connect(name, *session);
     }
 
-    /// Whether a client's sockets are free for another client from `source` to take (21).
+    /// Whether a client's sockets are free for another client from `source` to take (rule 21).
     pub(super) fn has_free_sockets(&self, name: Name, source: Source) -> bool {
         let client = self.client(name);
         let back_until = client.refreshed.plus_ms(self.policy.resume_grace_ms);
@@ -161,7 +161,7 @@ impl Model {
             && back_until <= self.now
     }
 
-    /// Lets a legacy client that switches to protocol 2 keep its position (21).
+    /// Lets a legacy client that switches to protocol 2 keep its position (rule 21).
     fn adopt(&mut self, request: &SignIn) -> Option<Name> {
         let sockets = [&request.tail.0, &request.head.0];
         let is_same = |client: &&Client| {
@@ -190,7 +190,7 @@ impl Model {
         Some(name)
     }
 
-    /// Returns the reason for which the chain's join policy refuses a CONNECT, if it does (22).
+    /// Returns why the chain's join policy refuses a CONNECT, or `None` if it admits it (rule 22).
     fn policy_refusal(&self, request: &SignIn, comes_again: bool) -> Option<Refusal> {
         let Some(terms) = self.terms.get(&request.chain) else {
             return request.needs_terms.then_some(Refusal::BadToken);
@@ -222,14 +222,14 @@ impl Model {
         let v2 = client.v2.as_mut().expect("it was found by its secret");
         let before = v2.session.replace(session);
         let answers = before == Some(session) && v2.probe != ProbeState::Unsupported;
-        v2.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported }; // 23
+        v2.probe = if answers { ProbeState::Idle } else { ProbeState::Unsupported }; // rule 23
         let is_there =
             PARTS.into_iter().all(|part| same(&client.sockets[at(part)], &sockets[at(part)]));
         let has_moved = !is_there || v2.profile != request.profile;
         let [old, new] = [&v2.profile, &request.profile].map(|it| (&it.key, &it.name, &it.data));
         let is_restarted = old != new;
         if before != Some(session) {
-            v2.resumed = (is_v6 && !is_restarted).then_some(now); // 29
+            v2.resumed = (is_v6 && !is_restarted).then_some(now); // rule 29
         }
         (v2.seq, v2.again) = (request.seq, true);
         if has_moved {
@@ -239,13 +239,13 @@ impl Model {
             (client.source, client.sockets) = (request.source, sockets);
         }
         if is_restarted {
-            self.end_member(name, DepartureReason::Restarted); // 28
+            self.end_member(name, DepartureReason::Restarted); // rule 28
             if self.rules >= Rules::V10 {
-                self.end_hold_downs(name); // 7
+                self.end_hold_downs(name); // rule 7
             }
         }
         if before != Some(session) && self.rules >= Rules::V12 {
-            self.end_hold_downs(name); // 7
+            self.end_hold_downs(name); // rule 7
             for part in PARTS {
                 if let Partner::Linked(other, its) = self.client(name).partners[at(part)] {
                     self.client_mut(name).again[at(part)] = false;
@@ -277,7 +277,6 @@ impl Model {
         self.tell_news(session, News::Welcome { node: Serial(name), chain, is_resumed });
     }
 
-    /// Returns a client's protocol 2 session, if it has any.
     pub(super) fn session_of(&self, name: Name) -> Option<SessionId> {
         self.clients.iter().find(|client| client.name == name)?.v2.as_ref()?.session
     }
@@ -290,7 +289,7 @@ impl Model {
 
     pub(super) fn lose(&mut self, session: SessionId, part: Part, link: u64) {
         let Some(name) = self.client_of_session(session) else { return };
-        self.end_probe(session); // 23
+        self.end_probe(session); // rule 23
         let known = self.client(name).v2.as_ref().map(|v2| v2.last_updates[at(part)]);
         if known == Some((link, None)) {
             self.client_mut(name).refreshed = self.now;
@@ -307,10 +306,10 @@ impl Model {
         (v2.session, v2.probe) = (None, ProbeState::Unsupported);
         let resumed = v2.resumed.take();
         if !is_suspect || resumed.is_some_and(|at| now.ms_since(at) < HANDSHAKE_MS) {
-            self.excuse(name, self.grace_end()); // 29
+            self.excuse(name, self.grace_end()); // rule 29
         }
-        self.excuse_if_extended(name); // 39
-        self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // 28
+        self.excuse_if_extended(name); // rule 39
+        self.limit_member(name, if is_suspect { DISCONNECTED_MS } else { FAILOVER_MS }); // rule 28
         for part in PARTS.into_iter().filter(|_| is_suspect) {
             if let Some((other, part)) = self.partner_client(name, part)
                 && let Some(session) = self.session_of(other)
@@ -324,13 +323,13 @@ impl Model {
         }
     }
 
-    /// While a client has a session, its sockets without a partner wait for one, except the tail of
-    /// the first client (21). Returns whether a request was added.
+    /// Adds a request for each socket that has no partner and whose client has a session, except
+    /// for the first client's tail (rule 21). Returns whether a request was added.
     pub(super) fn ask_for_connected(&mut self) -> bool {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         let mut found = false;
         for name in names {
-            let is_probed = self.probe(name) == ProbeState::Pending; // 23
+            let is_probed = self.probe(name) == ProbeState::Pending; // rule 23
             let Some(session) = self.session_of(name).filter(|_| !is_probed) else { continue };
             let is_first = self.path(&self.client(name).chain).first() == Some(&name);
             for part in PARTS {
@@ -344,7 +343,7 @@ impl Model {
     }
 
     /// Once the rules have settled, sends each client with a session the updates for its sockets
-    /// (21).
+    /// (rule 21).
     pub(super) fn send_updates(&mut self) {
         let names: Vec<Name> = self.clients.iter().map(|client| client.name).collect();
         for (name, part) in names.iter().flat_map(|name| PARTS.map(|part| (*name, part))) {
@@ -362,7 +361,7 @@ impl Model {
             (None, None) => return,
             (None, Some(_)) if v2.probe == ProbeState::Pending => match before {
                 (_, Some(_)) => before,
-                (_, None) => (self.new_name(), Some(Lack::Lost)), // 23
+                (_, None) => (self.new_name(), Some(Lack::Lost)), // rule 23
             },
             (None, Some(_)) => match self.lack(name, part) {
                 lack if before.1 == Some(lack) => before,
@@ -381,7 +380,7 @@ impl Model {
                 let by = if client.repaired[at(part)] { LinkedBy::Repair } else { LinkedBy::Join };
                 let other = self.partner_client(name, part).map(|(other, _)| self.client(other));
                 let peer = other.and_then(|other| {
-                    let has_ice = self.has_ice(name) && self.has_ice(other.name); // 26
+                    let has_ice = self.has_ice(name) && self.has_ice(other.name); // rule 26
                     let profile = other.v2.as_ref()?.profile.clone();
                     Some((Serial(other.name), Profile { has_ice, ..profile }))
                 });
@@ -416,7 +415,7 @@ impl Model {
             && self.client(name).counts_as_first
             && self.client(other).is_abandoned
         {
-            Lack::First // 12
+            Lack::First // rule 12
         } else if self.client(name).pasts[at(part)] == Past::New {
             Lack::Waiting
         } else {

@@ -1,5 +1,5 @@
-//! The rules that apply without a command (5, 6 and 8 to 12): links, cuts, returns and pairs, and
-//! the deadlines of their windows.
+//! The rules that apply without a command (rules 5, 6 and 8 to 12): linking, cutting off, returning
+//! and pairing, and the deadlines of their windows.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +13,10 @@ use super::{
     same,
 };
 
-/// A relink is short if it is reported within this time (7).
+/// A relink is short if it is reported within this time (rule 7).
 const SHORT_MS: u64 = 60_000;
 
-/// A hold-down lasts for the link's duration plus this time (7).
+/// A hold-down lasts for the link's duration plus this time (rule 7).
 const HOLD_DOWN_EXTRA_MS: u64 = 5_000;
 
 /// A waiting head and the next waiting socket in its run, if that is a tail.
@@ -29,7 +29,7 @@ struct Gap {
 }
 
 impl Parted {
-    /// Whether the link was a relink that was reported soon (7).
+    /// Whether the link was a relink that was reported within [`SHORT_MS`] (rule 7).
     pub(super) fn was_short(&self) -> bool {
         self.lasted_ms.is_some_and(|lasted_ms| lasted_ms < SHORT_MS)
     }
@@ -43,8 +43,8 @@ impl Model {
             || chains.iter().any(|chain| self.settle_chain(chain))
             || self.pair_same_id()
         {}
-        self.mark_abandoned(); // 24
-        self.send_updates(); // 21
+        self.mark_abandoned(); // rule 24
+        self.send_updates(); // rule 21
     }
 
     fn settle_chain(&mut self, chain: &ChainName) -> bool {
@@ -63,11 +63,11 @@ impl Model {
         let facing = gaps.iter().find(|gap| {
             gap.between.is_empty() && self.is_undecided(gap) && self.held_down_until(gap).is_none()
         });
-        facing.is_some_and(|gap| self.link_or_offer(gap.head.name, gap.tail.name)) // 5
+        facing.is_some_and(|gap| self.link_or_offer(gap.head.name, gap.tail.name)) // rule 5
     }
 
-    /// For an ask that expires, returns the client whose tail is the last waiting socket before the
-    /// ask's client, unless the two are neighbours. Only versions before 12 send an extra update.
+    /// When an ask expires, returns the client that may get an extra update under rules versions
+    /// before 12: its tail is the last waiting socket before the ask's client, and is not adjacent.
     pub(super) fn released_before(&self, due: Due) -> Option<Name> {
         let Due::Ask((false, owner, _), _) = due else { return None };
         let earlier = std::iter::successors(Some(owner), |it| self.neighbour(*it, Part::Tail));
@@ -77,7 +77,7 @@ impl Model {
         (!asks(last, Part::Head) && !is_adjacent && self.rules < Rules::V12).then_some(last)
     }
 
-    /// Tells a client that the hold-down at its tail is over, before the two are linked.
+    /// Tells a client that the hold-down at its tail is over, before that tail is linked again.
     pub(super) fn send_hold_down_end(&mut self, name: Name) {
         let client = self.clients.iter().find(|it| it.name == name);
         let is_released = |gap: &Gap| {
@@ -98,7 +98,7 @@ impl Model {
         let first = self.path(chain).first().and_then(|first| self.ask_of(*first, Part::Tail));
         let ends = first.filter(|ask| ask.id.is_none() && self.has_no_offer(ask)).cloned();
         let Some(Ask { name, session, by: Asker::Client(..), .. }) = ends else { return false };
-        self.asks.retain(|other| other.name != name); // 6
+        self.asks.retain(|other| other.name != name); // rule 6
         self.release_if_done(session, Why::Answered);
         true
     }
@@ -113,11 +113,11 @@ impl Model {
         let gaps = self.gaps(chain);
         let is_sure = |gap: &&Gap| self.is_undecided(gap) && self.witnesses(gap) == [true; 2];
         let gap = gaps.iter().filter(is_sure).filter(|gap| !self.is_held(gap)).find(both_say);
-        gap.is_some_and(|gap| self.cut_off(&gap.between)) // 8
+        gap.is_some_and(|gap| self.cut_off(&gap.between)) // rule 8
     }
 
-    /// Cuts off an obstacle (8): one or two clients, even waiting clients, whose neighbours on both
-    /// sides have given up on them, and of which at least one is held down.
+    /// Cuts off an obstacle (rule 8): one or two clients, waiting or not, whose neighbours on both
+    /// sides have given up on them. At least one of those neighbours must have a hold-down.
     fn cut_obstacle(&mut self, chain: &ChainName) -> bool {
         let runs = self.runs.iter().filter(|run| run.chain == *chain);
         let mut stretches = runs.flat_map(|run| {
@@ -153,7 +153,8 @@ impl Model {
         between.is_some_and(|between| self.cut_off(&between))
     }
 
-    /// Whether two unlinked neighbours wait with their outer sockets, and not for each other (8).
+    /// Whether two unlinked neighbours wait with their outer sockets, and not for each other
+    /// (rule 8).
     fn wait_for_outsiders(&self, first: Name, last: Name) -> bool {
         let asks = |name, part| self.ask_of(name, part).is_some();
         let linked = self.client(first).partners[at(Part::Head)].clone();
@@ -163,7 +164,7 @@ impl Model {
     }
 
     /// Whether a client and the next client had been partners for 60 s when an outer neighbour
-    /// reported them (8).
+    /// reported them (rule 8).
     fn are_old_partners(&self, first: Name, ends: &[(Name, Part, Name)]) -> bool {
         let client = self.client(first);
         let old = client.since[at(Part::Head)].plus_ms(SHORT_MS);
@@ -175,7 +176,7 @@ impl Model {
         matches!(client.partners[at(Part::Head)], Partner::Linked(..)) && ends.iter().any(reported)
     }
 
-    /// Returns when the clients in a gap are cut off (9).
+    /// Returns when the clients in a gap are cut off (rule 9).
     fn gap_ends(&self, gap: &Gap) -> Timestamp {
         let window_ms = self.policy.gather_ms;
         let [head, tail] = self.witnesses(gap);
@@ -189,7 +190,7 @@ impl Model {
         head_ends.max(tail_ends)
     }
 
-    /// Returns whether the head and the tail of a gap are witnesses (9).
+    /// Returns whether the head and the tail of a gap are witnesses (rule 9).
     fn witnesses(&self, gap: &Gap) -> [bool; 2] {
         let (left, right) = gap.ends;
         let pasts = [(left, Part::Head), (right, Part::Tail)];
@@ -202,7 +203,7 @@ impl Model {
         pasts.map(|past| is_sure(&past))
     }
 
-    /// Returns the neighbour that a waiting socket holds down, and until when (7).
+    /// Returns the neighbour that a waiting socket holds down, and until when (rule 7).
     pub(super) fn hold_down(&self, name: Name, part: Part) -> Option<(Name, Timestamp)> {
         let ask = self.ask_of(name, part)?;
         let Past::Parted(parted) = self.client(name).pasts[at(part)] else { return None };
@@ -230,7 +231,7 @@ impl Model {
         holds_down.into_iter().filter_map(until).max().filter(|_| gap.between.is_empty())
     }
 
-    /// Cuts off a deserted client that a waiting socket faces (8).
+    /// Cuts off a deserted client that a waiting socket faces (rule 8).
     fn cut_deserted(&mut self, chain: &ChainName) -> bool {
         let is_lost = |name: Name| {
             let is_new = |part: &Part| self.client(name).pasts[at(*part)] == Past::New;
@@ -257,7 +258,7 @@ impl Model {
     fn come_back_by_tail(&mut self, chain: &ChainName) -> bool {
         let asks = |run: &&Run| self.ask_of(run.clients[0], Part::Tail).is_some();
         let run = self.cut_off_runs(chain).filter(asks).min_by_key(|run| run.clients[0]).cloned();
-        run.is_some_and(|run| self.bring_back(chain, run.clients)) // 10
+        run.is_some_and(|run| self.bring_back(chain, run.clients)) // rule 10
     }
 
     fn come_back_by_head(&mut self, chain: &ChainName) -> bool {
@@ -267,18 +268,18 @@ impl Model {
         let runs = self.cut_off_runs(chain).filter(|run| asks(run.clients.last()));
         let run = runs.min_by_key(|run| run.clients.last().copied()).cloned();
         let run = run.filter(|_| !asks(self.path(chain).last()));
-        run.is_some_and(|run| self.bring_back(chain, run.clients)) // 10
+        run.is_some_and(|run| self.bring_back(chain, run.clients)) // rule 10
     }
 
     fn cut_off_runs<'a>(&'a self, chain: &'a ChainName) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(move |run| run.chain == *chain && run.cut.is_some())
     }
 
-    /// Moves these clients from their cut-off run to the end of the path (10).
+    /// Moves these clients from their cut-off run to the end of the path (rule 10).
     fn bring_back(&mut self, chain: &ChainName, clients: Vec<Name>) -> bool {
         self.has_returned = true;
         self.take_from_run(&clients);
-        self.client_mut(clients[0]).counts_as_first = false; // 12
+        self.client_mut(clients[0]).counts_as_first = false; // rule 12
         self.append(chain, clients);
         true
     }
@@ -286,7 +287,7 @@ impl Model {
     fn cut_off(&mut self, clients: &[Name]) -> bool {
         let Run { chain, cut, clients: all } = self.run(clients[0]).clone();
         self.take_from_run(clients);
-        // The front of a run that was already cut off keeps the time of that cut.
+        // If the front of a cut-off run is cut off again, it keeps the time of the earlier cut.
         let cut = cut.filter(|_| all[0] == clients[0]).or(Some(self.now));
         self.runs.push(Run { chain, cut, clients: clients.to_vec() });
         true
@@ -302,7 +303,7 @@ impl Model {
     fn end_mark(&mut self, chain: &ChainName) -> bool {
         let first = self.path(chain).first().copied();
         let first = first.map(|first| self.client_mut(first));
-        first.is_some_and(|first| std::mem::take(&mut first.counts_as_first)) // 12
+        first.is_some_and(|first| std::mem::take(&mut first.counts_as_first)) // rule 12
     }
 
     fn pair_same_id(&mut self) -> bool {
@@ -319,17 +320,17 @@ impl Model {
                         let client = self.client(*c);
                         client.source == *source && owns_any(client, std::slice::from_ref(socket))
                     }
-                    (Asker::Stranger(..), _) => false, // clients come first
+                    (Asker::Stranger(..), _) => false, // `free` has all clients before strangers
                 };
                 let one_socket = same(&self.socket(&a.by), &self.socket(&b.by));
                 a.id == b.id && !at_odds && !one_socket
             })?;
             Some((a.name, b.name))
         });
-        pair.is_some_and(|(a, b)| self.link_or_offer(a, b)) // 11
+        pair.is_some_and(|(a, b)| self.link_or_offer(a, b)) // rule 11
     }
 
-    /// Whether a RECONNECT's ask may be paired by its repair id (11).
+    /// Whether a RECONNECT's ask may be paired by its repair id (rule 11).
     fn is_free(&self, ask: &Ask) -> bool {
         let is_over = self.now >= ask.since.plus_ms(self.policy.gather_ms);
         matches!(ask.by, Asker::Stranger(..)) || is_over && !self.is_end_of_gap(ask)
@@ -348,7 +349,7 @@ impl Model {
         let gaps = self.gaps(&self.client(head).chain);
         let Some(gap) = gaps.into_iter().find(|gap| gap.ends.0 == head) else {
             let rest = self.run(head).clients.iter().skip_while(|it| **it != head).skip(1);
-            self.cut_off(&Vec::from_iter(rest.copied())); // 31
+            self.cut_off(&Vec::from_iter(rest.copied())); // rule 31
             return;
         };
         let asks = (gap.head.name, gap.tail.name);
@@ -356,20 +357,20 @@ impl Model {
             self.cut_off(&gap.between);
         } // otherwise a hold-down has ended
         if self.held_down_until(&Gap { between: Vec::new(), ..gap }).is_none() {
-            self.link_or_offer(asks.0, asks.1); // 9, before 8
+            self.link_or_offer(asks.0, asks.1); // rule 9 comes before rule 8
         }
     }
 
     /// Ends the window of a waiting tail that no waiting head precedes. In the path, its client is
-    /// marked as first (12). In a cut-off run, the part from this client on returns (10).
+    /// marked as first (rule 12). In a cut-off run, the part from this client on returns (rule 10).
     pub(super) fn front(&mut self, name: Name) {
         let Run { chain, cut, clients } = self.run(name).clone();
         if cut.is_none() {
-            self.client_mut(name).counts_as_first = true; // 12
+            self.client_mut(name).counts_as_first = true; // rule 12
             return;
         }
         let rest = clients.into_iter().skip_while(|client| *client != name);
-        self.bring_back(&chain, rest.collect()); // 10
+        self.bring_back(&chain, rest.collect()); // rule 10
     }
 
     /// Returns the deadlines of all gap windows, hold-downs, tail windows and repair ids.
@@ -379,9 +380,9 @@ impl Model {
         let chains: BTreeSet<&ChainName> = self.runs.iter().map(|run| &run.chain).collect();
         for gap in chains.into_iter().flat_map(|chain| self.gaps(chain)) {
             let open = !gap.between.is_empty() && self.is_undecided(&gap) && !self.is_held(&gap);
-            windows.extend(open.then(|| (self.gap_ends(&gap), Due::Gap(gap.ends.0)))); // 9
+            windows.extend(open.then(|| (self.gap_ends(&gap), Due::Gap(gap.ends.0)))); // rule 9
             let held = self.held_down_until(&gap).filter(|_| self.is_undecided(&gap));
-            windows.extend(held.map(|due| (due, Due::Gap(gap.ends.0)))); // 7
+            windows.extend(held.map(|due| (due, Due::Gap(gap.ends.0)))); // rule 7
         }
         for run in &self.runs {
             let asks = self.asks_in(run);
@@ -397,10 +398,10 @@ impl Model {
                 let hold_down = self.hold_down(*client, Part::Tail);
                 let holds_down =
                     hold_down.is_some_and(|(of, until)| Some(of) == beside && until >= due);
-                // 10
+                // rule 10
                 let splits = run.cut.is_some() && holds_down && self.planted != Planted::FrontsHold;
                 let after_head = n > 0 && asks[n - 1].1 == Part::Head && !splits;
-                let is_held = beside.is_some_and(|it| self.is_excused(it)); // 29
+                let is_held = beside.is_some_and(|it| self.is_excused(it)); // rule 29
                 if *part == Part::Head || after_head || is_first || is_held {
                     continue;
                 }
@@ -416,7 +417,7 @@ impl Model {
         for ask in self.asks.iter().filter(of_clients) {
             let due = ask.since.plus_ms(gather_ms);
             let open = due > self.now && !self.is_end_of_gap(ask);
-            windows.extend(open.then_some((due, Due::Free(order(ask))))); // 11
+            windows.extend(open.then_some((due, Due::Free(order(ask))))); // rule 11
         }
         windows
     }
@@ -444,7 +445,7 @@ impl Model {
         gaps
     }
 
-    /// Whether a client at an edge of the gap is excused (29).
+    /// Whether a client at an edge of the gap is excused (rule 29).
     fn is_held(&self, gap: &Gap) -> bool {
         let edges = [gap.between.first(), gap.between.last()];
         edges.into_iter().flatten().any(|edge| self.is_excused(*edge))

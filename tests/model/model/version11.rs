@@ -1,4 +1,4 @@
-//! What rules version 11 adds: a node's own grace (41).
+//! What rules version 11 adds: a node's own grace (rule 41).
 
 use emnetchain::{
     ids::{Part, Timestamp},
@@ -17,13 +17,13 @@ impl Model {
         self.members.iter().any(|(member, _)| *member == name)
     }
 
-    /// Whether a client counts towards the limit of a join policy.
+    /// Whether a client counts towards the join policy's limit on connected clients.
     pub(super) fn takes_seat(&self, &Client { name, .. }: &Client) -> bool {
         self.session_of(name).is_some() || self.is_listed(name) && self.own_grace_ms(name) > 0
     }
 
-    /// Handles the deadline of a member that is not excused: it becomes away, stays away until a
-    /// recovery ends, or loses its membership.
+    /// Handles the membership deadline of a member that is not excused. The member becomes away,
+    /// stays away until a recovery ends, or loses its membership.
     pub(super) fn go_away_or_leave(&mut self, name: Name) {
         let end: Timestamp = match self.away.contains(&name) {
             true => self.recovery.unwrap_or_default(),
@@ -36,8 +36,8 @@ impl Model {
         self.members.iter_mut().filter(|it| it.0 == name).for_each(|it| it.1 = Some(end));
     }
 
-    /// Sends SUSPECT to each client with a grace among the 32 that are linked beyond a reported
-    /// client.
+    /// Follows the links beyond a reported client for 32 clients, and sends SUSPECT to each client
+    /// that has a grace of its own.
     pub(super) fn alert_beyond(&mut self, reported: Name, part: Part) {
         if self.client(reported).v2.is_none() {
             return;

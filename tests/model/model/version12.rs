@@ -1,5 +1,5 @@
-//! What rules version 12 adds: an operator's operations (42). The removal of a member is in the
-//! model of rooms.
+//! What rules version 12 adds: an operator's operations (rule 42). The removal of a member is in
+//! the model of rooms.
 
 use emnetchain::registry::{
     ChainOperation, OperationAction, OperationOutcome, OperationRefusal, OperationVerdict,

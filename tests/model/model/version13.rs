@@ -1,4 +1,4 @@
-//! What rules version 13 adds: a removed client's cached answers are deleted (14).
+//! What rules version 13 adds: a removed client's cached answers are deleted (rule 14).
 
 use emnetchain::registry::Rules;
 

@@ -1,4 +1,5 @@
-//! What rules version 3 adds: probes (23), abandoned clients (24) and superseded requests (25).
+//! What rules version 3 adds: probes (rule 23), abandoned clients (rule 24) and superseded requests
+//! (rule 25).
 
 use emnetchain::{
     ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
@@ -10,10 +11,10 @@ use super::{
     version5::REPORTED_MS,
 };
 
-/// The default retention of abandoned clients (24).
+/// The default retention of abandoned clients (rule 24).
 const ABANDONED_MS: u64 = 3_600_000;
 
-/// How long a superseded id is recognised after its first repetition (25).
+/// How long a superseded repair id stays cached after its first retry (rule 25).
 const SUPERSEDED_MS: u64 = 5_000;
 
 impl Model {
@@ -31,18 +32,18 @@ impl Model {
         v2.filter(|v2| v2.probe == from).map(|v2| v2.probe = to).is_some()
     }
 
-    /// Probes a reported client, which ends its asks until it answers (23).
+    /// Probes a reported client. The client has no pending requests until it answers (rule 23).
     pub(super) fn begin_probe(&mut self, name: Name) {
         let is_probed = self.advance_probe(name, ProbeState::Idle, ProbeState::Pending);
         if is_probed {
-            self.excuse_probed(name); // 29
+            self.excuse_probed(name); // rule 29
         }
-        self.limit_member(name, REPORTED_MS); // 28
+        self.limit_member(name, REPORTED_MS); // rule 28
         if !is_probed {
             return;
         }
         for ask in self.asks_of(name) {
-            self.conclude_offer(ask); // 15
+            self.conclude_offer(ask); // rule 15
             if self.planted != Planted::ProbedTipsAsk {
                 self.asks.retain(|other| other.name != ask);
             }
@@ -54,7 +55,7 @@ impl Model {
             && self.advance_probe(name, ProbeState::Pending, ProbeState::Idle)
         {
             self.client_mut(name).refreshed = self.now;
-            self.update_members(); // 28
+            self.update_members(); // rule 28
         }
     }
 
@@ -62,7 +63,7 @@ impl Model {
         self.client(name).v2.as_ref().is_some_and(|v2| v2.session.is_none())
     }
 
-    /// Returns since when a protocol 2 client has been absent, as seen from one side (9).
+    /// Returns since when a protocol 2 client has been absent, seen from its side `part` (rule 9).
     pub(super) fn absent_since(&self, name: Name, part: Part) -> Option<Timestamp> {
         let client = self.client(name);
         match client.pasts[at(part)] {
@@ -77,7 +78,7 @@ impl Model {
         }
     }
 
-    /// Updates which clients are abandoned, after all other rules have settled (24).
+    /// Updates which clients are abandoned, after all other rules have settled (rule 24).
     pub(super) fn mark_abandoned(&mut self) {
         for index in 0..self.clients.len() {
             let client = &self.clients[index];
@@ -97,19 +98,18 @@ impl Model {
         }
     }
 
-    /// Returns when an abandoned client is removed (24).
+    /// Returns when an abandoned client is removed (rule 24).
     pub(super) fn abandoned_until(&self, name: Name) -> Option<Timestamp> {
         let (client, ms) = (self.client(name), self.abandoned_ms.unwrap_or(ABANDONED_MS));
         (client.is_abandoned && ms > 0).then(|| client.refreshed.plus_ms(ms))
     }
 
-    /// The abandoned clients, with their sources.
     pub(super) fn abandoned(&self) -> Vec<(Name, Source)> {
         let all = self.clients.iter().filter(|_| self.planted != Planted::AbandonedStay);
         all.filter(|client| client.is_abandoned).map(|it| (it.name, it.source)).collect()
     }
 
-    /// The legacy client of this source that owns a socket (1).
+    /// Returns the legacy client of this source that owns a socket (rule 1).
     pub(super) fn legacy_owner(&self, source: Source, socket: &Socket) -> Option<(Name, Part)> {
         self.clients.iter().find_map(|client| {
             let part = PARTS.into_iter().find(|part| same(&client.sockets[at(*part)], socket))?;
@@ -117,8 +117,8 @@ impl Model {
         })
     }
 
-    /// Handles a delayed legacy request. It is ignored if its client has made a request or got a
-    /// partner since it reached its instance (25).
+    /// Handles a delayed legacy request. The request is ignored if its client has made another
+    /// request, or got a partner, since the delayed request reached its instance (rule 25).
     pub(super) fn late(&mut self, late: &LateRequest) {
         let age_ms = if self.planted == Planted::AgesIgnored { 0 } else { late.age_ms() };
         let arrived = Timestamp(self.now.0.saturating_sub(age_ms));
@@ -156,7 +156,7 @@ impl Model {
     }
 
     /// Whether a socket has moved on to another partner or repair id since the cached answer at
-    /// `index`. If so, that answer's lifetime is shortened (25).
+    /// `index`. If so, that answer's lifetime is shortened (rule 25).
     pub(super) fn is_old_id(&mut self, index: usize, id: &RepairId, side: (Name, Part)) -> bool {
         let (name, part) = side;
         let is_old = match self.partner(name, part) {
@@ -176,7 +176,7 @@ impl Model {
         is_old
     }
 
-    /// Ends the session of a superseded request (25).
+    /// Ends the session of a superseded request (rule 25).
     pub(super) fn ignore(&mut self, session: SessionId, side: Option<(Name, Part)>) {
         match side.and_then(|(name, part)| self.partner(name, part)) {
             Some(ip) => self.tell(session, Message::Repair { ip }, Then::Close),

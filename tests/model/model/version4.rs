@@ -1,4 +1,4 @@
-//! What rules version 4 adds: the `ice` capability (26), and newcomers in a gap (27).
+//! What rules version 4 adds: the `ice` capability (rule 26), and newcomers in a gap (rule 27).
 
 use emnetchain::{
     ids::{ChainName, Part, SessionId, Socket},
@@ -12,7 +12,7 @@ impl Model {
         self.client(name).v2.as_ref().is_some_and(|v2| v2.profile.has_ice)
     }
 
-    /// The request with placeholders for refused and taken sockets (26).
+    /// Returns the request with placeholders in place of its refused or taken sockets (rule 26).
     pub(super) fn with_placeholders(&self, request: &SignIn, known: Option<Name>) -> SignIn {
         let mut result = request.clone();
         let groups = request.secret.0[..8].chunks(2).map(|it| format!(":{:x}{:02x}", it[0], it[1]));
@@ -31,13 +31,13 @@ impl Model {
         result
     }
 
-    /// The client that a socket is linked with, if both have the capability.
+    /// Returns the client that a socket is linked with, if both clients have the `ice` capability.
     fn ice_partner(&self, name: Name, part: Part) -> Option<Name> {
         let Partner::Linked(other, _) = self.client(name).partners[at(part)] else { return None };
         (self.has_ice(name) && self.has_ice(other)).then_some(other)
     }
 
-    /// The partner of a session's socket, if the link is current and has the capability.
+    /// Returns the partner of a session's socket, if `link` is current and both ends have `ice`.
     fn ice_link(&self, session: SessionId, part: Part, link: u64) -> Option<Name> {
         let name = self.client_of_session(session)?;
         let is_current =
@@ -65,7 +65,7 @@ impl Model {
         Some((self.ice_partner(name, part).is_some(), is_relayed))
     }
 
-    /// Puts a newcomer into the path: between unreachable neighbours (27), or at its end (4).
+    /// Puts a newcomer between unreachable neighbours (rule 27), or behind the tip (rule 4).
     pub(super) fn place_newcomer(&mut self, chain: &ChainName, name: Name) {
         let Some(place) = self.unreachable_place(chain) else {
             return self.append(chain, vec![name]);
@@ -74,7 +74,7 @@ impl Model {
         let path = &mut path.expect("it has a gap").clients;
         let later = path[place];
         path.insert(place, name);
-        self.client_mut(later).counts_as_first = false; // 12
+        self.client_mut(later).counts_as_first = false; // rule 12
     }
 
     fn unreachable_place(&self, chain: &ChainName) -> Option<usize> {

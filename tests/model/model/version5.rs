@@ -1,4 +1,4 @@
-//! What rules version 5 adds: members and the host (28).
+//! What rules version 5 adds: members and the host (rule 28).
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ impl Model {
             if self.rules < Rules::V5 || !self.is_running(name) {
                 continue;
             }
-            self.client_mut(name).v2.as_mut().expect("it listens").excused = None; // 29
-            self.away.retain(|it| *it != name); // 41
+            self.client_mut(name).v2.as_mut().expect("it listens").excused = None; // rule 29
+            self.away.retain(|it| *it != name); // rule 41
             match self.members.iter_mut().find(|(member, _)| *member == name) {
                 Some((_, until)) => *until = None,
                 None => self.members.push((name, None)),
@@ -40,13 +40,13 @@ impl Model {
         }
     }
 
-    /// Gives a member that is not running at most `ms` more, but not less than its excuse.
+    /// Lets a member that is not running time out within `ms`, but not before its excuse ends.
     pub(super) fn limit_member(&mut self, name: Name, ms: u64) {
         if self.away.contains(&name) {
-            return; // 41
+            return; // rule 41
         }
         let (end, is_running) = (self.now.plus_ms(ms), self.is_running(name));
-        let end = end.max(self.excused_until(name).unwrap_or_default()); // 29
+        let end = end.max(self.excused_until(name).unwrap_or_default()); // rule 29
         for (_, until) in self.members.iter_mut().filter(|it| it.0 == name && !is_running) {
             *until = Some(until.map_or(end, |until| until.min(end)));
         }

@@ -1,4 +1,5 @@
-//! What rules version 6 adds: the grace (29), probes that spread (30) and the lost end (31).
+//! What rules version 6 adds: excused members (rule 29), spreading probes (rule 30) and cutting off
+//! the lost end of the path (rule 31).
 
 use emnetchain::{
     ids::{InstanceId, Part, Timestamp},
@@ -7,14 +8,14 @@ use emnetchain::{
 
 use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
 
-/// A session that closes within this time of resuming leaves its client excused (29).
+/// A session that closes within this time of resuming leaves its client excused (rule 29).
 pub(super) const HANDSHAKE_MS: u64 = 3_000;
 
-/// How many clients probes spread to for each probed client, and the most probed clients that count
-/// (30).
+/// Probes spread this many clients further for each probed client. At most this many probed clients
+/// are counted (rule 30).
 const REACH: usize = 32;
 
-/// Probes stop at a client that was active within this time (30).
+/// Probes stop at a client that was active within this time (rule 30).
 const ACTIVE_MS: u64 = 2_000;
 
 impl Model {
@@ -23,7 +24,7 @@ impl Model {
     }
 
     /// Whether a client is a member for the rules about links, where a member that is away does not
-    /// count (41).
+    /// count (rule 41).
     pub(super) fn is_member(&self, name: Name) -> bool {
         self.is_listed(name) && !self.away.contains(&name)
     }
@@ -57,7 +58,7 @@ impl Model {
         self.excuse(name, self.recovery.unwrap_or_default());
     }
 
-    /// Excuses the probed clients of an instance that the leader finds unresponsive (29).
+    /// Excuses the probed clients of an instance that the leader finds unresponsive (rule 29).
     pub(super) fn excuse_probed_at(&mut self, instance: InstanceId) {
         for name in Vec::from_iter(self.clients.iter().map(|client| client.name)) {
             let is_there = self.session_of(name).is_some_and(|it| it.instance == instance);
@@ -67,7 +68,7 @@ impl Model {
         }
     }
 
-    /// Begins a recovery.
+    /// Begins a recovery: the period after a failure in which members are excused (rule 29).
     pub(super) fn recover(&mut self) {
         self.recovery = self.is_v6().then(|| self.grace_end());
         self.failed_at = (self.rules >= Rules::V9).then_some(self.now);
@@ -79,7 +80,7 @@ impl Model {
         }
     }
 
-    /// Whether a link that began at this time began before the end of the latest recovery (29).
+    /// Whether a link that was made at `since` predates the end of the latest recovery (rule 29).
     pub(super) fn is_disrupted(&self, since: Timestamp) -> bool {
         Some(since) < self.recovery
     }
@@ -100,7 +101,7 @@ impl Model {
 
     pub(super) fn member_is_due(&mut self, name: Name) {
         if self.away.contains(&name) {
-            return self.go_away_or_leave(name); // 41
+            return self.go_away_or_leave(name); // rule 41
         }
         if self.rules >= Rules::V8 && self.is_excused(name) && self.is_disrupted(self.now) {
             return self.excuse(name, self.recovery.unwrap_or_default());
@@ -116,14 +117,14 @@ impl Model {
                 && PARTS.iter().all(is_unused)
                 && !self.has_keys(name)
             {
-                return self.leave(name); // 16
+                return self.leave(name); // rule 16
             }
         }
         self.spread_probes(name);
     }
 
-    /// Ends the hold-downs around a client that has turned out to be absent: its links do not count
-    /// as short (7).
+    /// Ends the hold-downs around a client that has turned out to be absent. The absence explains
+    /// why its links failed, so they do not count as short (rule 7).
     pub(super) fn end_hold_downs(&mut self, name: Name) {
         let applies = self.rules >= Rules::V8 && self.client(name).v2.is_some();
         let explained = (self.rules >= Rules::V11).then_some(super::EXPLAINED_MS);
@@ -144,8 +145,7 @@ impl Model {
         }
     }
 
-    /// Returns the clients that are reached by following the links from one socket, the nearest
-    /// first.
+    /// Returns the clients that the links lead to from one socket, the nearest client first.
     pub(super) fn linked_from(&self, mut name: Name, part: Part) -> Vec<Name> {
         let mut all = Vec::new();
         while let Partner::Linked(next, _) = self.client(name).partners[at(part)] {
@@ -187,7 +187,8 @@ impl Model {
         }
     }
 
-    /// Returns when the clients behind the path's last waiting socket, a head, are cut off (31).
+    /// If the path's last waiting socket is a head, returns when the clients behind that head are
+    /// cut off (rule 31).
     pub(super) fn lost_end(&self, name: Name, ask: &Ask) -> Option<Timestamp> {
         let next = self.after(name).filter(|_| self.planted != Planted::LostEndsStay)?;
         let is_gone = self.absent_since(next, Part::Tail).is_some() && !self.is_excused(next);

@@ -1,4 +1,4 @@
-//! What rules version 9 adds: the extended recovery (39).
+//! What rules version 9 adds: the extended recovery (rule 39).
 
 use emnetchain::registry::SecretHash;
 

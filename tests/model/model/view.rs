@@ -33,7 +33,7 @@ struct ClientView {
     sides: [SideView; 2],
     /// For each link, whether it is encrypted, and whether it is relayed.
     transports: [Option<(bool, Option<bool>)>; 2],
-    /// The session of a protocol 2 client, if it has any. The outer `None` means a legacy client.
+    /// A protocol 2 client's session, if any. The outer `None` means a legacy client.
     session: Option<Option<SessionId>>,
     /// The client's keys, encoded so that they can be ordered.
     keys: Option<Vec<u8>>,
@@ -59,12 +59,11 @@ struct AskView {
     id: Option<RepairId>,
     past: Box<SideView>,
     half_closed: bool,
-    /// The socket that was offered to it.
+    /// The socket that was offered to this request as its partner.
     offered: Option<Endpoint>,
 }
 
 impl Model {
-    /// Returns the model's state in comparable form.
     pub(crate) fn view(&self) -> View {
         let all = |run: &Run| run.clients.iter().map(|name| self.client_view(*name)).collect();
         let path = |run: &&Run| run.cut.is_none();
@@ -87,7 +86,6 @@ impl Model {
         }
     }
 
-    /// Counts the model's clients, links and other entries.
     pub(crate) fn totals(&self) -> Totals {
         let is_linked =
             |name: Name, part| matches!(self.client(name).partners[at(part)], Partner::Linked(..));

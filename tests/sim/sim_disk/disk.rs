@@ -194,7 +194,7 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> Result<(), DiskFault> {
         let sim = self.disk.sim();
-        // The wait has a limit, so that a test that fails meanwhile can still end.
+        // The wait has a timeout, so that a test that fails while syncs are blocked still ends.
         let wait = self.disk.changed.wait_timeout_while(sim, HANG_MAX, |sim| sim.faults.syncs_wait);
         let mut sim = wait.unwrap().0;
         sim.begin(Kind::Other, "sync", &self.path)?;

@@ -31,7 +31,7 @@ pub(super) struct Images(BTreeMap<PathBuf, Versions>);
 #[derive(Clone, Debug)]
 struct Versions {
     cluster: ClusterId,
-    /// The flushed versions. The last of them is sure to survive a power cut.
+    /// The flushed versions. The newest version is sure to survive a power cut.
     flushed: Vec<Version>,
     written: Vec<Version>,
     is_damaged: bool,
@@ -73,7 +73,7 @@ impl Versions {
     }
 }
 
-/// The image in a directory of a disk.
+/// Returns the store for the image in the directory `path`.
 pub(super) fn store(disk: Arc<Inner>, path: &Path, cluster: ClusterId) -> Arc<dyn ImageStore> {
     Arc::new(Store { disk, path: path.to_path_buf(), cluster })
 }

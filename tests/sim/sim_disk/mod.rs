@@ -216,7 +216,6 @@ impl SimDisk {
         self.sim().images.go_back(flushes);
     }
 
-    /// Marks every image as damaged.
     pub(crate) fn image_is_damaged(&self) {
         self.sim().images.damage();
     }

@@ -112,7 +112,7 @@ impl Renaming {
     }
 }
 
-/// Kinds of operations, for the faults that strike only some.
+/// The kind of a disk operation. Some faults, such as a full disk, affect only one kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     NeedsRoom,
