@@ -30,13 +30,13 @@ fn deliver(
     Some((source.ip().to_canonical(), source.port()).into())
 }
 
-/// Describes what lies between a site and the servers at sites 1 and 2, in one address family.
+/// Describes the NAT and firewall between a site and sites 1 and 2, in one address family.
 fn classify(net: &Net, site: u8, [first, second]: [IpAddr; 2]) -> String {
     let listener = net.host(1).within(|| TcpListener::bind((first, 0))).unwrap();
     let connect = || TcpStream::connect_timeout(&listener.local_addr()?, PATIENCE);
     let Ok(stream) = net.host(site).within(connect) else { return "none".to_owned() };
     let tcp_source = listener.accept().unwrap().1.ip();
-    // A fixed port could not be bound again while a child of another test is between fork and exec.
+    // Use port 0: another test's forked child could keep a fixed port bound until it calls exec.
     let [socket, server, stranger] = [site, 1, 2].map(|site| bind(net, site, 0));
     let port_of = |socket: &UdpSocket| socket.local_addr().unwrap().port();
     let Some(mapped) = deliver(&socket, (first, port_of(&server)), &server, 5 * SILENCE) else {
@@ -123,7 +123,7 @@ fn packets_are_delayed_cut_and_lost_in_both_families() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_packet_with_ttl_3_opens_its_own_nat_and_spoils_no_other() {
+fn a_packet_with_ttl_3_opens_the_local_nat_without_reaching_the_remote_nat() {
     let mut net = two_servers();
     net.add(3, Access::Masquerade);
     let server = bind(&net, 1, 1000);
@@ -156,7 +156,7 @@ fn hosts_on_one_lan_reach_each_other_only_by_private_addresses() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_flush_and_a_new_address_end_a_mapping() {
+fn flushing_or_renumbering_a_nat_ends_its_mappings() {
     let mut net = two_servers();
     let server = bind(&net, 1, 1000);
     for (site, access) in (3..).zip([Access::Cone, Access::Carrier]) {
@@ -182,7 +182,7 @@ fn a_line_has_an_mtu_and_its_packets_are_captured() {
     let [server, client] = [1, 3].map(|site| bind(&net, site, 1000));
     server.set_read_timeout(Some(PATIENCE)).unwrap();
     for (ip, fitting) in [(net.ip(1), 1252), (net.ipv6(1), 1232)] {
-        // The first forbids fragmentation, because the sender does not know the MTU yet.
+        // The oversized packet is dropped, not fragmented: the sender does not know the MTU yet.
         for length in [fitting + 1, fitting] {
             client.send_to(&vec![b'x'; length], (ip, 1000)).unwrap();
         }

@@ -1,4 +1,4 @@
-//! Nodes that pause or lose their network, alone and in adjacent groups, while the service is well.
+//! Nodes pause or lose their network, alone and in adjacent groups, while the service is healthy.
 
 use std::{
     collections::BTreeMap,
@@ -16,17 +16,17 @@ use crate::{
     terminal::Language,
 };
 
-/// From a fault until the awake nodes are one chain.
+/// The longest time from a fault until the awake nodes form one chain again.
 const HEAL_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// From waking until a node is in the chain again.
+/// The longest time from the end of a node's fault until the node is in the chain again.
 const RETURN_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// Both bounds on a machine that may be busy.
+/// Replaces the two bounds above in the short form, which may run on a busy machine.
 const BUSY_TIME_MAX: Duration = Duration::from_secs(15);
 
-/// Has time for about 110 faults. With fewer than 100 samples, the p99 would be the maximum, which
-/// has no bound: a fault's time goes on through every return and further fault that overlaps it.
+/// Long enough for about 110 faults. With fewer than 100, the p99 would equal the maximum, which
+/// has no bound: each overlapping fault or returning node extends the time to heal.
 const SOAK_SECONDS: u64 = 840;
 
 const ROUND_TRIP_MS: u64 = 100;
@@ -36,13 +36,12 @@ const GROUP_MAX: usize = 4;
 const FAULT_MS: [u64; 2] = [1000, 20_000];
 const BETWEEN_FAULTS_MS: [u64; 2] = [5000, 10_000];
 
-/// A node that has just woken is spared, so that its return can be measured.
+/// A node gets no new fault for this long after waking, so that its return can be measured.
 const SPARED_FOR: Duration = Duration::from_secs(5);
 
 /// Long enough for the neighbours to report a link that a fault has broken unnoticed.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// One step of the schedule.
 enum Step {
     Begin,
     End(Fault, Vec<usize>),
@@ -63,7 +62,7 @@ fn draw(chance: &mut TestRng, [least, most]: [u64; 2]) -> Duration {
     Duration::from_millis(chance.between(least, most))
 }
 
-/// Picks nodes that are adjacent now. The groups are fewer than the nodes, so there always is one.
+/// Picks adjacent nodes that have not just woken. Waits until such a group exists.
 fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut TestRng) -> Vec<usize> {
     let (size, place) = (1 + chance.below(GROUP_MAX), chance.next() as usize);
     let groups = eventually("some nodes can fail", || {
@@ -77,7 +76,7 @@ fn pick_group(fleet: &mut Fleet, history: &FaultHistory, chance: &mut TestRng) -
     groups[place % groups.len()].clone()
 }
 
-/// Begins faults for this long, and returns when the last one has ended.
+/// Starts random faults for `duration`, and returns when the last fault has ended.
 fn inject(fleet: &mut Fleet, net: &Net, duration: Duration, chance: &mut TestRng) -> FaultHistory {
     let (start, mut history) = (clock::now(), FaultHistory::default());
     let mut schedule = BTreeMap::from([((start, 0), Step::Begin)]);
@@ -152,7 +151,7 @@ fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
 }
 
 #[test]
-fn a_second_slow_fault_in_a_long_run_exceeds_the_p99() {
+fn the_p99_of_110_faults_tolerates_one_slow_fault_but_not_two() {
     let is_kept = |slow_faults, percent| {
         let time = |fault| if fault < slow_faults { 2 * HEAL_TIME_MAX } else { HEAL_TIME_MAX };
         let times = (0..110).map(|fault| (time(fault), String::new()));
@@ -161,7 +160,7 @@ fn a_second_slow_fault_in_a_long_run_exceeds_the_p99() {
     assert_eq!([is_kept(1, 99), is_kept(2, 99), is_kept(1, 100)], [true, false, false]);
 }
 
-/// Runs a scenario that returns a time on one chain of each language at once, and checks the time.
+/// Runs a scenario on a Rust and a Python chain in parallel, and checks the time that it returns.
 fn assert_in_both_languages(
     (first_site, nodes): (u8, u8),
     idle_max: Duration,
@@ -184,7 +183,7 @@ fn assert_in_both_languages(
     });
 }
 
-/// A hold-down for the repaired link would keep the two apart for half a minute.
+/// If the second pause triggered a hold-down, the two nodes would stay unlinked for 30 s.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn a_node_that_pauses_twice_is_linked_again_promptly() {
@@ -203,7 +202,7 @@ fn a_node_that_pauses_twice_is_linked_again_promptly() {
     });
 }
 
-/// Without probes, their open sessions would stand between the other two for over a minute.
+/// Unless the service probes the paused nodes, their sessions split the chain for over a minute.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn two_adjacent_paused_nodes_are_bypassed() {

@@ -18,7 +18,7 @@ use crate::{
 
 const PYTHON_NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/node.py");
 
-/// The nodes take turns at these. Any two of them can link.
+/// The kinds of NAT that the nodes get in rotation. Any two of them allow a direct link.
 const NATS: [Access; 4] = [Access::Home, Access::OpenWrt, Access::Carrier, Access::Cone];
 
 #[derive(Clone, Copy, Debug)]
@@ -75,7 +75,7 @@ impl Fleet {
         fleet
     }
 
-    /// Returns all that the nodes have reported so far.
+    /// Reads the nodes' new output, and returns the updated timeline.
     pub(crate) fn timeline(&mut self) -> &mut Timeline {
         for (index, node) in self.nodes.iter_mut().enumerate() {
             for (at, line) in node.terminal.lines_after(&mut node.bytes_read) {
@@ -100,7 +100,7 @@ impl Fleet {
         })
     }
 
-    /// Returns the time at which the fault began.
+    /// Begins a fault of these nodes, and returns its start time.
     pub(crate) fn begin(&mut self, fault: Fault, nodes: &[usize], net: &Net) -> Instant {
         self.change(Change::Asleep, fault, nodes, |node| match fault {
             Fault::Pause => node.terminal.signal("STOP"),
@@ -108,7 +108,7 @@ impl Fleet {
         })
     }
 
-    /// Returns the time at which the fault ended.
+    /// Ends a fault of these nodes, and returns its end time.
     pub(crate) fn end(&mut self, fault: Fault, nodes: &[usize], net: &Net) -> Instant {
         self.change(Change::Awake, fault, nodes, |node| match fault {
             Fault::Pause => node.terminal.signal("CONT"),
@@ -116,7 +116,7 @@ impl Fleet {
         })
     }
 
-    /// The time is taken first, so the commands' own duration counts against the nodes.
+    /// Reads the clock before calling `apply`, so its duration counts towards the recovery time.
     fn change(
         &mut self,
         change: Change,

@@ -31,8 +31,8 @@ pub(crate) const INSTANCES: [u8; 3] = [1, 2, 3];
 /// The one-way delay of a client's line.
 const CLIENT_DELAY: Duration = Duration::from_millis(10);
 
-/// Stand-ins for the commands that need another machine or an init system. The harness does what
-/// `systemctl` is asked to.
+/// Shell stubs for the commands that need another machine or an init system. This `systemctl` only
+/// prints its arguments; [`Hosted::follow`] also carries them out.
 const STAND_INS: &str = r#"
 cargo() {
     [ "$*" = "build --release" ]
@@ -43,13 +43,13 @@ scp() { local to=${!#}; to=${to#root@}; cp "${@:1:$#-1}" "../${to%:}/home/"; }
 systemctl() { echo "systemctl $*"; }
 "#;
 
-/// Makes `systemctl` wait until the harness has done it, and marks the end of the commands.
+/// A `systemctl` stub that blocks until the harness has acted. The trap marks the script's end.
 const WAITING_SYSTEMCTL: &str = r#"
 systemctl() { echo "+systemctl $*"; read -r; }
 trap 'echo +end' EXIT
 "#;
 
-/// Gives a host its own copy of every directory that the page writes to.
+/// Gives a host its own copy of every directory that the hosting guide writes to.
 const PRIVATE_DIRS: &str = "
 mkdir home etc work bin lib
 cat /etc/resolv.conf > etc/resolv.conf
@@ -58,20 +58,20 @@ mount --bind bin /usr/local/bin
 mount --bind lib /var/lib
 ";
 
-/// The service, and the network around it.
+/// The cluster of the hosting guide (`deploy/HOSTING.md`), and its test network.
 pub(crate) struct Hosted {
     instances: BTreeMap<u8, Service>,
     pub(crate) net: Net,
-    /// The page's command for a chat.
+    /// The guide's command that starts a chat.
     chat: String,
-    /// The page's commands for a host.
+    /// The guide's commands that install an instance on a host.
     install: String,
-    /// The page's commands for TLS.
+    /// The guide's commands that enable TLS.
     tls: String,
     dir: TempDir,
-    /// The program that the page's build stands for.
+    /// The program that the stub for `cargo build` delivers.
     built: PathBuf,
-    /// Arguments for each instance, beyond those of the page.
+    /// Arguments for each instance, in addition to the guide's.
     flags: &'static [&'static str],
     /// Empty unless a test has called [`Self::control_disks`].
     disks: BTreeMap<u8, Syncs>,
@@ -79,12 +79,12 @@ pub(crate) struct Hosted {
 }
 
 impl Hosted {
-    /// Follows the page, on hosts with this round trip between any two.
+    /// Follows the hosting guide, on hosts with this round-trip time between any two of them.
     pub(crate) fn new(round_trip_ms: u64) -> Self {
         Self::with(round_trip_ms, &[], Some(exclusive()))
     }
 
-    /// As [`Self::new`], with more flags for the instances, and the lock only if one is given.
+    /// As [`Self::new`], with more flags for the instances. The `exclusive` lock is optional.
     pub(crate) fn with(
         round_trip_ms: u64,
         flags: &'static [&'static str],
@@ -113,7 +113,7 @@ impl Hosted {
         hosted
     }
 
-    /// Sets up only host 1, as a single server: the page's instance without its Raft settings.
+    /// Sets up only host 1, as a single server: the guide's instance without its Raft settings.
     pub(crate) fn single_server(flags: &'static [&'static str]) -> Self {
         let mut hosted = Self::without_hosts(Path::new(program()), flags, None);
         hosted.add_host(1);
@@ -150,7 +150,7 @@ impl Hosted {
         self.run(1, &format!("{checkout}; built='{}'\n{commands}", self.built.display()));
     }
 
-    /// Adds a host with the page's firewall, and nothing installed.
+    /// Adds a host with the guide's firewall, and nothing installed.
     pub(crate) fn add_host(&mut self, id: u8) {
         let files = self.files(id);
         fs::create_dir(&files).unwrap();
@@ -161,7 +161,7 @@ impl Hosted {
     /// Installs and starts an instance, with these lines added to its configuration.
     pub(crate) fn install(&mut self, id: u8, settings: &str) {
         let commands = on_host(&self.install, id).replace("\nEND", &format!("\n{settings}END"));
-        // An earlier release, which `make performance` may measure, refuses this key.
+        // An earlier release, which `make performance` may measure, refuses `metrics_chain_names`.
         let help = std::process::Command::new(&self.built).arg("--help").output().unwrap().stdout;
         let commands = match String::from_utf8_lossy(&help).contains("--metrics-chain-names") {
             true => commands,
@@ -190,7 +190,7 @@ impl Hosted {
         self.net.host(id).within(|| function(&self.instances[&id]))
     }
 
-    /// Takes an instance out, to see it end.
+    /// Hands over an instance's process, so that the caller can wait for its exit.
     pub(crate) fn take(&mut self, id: u8) -> Service {
         self.instances.remove(&id).expect("it runs")
     }
@@ -200,7 +200,7 @@ impl Hosted {
         self.run(1, &format!("cd ../../src\n{commands}"));
     }
 
-    /// As [`Self::run`], and does what `systemctl` is asked to. Returns the output.
+    /// As [`Self::run`], but also carries out the `systemctl` commands. Returns the output.
     pub(crate) fn follow(&mut self, id: u8, commands: &str) -> String {
         // The braces make the shell read all commands first, which leaves its input to `read`.
         let script = format!("{WAITING_SYSTEMCTL}{{\n{commands}\n}}; exit");
@@ -229,7 +229,7 @@ impl Hosted {
             }
             "start --no-block" => self.start(id),
             "start" | "enable --now" => {
-                // An empty member has started when it listens, any other when it serves.
+                // Only an instance with data must become ready. A new instance need only listen.
                 let has_data = !self.net.host(id).shell("ls /var/lib/emnetchain || :").is_empty();
                 self.start(id);
                 if has_data {
@@ -258,7 +258,7 @@ impl Hosted {
         let [user, group, state, line] =
             ["User=", "Group=", "StateDirectory=", "ExecStart="].map(setting);
         host.shell(&format!("install -d -m 700 -o {user} -g {group} /var/lib/{state}"));
-        // A real instance does not share its processors with hundreds of nodes.
+        // Raise the priority: a real instance does not share its CPUs with hundreds of nodes.
         let mut command = host.command("nice");
         command.args(["-n", "-10", "setpriv"]);
         command.args(["--reuid", user, "--regid", group, "--clear-groups", "--reset-env"]);
@@ -298,7 +298,7 @@ impl Hosted {
         self.instances[&id].signal(name);
     }
 
-    /// Follows the page's section on TLS, and returns the certificate that clients must trust.
+    /// Follows the guide's section on TLS, and returns the certificate that clients must trust.
     pub(crate) fn enable_tls(&self) -> PathBuf {
         let names = INSTANCES.map(|id| format!("host{id}.test"));
         let names = [&[SERVICE_NAME.to_owned()][..], &names].concat();
@@ -314,7 +314,6 @@ impl Hosted {
         self.home(1).join("fullchain.pem")
     }
 
-    /// Waits until all running instances are ready.
     pub(crate) fn wait_ready(&self) {
         for (id, instance) in &self.instances {
             self.net.host(*id).within(|| eventually("it is ready", || is_ready(instance)));
@@ -337,7 +336,7 @@ impl Hosted {
         Terminal::start(language.chat(self.net.host(site), url, name))
     }
 
-    /// Starts the page's own chat command at a site, behind the start of a pipeline.
+    /// Runs the guide's chat command at a site, with the output of the command `source` as input.
     pub(crate) fn pipe_into_chat(&self, site: u8, source: &str) -> Terminal {
         crate::terminal::open_shell(
             self.net.host(site),
@@ -347,12 +346,12 @@ impl Hosted {
     }
 }
 
-/// Returns commands with a host's number in their first line.
+/// Replaces the `n=1` in the first line of the guide's commands with a host's number.
 pub(crate) fn on_host(commands: &str, id: u8) -> String {
     format!("n={id}\n{}", commands.strip_prefix("n=1\n").expect("the first line has the number"))
 }
 
-/// Returns rules that admit only the ports in the page's table.
+/// Returns nftables rules that admit only the ports in the guide's table.
 fn firewall(page: &str) -> String {
     let rules = page.lines().filter_map(|line| {
         let (port, protocol) = line.strip_prefix("| ")?.split(' ').next()?.split_once('/')?;

@@ -1,4 +1,4 @@
-//! Newcomers behind NATs, while an instance is out.
+//! New nodes behind NATs join while one instance is unavailable.
 
 use std::{thread, time::Duration};
 
@@ -15,12 +15,12 @@ use crate::{
 
 const HOME: u8 = 10;
 
-/// From the start of a newcomer's process to its WELCOME.
+/// The longest time from the start of a newcomer's process to its WELCOME.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
 
 impl Hosted {
-    /// As [`Self::new`], for a scenario that mostly waits. Only its long form checks tight
-    /// deadlines, and so has the machine to itself.
+    /// As [`Self::new`], for a scenario that mostly waits. Only the long form checks tight
+    /// deadlines, so only the long form takes the `exclusive` lock.
     pub(crate) fn shared(round_trip_ms: u64) -> Self {
         Self::with(round_trip_ms, &[], is_soak().then(exclusive))
     }
@@ -34,7 +34,7 @@ enum Outage {
     Unplugged,
     /// Clients reach it, but the other instances do not.
     Partitioned,
-    /// The same, from its start on.
+    /// Partitioned and then restarted, so the new process never reaches the other instances.
     RestartedPartitioned,
 }
 
@@ -73,11 +73,11 @@ impl Outage {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
-fn newcomers_join_while_each_instance_is_out() {
+fn newcomers_join_while_any_one_instance_is_unavailable() {
     use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
     let mut hosted = Hosted::shared(100);
     hosted.add_client(HOME, Access::Home);
-    // Fills the cache of bytecode, as an installation does.
+    // Warm Python's bytecode cache, as an installation does, so that compiling is not measured.
     hosted.chat(HOME, Language::Python, SERVICE_NAME, "first").succeed();
     let mut slowest = Duration::ZERO;
     for outage in [Killed, Frozen, Unplugged, Partitioned, RestartedPartitioned] {
@@ -85,7 +85,7 @@ fn newcomers_join_while_each_instance_is_out() {
             let role =
                 if hosted.metric(id, "raft_is_leader") > 0.0 { "leader" } else { "follower" };
             outage.begin(&mut hosted, id);
-            // The first start with the outage, and the last after an election.
+            // Spread the newcomers over 2 s, from the start of the outage until after an election.
             let newcomers = Language::BOTH.repeat(5).into_iter().map(|language| {
                 let chat = hosted.chat(HOME, language, SERVICE_NAME, "new");
                 thread::sleep(Duration::from_millis(200));
@@ -135,7 +135,7 @@ fn one_name_serves_both_address_families() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
-fn neighbours_that_cannot_link_both_say_so() {
+fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
     let mut hosted = Hosted::shared(0);
     hosted.add_client(11, Access::Home);
     hosted.add_client(12, Access::Symmetric);

@@ -1,4 +1,4 @@
-//! The example `ledger.py` on the native wheel, behind NATs, while its hosts die.
+//! Runs the example `ledger.py` on the wheel behind NATs, while the room's hosts fail.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -39,7 +39,7 @@ impl LedgerNode {
         }
     }
 
-    /// Returns the lines `HASH EPOCH TEXT` that it has printed as committed.
+    /// Returns the lines `HASH EPOCH TEXT` that the node has printed as committed.
     fn committed(&self) -> Vec<String> {
         let lines = self.terminal.lines_after(&mut 0).into_iter().map(|(_, line)| line);
         lines.filter(|line| line.contains(" entry-")).collect()
@@ -76,7 +76,7 @@ fn the_ledger_survives_a_killed_host_and_fences_a_paused_one() {
     nodes[0].terminal.signal("STOP");
     nodes.iter_mut().for_each(|node| node.submit(20..ENTRIES));
     nodes[1].wait_for(3, 23);
-    // It wakes as a host, with entries to order.
+    // The paused node wakes up believing that it is still the host, with entries left to order.
     nodes[0].terminal.signal("CONT");
 
     let mut newcomer = LedgerNode::start(&hosted, 4);

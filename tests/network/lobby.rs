@@ -1,4 +1,4 @@
-//! The example `lobby.py` on the native wheel, behind NATs, through all that happens to a game.
+//! Runs the example `lobby.py` on the wheel behind NATs, while players and instances fail.
 
 use std::{
     collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _, process::Command, thread::sleep,
@@ -56,7 +56,7 @@ fn play(count: u8) {
     let mut players: Vec<_> = (0..count).map(|number| join(&hosted, number)).collect();
     sleep(Duration::from_secs(2));
 
-    // A stall within the grace changes no host.
+    // The host keeps its role through a pause that is shorter than its grace.
     players[0].0.signal("STOP");
     players[1].0.expect(&format!("{} is away", players[0].1));
     players[0].0.signal("CONT");
@@ -67,7 +67,7 @@ fn play(count: u8) {
     let heir = format!("the host is {}", players[0].1);
     players.iter().for_each(|(player, _)| _ = player.expect(&heir));
 
-    // One joins late, and the new host sleeps.
+    // Another player joins late. Then the new host is paused for longer than its grace.
     players.push(join(&hosted, count));
     sleep(Duration::from_secs(2));
     players[0].0.signal("STOP");
@@ -113,7 +113,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     write_token(&private, &pair.serialize_pem());
     fs::write(&keys, pair.public_key_pem()).unwrap();
-    // The instances run as a user of their own.
+    // The instances run as another user, who must be able to read the keys.
     for path in [dir.path(), &keys] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
     }
@@ -142,7 +142,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     let (saved, heir) = (last_scores(&host, "saved"), format!("the host is {}", players[0].1));
     for (player, _) in &players {
         player.expect(&heir);
-        // One more write may have been stored, and not acknowledged.
+        // The scores may be higher: the old host's last write may be stored but unacknowledged.
         let resumed = last_scores(player, &heir);
         assert!(
             saved.iter().all(|(user, points)| resumed[user] >= *points),

@@ -60,7 +60,7 @@ fn program() -> &'static str {
     GIVEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_EMNetChain"))
 }
 
-/// Runs one scenario at a time: they measure deadlines, and would starve each other.
+/// Takes the lock that runs scenarios one at a time. They check deadlines, so they need the CPU.
 fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)

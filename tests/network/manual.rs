@@ -1,11 +1,11 @@
-//! The pages of the manual, as commands to run.
+//! Reads pages of the manual, and extracts their code blocks for tests to run.
 
 use std::{fs, path::Path};
 
-/// The checkout.
+/// The repository's root directory.
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
-/// Returns a page, with the names of the test network for its example names.
+/// Returns a page's text, with the domain `.example` replaced by the test network's `.test`.
 pub(crate) fn page(path: &str) -> String {
     fs::read_to_string(Path::new(ROOT).join(path)).unwrap().replace(".example", ".test")
 }

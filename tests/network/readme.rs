@@ -34,13 +34,13 @@ fn the_readme_works_from_top_to_bottom() {
     let open = |typed: &str| crate::terminal::open_shell(host, dir.path(), typed);
     let readme = page("README.md");
     let [run, test, dev, chat, connects, reconnects] = quick_start();
-    // CI runs this command.
+    // CI runs this command anyway, so only its text is checked here.
     assert_eq!(test, "cargo test\n");
-    // These blocks install the clients, which the tests take from the checkout.
+    // Only count these pages' install blocks: the tests take the clients from the checkout.
     for client in ["build/rust.md", "clients/native/README.md", "clients/web/README.md"] {
         blocks::<1>(&page(&format!("proto-docs/{client}")), "shell");
     }
-    // With `exec`, closing the terminal waits for the command, and so for its ports.
+    // With `exec`, closing the terminal waits until the service has exited and freed its ports.
     let service = open(&format!("exec {run}"));
     service.expect("HTTP Server listening on 127.0.0.1:9180");
     interrupt(service);
@@ -105,7 +105,7 @@ fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, nc"]
-fn the_first_command_serves_a_node_and_a_legacy_client() {
+fn the_readmes_first_command_serves_a_node_and_a_legacy_client() {
     require(&["nc"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
@@ -173,7 +173,7 @@ fn follow_failover(host: &Host, open: impl Fn(&str) -> Terminal, cluster: &Termi
     open(&format!("kill -9 {pid}")).succeed();
     talk("during");
     cluster.expect_times("is the leader", output.matches("is the leader").count() + 1);
-    // The first match is the whole cluster's start.
+    // The first "is ready" was for the cluster's start, and the second is for the restart.
     cluster.expect_times(" is ready", 2);
     talk("after");
 
@@ -232,7 +232,7 @@ fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
-fn the_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
+fn the_readmes_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
     let [run, ..] = quick_start();
     let run = run.replace("127.0.0.1", "0.0.0.0");
     for taken in [0, 3478] {

@@ -73,7 +73,7 @@ fn numbers_from(chat: &Terminal, sender: &str) -> Vec<u32> {
     chat.output().lines().filter_map(number).collect()
 }
 
-/// The main job.
+/// The main use case: nodes behind NATs pipe lines to each other while instances fail.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn nodes_behind_three_routers_pipe_lines_while_each_instance_is_killed() {
@@ -97,7 +97,7 @@ fn nodes_behind_three_routers_pipe_lines_while_each_instance_is_killed() {
     for id in INSTANCES {
         hosted.kill(id);
         type_part(&mut chats);
-        // Established links need no service. A sender that joins, sends and exits now does.
+        // Established links need no service, so also test a new sender that joins, sends and exits.
         let (site, name) = (20 + id, format!("visitor{id}"));
         hosted.add_client(site, Access::Home);
         let visitor = hosted.chat(site, Language::BOTH[usize::from(id % 2)], SERVICE_NAME, &name);

@@ -1,4 +1,4 @@
-//! Two members that can have no link of their own talk through a third.
+//! Two members that cannot link with each other exchange messages through a third member.
 
 use emnetchain::client::{BlockingNode, MemberPath, Node, NodeEvent, Part};
 use tempfile::TempDir;
@@ -33,7 +33,7 @@ fn members_behind_symmetric_nats_are_verified_along_the_chain_without_a_relay() 
         eventually("the chain is whole", || middle.sender().link(part));
     }
 
-    // The large message waits for a link that never comes.
+    // The large message first waits for a member link, which cannot form, and then uses the chain.
     for size in [10, 100_000] {
         tell(&a, &mut c, size);
         tell(&c, &mut a, size);

@@ -9,15 +9,15 @@ use serde_json::Value;
 
 use crate::links::print_times;
 
-/// Two nodes that both live this long after a message count as survivors for it.
+/// A message must be delivered if its sender and its recipient both run this long after the send.
 const SURVIVAL: Duration = Duration::from_secs(20);
 
 /// One process or page, from its start to its end.
 pub(crate) struct Life {
     pub(crate) name: String,
-    /// As `EMNetChain node --json` prints them.
+    /// The node's events, as `EMNetChain node --json` prints them.
     pub(crate) events: Vec<(Instant, Value)>,
-    /// The lines that it was given.
+    /// The lines that the node was told to broadcast.
     pub(crate) sent: Vec<(Instant, String)>,
     pub(crate) ended_at: Option<Instant>,
 }
@@ -43,8 +43,8 @@ pub(crate) fn check_lives(lives: &[Life], deliveries_min: usize) {
     print_times("from a broadcast to its delivery", &times);
 }
 
-/// Checks that a node has a run of each sender's lines, without a hole or a duplicate, from its
-/// join until one of the two was about to end. Returns the time that each line took.
+/// Checks that a node has received each sender's lines in order, without loss or duplicates, from
+/// its join until [`SURVIVAL`] before either node ended. Returns each line's latency.
 fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
     let (mut times, mut joined_at) = (Vec::new(), None);
     let mut heard = BTreeMap::<_, Vec<_>>::new();
@@ -81,7 +81,7 @@ fn check_delivery(receiver: &Life, lives: &[Life]) -> Vec<Duration> {
 }
 
 impl Life {
-    /// Tells what it has reported beside messages within a minute of a time, in seconds from that.
+    /// Formats the events other than messages within a minute of `since`, with relative times.
     pub(crate) fn story(&self, since: Instant) -> String {
         let time = |at: Instant| (at - since).as_secs_f64() - (since - at).as_secs_f64();
         let events = self.events.iter().filter(|it| time(it.0).abs() < 60.0);

@@ -8,7 +8,6 @@ use crate::{
     support::{net::Host, privileged::require, python::PAGES},
 };
 
-/// The two clients.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Language {
     Rust,
@@ -54,7 +53,7 @@ impl Language {
 
 /// Returns an interpreter that finds the client.
 pub(crate) fn python(host: &Host) -> Command {
-    // A version manager's wrapper script, and compiling the client anew, would count as join time.
+    // Find the real interpreter and cache bytecode, so that start-up adds little to join times.
     static INTERPRETER: OnceLock<String> = OnceLock::new();
     require(&["python3"]);
     let find = || host.shell("python3 -c 'import sys; print(sys.executable)'");
@@ -64,8 +63,8 @@ pub(crate) fn python(host: &Host) -> Command {
     command
 }
 
-/// Opens a shell in a directory, and types into it. It exits when a command fails. The program
-/// under test is on its path, behind one that was installed on the host.
+/// Opens a shell in `dir`, and types into it. The shell exits when a command fails. Its `PATH` has
+/// the program under test, but a program in the host's `/usr/local/bin` takes precedence.
 pub(crate) fn open_shell(host: &Host, dir: &Path, typed: &str) -> Terminal {
     let built = Path::new(program()).parent().unwrap().display();
     let mut command = host.command("env");

@@ -10,10 +10,9 @@ use emnetchain::client::Part;
 /// a link that a short fault is about to break would pass for a repair.
 const STABLE_FOR: Duration = Duration::from_secs(1);
 
-/// Something that happened to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It reported this neighbour as up, or none.
+    /// The node reported this neighbour as up, or with `None` that the link is down.
     Link(Part, Option<usize>),
     /// It was paused, or lost its network.
     Asleep,
@@ -25,8 +24,8 @@ struct NodeState {
     tail: Option<usize>,
     head: Option<usize>,
     is_asleep: bool,
-    /// Set from a fault until the node is connected to one for which it is not set. Nodes that wake
-    /// together and only have each other are not back.
+    /// Set from a fault until the node's segment includes a node that is not away. Nodes that wake
+    /// together and are linked only to each other are still away.
     is_away: bool,
 }
 
@@ -62,7 +61,7 @@ impl Topology {
         (0..self.0.len()).filter(|node| !self.0[*node].is_asleep)
     }
 
-    /// Returns the paths of awake nodes, each from its first node to its last. A ring is in none.
+    /// Returns each linked sequence of awake nodes, from first to last. Omits any ring.
     pub(crate) fn segments(&self) -> Vec<Vec<usize>> {
         let is_first = |node: &usize| {
             self.0[*node].tail.is_none_or(|before| self.successor(before) != Some(*node))
@@ -102,7 +101,7 @@ impl Timeline {
         Self { nodes, ..Self::default() }
     }
 
-    /// Adds a change. The nodes' outputs are read one after another, so it may not be the latest.
+    /// Inserts a change by its time. Changes arrive out of order, as the nodes are read in turn.
     pub(crate) fn record(&mut self, at: Instant, node: usize, change: Change) {
         let index = self.changes.partition_point(|(time, ..)| *time <= at);
         self.changes.insert(index, (at, node, change));
@@ -120,7 +119,7 @@ impl Timeline {
         topology
     }
 
-    /// Returns the time from a fault until all awake nodes were one chain, including those that
+    /// Returns the time from a fault until all awake nodes were one chain, including the nodes that
     /// woke meanwhile.
     pub(crate) fn time_to_heal(&mut self, fault: Instant) -> Option<Duration> {
         self.time_until(fault, Topology::is_one_chain)

@@ -1,4 +1,4 @@
-//! The header against the manual, and the C# declarations against the header.
+//! Checks the C header against the manual, and the C# declarations against the header.
 
 use crate::manual::page;
 

@@ -1,4 +1,4 @@
-//! The C# file on .NET, whose SDK is too large for CI to install.
+//! Tests `EMNetChain.cs` on .NET. CI skips this, because the SDK is too large to install.
 
 use super::{CProject, DOCS, TESTS};
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     web::Desk,
 };
 
-/// The test network has no NuGet registry, and these programs need no package.
+/// Disables NuGet: the test network has no registry, and these programs need no package.
 const SETTINGS: &str = r#"
 export DOTNET_CLI_HOME=$PWD DOTNET_CLI_TELEMETRY_OPTOUT=1 DOTNET_GENERATE_ASPNET_CERTIFICATE=false
 export MSBUILDDISABLENODEREUSE=1 UseSharedCompilation=false TreatWarningsAsErrors=true
@@ -22,7 +22,7 @@ fn the_csharp_file_and_its_game_run_on_dotnet() {
     let desk = Desk::new("");
     let host = desk.net.host(1);
     let [.., game] = blocks::<4>(&page("proto-docs/clients/c/README.md"), "shell");
-    // Unity compiles with this compiler too, but for an older version of the language.
+    // Unity uses the same compiler with an older version of C#, so build for C# 7.2.
     let interface = format!(
         "mkdir interface
          cp arena/arena.csproj {DOCS}/EMNetChain.cs '{TESTS}/Interface.cs' interface

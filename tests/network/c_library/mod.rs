@@ -32,7 +32,7 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/c_librar
 const DOCS: &str = "emnetchain/share/doc/emnetchain";
 const MONO: &str = "env LANG=C.UTF-8 LD_LIBRARY_PATH=emnetchain/lib mono";
 
-/// It unwinds, which needs the symbols that two Rust libraries would both define.
+/// A second Rust library. It unwinds, so it needs runtime symbols that our library has too.
 const OTHER_RUST_LIBRARY: &str = r#"#[no_mangle] pub extern "C" fn other() -> i32 {
     std::panic::catch_unwind(|| std::panic::resume_unwind(Box::new(()))).unwrap_or(7)
 }"#;
@@ -50,7 +50,7 @@ fn cases(source: &str) -> Vec<&str> {
 pub(crate) struct CProject(TempDir);
 
 impl CProject {
-    /// It must come before the test network, which reaches no registry.
+    /// Call this before creating the test network, where the build cannot reach a registry.
     fn with_debug_build() -> Self {
         static BUILT: LazyLock<PathBuf> =
             LazyLock::new(|| run_build(&Path::new(PAGES).join("c/build")).into());
@@ -73,7 +73,7 @@ impl CProject {
         run_build_command(shell.args(["-ec", script]));
     }
 
-    /// Builds a C file of this directory.
+    /// Compiles `tests/network/c_library/{name}.c` against the shared library.
     pub(crate) fn build_test(&self, name: &str, flags: &str) {
         self.run(&format!(
             "cc -std=c99 -g -pthread {WARNINGS} {flags} '{TESTS}/{name}.c' \
@@ -117,7 +117,7 @@ impl CProject {
         Terminal::start(shell)
     }
 
-    /// Starts a game, and returns it with its id.
+    /// Starts the example game, and returns its process and its member id.
     pub(crate) fn play(
         &self,
         host: &Host,
@@ -177,7 +177,7 @@ impl CProject {
         }
     }
 
-    /// Has the games in C and C++ play with the C# game that this command starts.
+    /// Has the C and C++ games play with the C# game, which the command `csharp` starts.
     fn check_games(&self, host: &Host, csharp: &str) {
         self.build_games();
         let players = [("./game", "ada"), ("build/game", "bob"), (csharp, "zoë")]
@@ -201,7 +201,7 @@ impl CProject {
         let offline = ["./game", csharp]
             .map(|game| self.start(host, &format!("{game} emnet://127.0.0.1:8099 ada")));
         offline.iter().for_each(|game| _ = game.expect("Connecting..."));
-        // A game prints nothing about its own laps, of which the first ends after a second.
+        // Wait for the first lap, which ends after a second. A game does not print its own laps.
         thread::sleep(Duration::from_millis(1500));
         // The C# game quits at the end of its input.
         offline[0].signal("INT");
@@ -219,7 +219,7 @@ impl CProject {
         assert!(next.contains("\"end\""), "{next}");
     }
 
-    /// The programs exit at different moments of their first 0.3 seconds.
+    /// Checks that a process can exit while its nodes run, at every `step_ms` of the first 300 ms.
     pub(crate) fn check_exits(&self, step_ms: usize) {
         self.build_test("exiting", "");
         let desk = Desk::new("");
@@ -246,7 +246,7 @@ fn a_crash_is_reported_as_a_crash() {
 
 #[test]
 #[ignore = "needs g++, cmake, pkg-config"]
-fn numbers_and_fields_stay_where_compiled_programs_expect_them() {
+fn constants_and_struct_layouts_keep_their_abi() {
     CProject::with_debug_build().build_test("layout", "-std=c11 -fsyntax-only");
 }
 
@@ -272,7 +272,7 @@ fn the_games_in_c_cpp_and_csharp_play_together_and_quit_without_a_service() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config"]
-fn the_library_leaves_its_process_alone() {
+fn the_library_does_not_disturb_its_host_process() {
     let project = CProject::with_debug_build();
     project.build_test("guest", "");
     project.check_guest();

@@ -1,4 +1,4 @@
-//! Three instances lose their leader, or restart in turn, with nearly as many members as two hold.
+//! A cluster loses its leader or does a rolling restart, while two instances barely fit the crowd.
 
 use std::{thread, time::Duration};
 
@@ -45,7 +45,7 @@ fn failover_from_a_killed_leader_keeps_all_members() {
 }
 
 /// While one instance is down, the other two are 96 % full. Clients choose their instance at
-/// random, so many meet a full one, and must be sent on.
+/// random, so many reach a full instance and must fail over to another instance.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn rolling_restart_of_nearly_full_instances_keeps_all_members() {
@@ -65,7 +65,7 @@ fn rolling_restart_of_nearly_full_instances_keeps_all_members() {
     }
 }
 
-/// Sessions must move without a change of member, host or link.
+/// Checks that rebalancing the sessions changes no membership, host or link.
 fn check_rebalancing(scenario: &mut Scenario) {
     let (mark, before) = (scenario.mark(), scenario.members.counts());
     report_balance(&scenario.instances);

@@ -1,4 +1,4 @@
-//! Holds a process to a share of one core by stopping and continuing it. Unlike a cgroup quota,
+//! Limits a process to a share of one CPU core with SIGSTOP and SIGCONT. Unlike a cgroup quota,
 //! this works in any container, and changes nothing on the machine.
 
 use std::{
@@ -15,10 +15,10 @@ use crate::support::cpu_time;
 /// The resolution of the CPU time in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
-/// An idle process saves up the CPU time of at most this period, which is a cgroup's default.
+/// An idle process saves up at most one period's CPU quota. 100 ms is a cgroup's default period.
 const PERIOD: Duration = Duration::from_millis(100);
 
-/// The limit ends when this is dropped, which must be before the process is waited for.
+/// Limits a process until dropped. Drop it before reaping the process, because it sends signals.
 pub(super) struct CpuLimit {
     stop: mpsc::Sender<()>,
     thread: Option<JoinHandle<()>>,

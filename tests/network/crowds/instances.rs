@@ -1,5 +1,5 @@
-//! One or three instances under the service's DNS name. Their hosts have no firewall and no delay,
-//! because connection tracking and the forwarder would take CPU time from what is measured.
+//! One or three instances under the service's DNS name. Their hosts have no firewall or latency,
+//! because simulating either would compete for CPU time with the instances that are measured.
 
 use std::{collections::BTreeMap, path::PathBuf, process::Command, time::Duration};
 
@@ -81,7 +81,6 @@ pub(super) struct Instances {
     running: BTreeMap<u8, Service>,
     pub(super) net: Net,
     pub(super) setup: Setup,
-    /// The flags that all instances have.
     flags: Vec<String>,
     dir: TempDir,
 }
@@ -154,7 +153,7 @@ impl Instances {
 
     fn start(&mut self, id: u8) {
         let data_dir = self.file(&format!("data{id}"));
-        // A real instance does not share its processors with its clients.
+        // Raise the priority, because a real instance does not share its CPUs with its clients.
         let mut command = self.net.host(id).command("nice");
         command.args(["-n", "-10", "setpriv", "--pdeathsig", "KILL", &self.setup.program]);
         command.args(["--chain-addr=0.0.0.0:8081", "--dis-addr=0.0.0.0:8080"]).args(&self.flags);
@@ -177,13 +176,13 @@ impl Instances {
     }
 
     pub(super) fn kill_all(&mut self) {
-        // All at once: waiting for one to exit would let its members fail over to the next.
+        // Kill all before waiting for any exit, or members would fail over to a surviving instance.
         self.running().for_each(|instance| instance.signal("KILL"));
         self.running.clear();
     }
 
     /// Restarts the instances as the runbook says: the leader last, and each as soon as the
-    /// previous one is ready. Returns how many were the leader when they were stopped.
+    /// previous instance is ready. Returns how many were the leader when they were stopped.
     pub(super) fn restart_in_turn(&mut self) -> usize {
         let mut ids = Vec::from_iter(1..=self.setup.instances);
         let leader = self.leader();

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{exclusive, is_soak, program};
 
-/// Longer than the interval between pushes in a small room. A large room combines such joins.
+/// Longer than a small room's interval between member list updates. A large room batches joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the instance's CPU time per join, less what the room's pings cost meanwhile.
@@ -28,7 +28,7 @@ fn measure_join(program: &str) -> Duration {
     members.pace(paced());
     members.join(watchers, Duration::from_millis(2));
     watch.catch_up(&instances);
-    // The last joins are still being announced.
+    // Wait until the service has announced the last joins to all watchers.
     thread::sleep(period / 10);
 
     let (began, before) = (clock::now(), instances.cpu_time());

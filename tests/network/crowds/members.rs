@@ -1,4 +1,4 @@
-//! The crowd: processes of `benches/service/crowd`, each on a site of its own.
+//! The crowd of simulated members: processes of `benches/service/crowd`, each on its own site.
 
 use std::{
     collections::BTreeMap,
@@ -108,7 +108,7 @@ impl Members {
     ) -> Self {
         // The crowd's processes inherit the limit.
         raise_descriptor_limit().unwrap();
-        // A member that moves keeps its old connection while it dials the other instances.
+        // A member that fails over keeps its old connection while it dials the other instances.
         let descriptors = capacity * usize::from(setup.instances);
         let processes = (FIRST_SITE..).take(descriptors.div_ceil(DESCRIPTORS_MAX)).map(|site| {
             let process = CrowdProcess::start(net, site, &setup, ca_flag);
@@ -177,9 +177,9 @@ impl Members {
         total
     }
 
-    /// Waits until every member has a session and its list, and returns false on a timeout. Members
-    /// that have yet to notice a fault look ready, so the counter `sessions` must also reach
-    /// `sessions_min`.
+    /// Waits until every member has a session and the member list. Returns false on a timeout. A
+    /// member that has not noticed a fault yet still looks ready, so the counter `sessions` must
+    /// also reach `sessions_min`.
     pub(crate) fn wait_ready(&mut self, sessions_min: usize) -> bool {
         let deadline = clock::now() + Duration::from_secs(if is_soak() { 240 } else { 60 });
         while clock::now() < deadline {

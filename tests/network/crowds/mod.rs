@@ -18,7 +18,7 @@ use std::env;
 
 use crate::is_soak;
 
-/// Returns the size for the form that runs. `EMNETCHAIN_CROWD_PERCENT` scales the long form.
+/// Picks the size for the short or long form. `EMNETCHAIN_CROWD_PERCENT` scales the long form.
 fn size(small: usize, long: usize) -> usize {
     let percent = env::var("EMNETCHAIN_CROWD_PERCENT").map_or(100, |it| it.parse().unwrap());
     if is_soak() { long * percent / 100 } else { small }

@@ -1,6 +1,6 @@
 //! A production cluster: three instances under one DNS name, with TLS, a crowd and legacy clients.
-//! It comes through a rolling restart and a `kill -9` of all instances, and the queries of the
-//! shipped dashboards show both in a real Prometheus.
+//! It survives a rolling restart and a `kill -9` of all instances, and the queries of the shipped
+//! dashboards show both events in a real Prometheus.
 
 use std::thread;
 
@@ -27,7 +27,7 @@ const RESTARTS: &str = "overview: Restarts";
 const SESSIONS: &str = "overview: Sessions by instance";
 const SHED: &str = "overview: Handshakes dropped";
 
-/// The new answers that legacy clients get before, between and after the faults.
+/// How many new responses the legacy clients must get before, between and after the faults.
 const LEGACY_ANSWERS: u64 = 30;
 
 #[test]
@@ -50,7 +50,7 @@ fn dashboards_show_a_rolling_restart_and_a_kill_of_all() {
     expect_healthy(&prometheus, count, 3);
     let tip = extend_legacy_chain(&legacy, Some(tip), &mut chance);
 
-    // A small crowd could return between two scrapes, so it waits until Prometheus has missed it.
+    // A small crowd could reconnect between two scrapes, so block it until Prometheus has noticed.
     if !is_soak() {
         scenario.members.pace(Some(0));
     }
@@ -109,15 +109,15 @@ fn print_panel(prometheus: &Prometheus, panel: &str, since: u64) {
     }
 }
 
-/// Has legacy clients join and repair, and returns the new tip of their chain. Their oracle knows
-/// no deadlines, so they do this between the faults.
+/// Has legacy clients join and repair, and returns the new tip of their chain. Call this between
+/// faults, because the clients' oracle does not model the service's timeouts.
 fn extend_legacy_chain(legacy: &Crowd<'_>, tip: Option<Member>, chance: &mut TestRng) -> Member {
     let enough = legacy.history.count() + LEGACY_ANSWERS;
     let has_enough = || (legacy.history.count() >= enough).then_some(());
     legacy.resume_while(tip, chance, || eventually("legacy clients are answered", has_enough)).0
 }
 
-/// Has every legacy client ask again during a recovery. It must be told its earlier neighbours.
+/// Runs `recover` while each legacy client repeats its CONNECT and must get the same neighbours.
 fn recover_with_legacy_clients<T>(legacy: &Crowd<'_>, recover: impl FnOnce() -> T) -> T {
     /// Ends the retries of the legacy clients if the test fails.
     struct AbandonOnPanic<'a>(&'a Crowd<'a>);

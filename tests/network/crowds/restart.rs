@@ -32,7 +32,7 @@ fn populate(setup: Setup) -> Scenario {
 
 fn kill_and_recover(scenario: &mut Scenario, conditions: Conditions) -> Recovery {
     if let Conditions::Paced = conditions {
-        // Without failed dials there is no backoff.
+        // Block the members from dialling during the downtime, so that they do not back off.
         scenario.members.pace(Some(0));
     }
     scenario.instances.kill_all();
@@ -60,7 +60,7 @@ fn kill_and_recover(scenario: &mut Scenario, conditions: Conditions) -> Recovery
     Recovery { time, cpu_time }
 }
 
-/// The long form restarts a second time with a paced crowd, which wastes no connection.
+/// Measures a recovery. The long form repeats it with a paced crowd, which wastes no connections.
 fn compare_with_paced(setup: Setup, delivery: Delivery) {
     let mut scenario = populate(setup);
     let Recovery { time, cpu_time } = kill_and_recover(&mut scenario, Conditions::Normal);
@@ -114,7 +114,7 @@ fn quarter_of_a_core_only_slows_a_restart() {
     scenario.check(Delivery::LossIsReported);
 }
 
-/// The instance is half full before all 300 are back, so the limit per address applies to them.
+/// The instance is half full before the 300 members reconnect, so its limit per address applies.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn shared_address_locks_no_member_out_after_a_restart() {

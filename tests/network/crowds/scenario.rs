@@ -1,4 +1,4 @@
-//! What the recovery scenarios share: a populated service, its observers, and the verdict.
+//! What the recovery scenarios share: a service with a crowd, its observers, and the final checks.
 
 use std::{
     sync::MutexGuard,
@@ -18,7 +18,7 @@ use crate::{exclusive, is_soak, soak_oracle::Life, web::browser::build_package};
 
 const ROOM_SIZE: usize = 4;
 
-/// A client resets its backoff after a session of this length, as members in production have.
+/// A client resets its backoff once its session is this old, as most sessions in production are.
 const BACKOFF_RESET: Duration = Duration::from_secs(10);
 
 /// The time from `kill -9` to the next start.
@@ -61,9 +61,9 @@ impl Scenario {
         let mut members = instances.start_crowd(count, ROOM_SIZE);
         let began = clock::now();
         members.pace(paced());
-        // Each member first generates its keys, and all at once would stall the crowd.
+        // Space out the joins: if all members generated their keys at once, the crowd would stall.
         let interval = Duration::from_micros(if is_soak() { 300 } else { 3000 });
-        // These come first, because the limit per address applies once an instance is half full.
+        // Members with a shared address join first: a half-full instance limits each address.
         members.join_shared(interval);
         members.join(count, interval);
         members.pace(None);
@@ -113,7 +113,7 @@ impl Scenario {
         assert_eq!([departed, new_hosts, heard], [0; 3], "memberships have not survived");
     }
 
-    /// Gives the verdict. The crowd stays; the talkers end, and their records are returned.
+    /// Checks memberships and delivery. Stops the talkers, and returns their logs.
     pub(super) fn check(&mut self, delivery: Delivery) -> Vec<Life> {
         self.check_memberships();
         self.talkers.finish(delivery)

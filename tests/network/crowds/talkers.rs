@@ -1,5 +1,5 @@
-//! Real nodes in a room of their own, which broadcast throughout a scenario. Two have a direct
-//! link, and one is relayed over TCP. The long form adds a page, whose link is relayed too.
+//! The *talkers* are real nodes in their own room, which broadcast throughout a scenario. Two have
+//! a direct link, and a third is relayed over TCP. The long form adds a relayed web page.
 
 use std::{
     collections::BTreeSet,
@@ -73,7 +73,7 @@ impl Conversation<'_> {
         self.0.iter_mut().map(|(talker, sent)| talker.life(sent.clone())).collect()
     }
 
-    /// Broadcasts, and returns whether every talker then hears the others in time.
+    /// Has every talker broadcast, and returns whether all lines arrive before the timeout.
     fn exchange(&mut self) -> bool {
         self.broadcast();
         let has_last = |receiver: &Life, sender: &Life| {
@@ -87,7 +87,7 @@ impl Conversation<'_> {
 
 /// The thread that runs the conversation. It ends when this is dropped.
 pub(super) struct Talkers {
-    /// `true` asks for a last exchange.
+    /// Stops the thread. After `true`, the talkers first exchange a last round of messages.
     stop: mpsc::Sender<bool>,
     thread: Option<JoinHandle<Vec<Life>>>,
 }
@@ -97,7 +97,7 @@ impl Talkers {
     pub(super) fn start(instances: &mut Instances) -> Self {
         let sites = (FIRST_SITE..).zip(NETWORKS);
         let nodes = Vec::from_iter(sites.map(|(site, access)| start_node(instances, site, access)));
-        // CI runs the small form beside builds, which would starve a browser.
+        // The short form has no browser: CI runs it beside builds, which would starve a browser.
         let browser = is_soak().then(|| Browser::start(instances.net.add(PAGE_SITE, Access::Home)));
         let urls = instances.setup.web_urls().into_iter().map(|url| format!("{url}/{CHAIN}"));
         let (linked, has_linked) = mpsc::channel();
@@ -158,7 +158,7 @@ fn start_node(instances: &mut Instances, site: u8, access: Access) -> Node {
     let token_file = instances.file(&format!("talker{site}.token"));
     write_token(&token_file, &token(site));
     let mut node = Node::start_as(|name| {
-        // A node that the crowd starves would miss its heartbeats.
+        // Raise the priority: a node that the crowd starves of CPU would miss its heartbeats.
         let mut command = instances.net.add(site, access).command("nice");
         command.args(["-n", "-10", &program, "node", &instances.setup.url(CHAIN)]);
         command.args(["--json", "--stdin", "--members", "--name", name]).args(instances.ca_flag());

@@ -25,7 +25,7 @@ pub(super) struct Watch {
     pub(super) seen: Seen,
 }
 
-/// What the events so far amount to.
+/// The state that the watch's events have reported so far.
 #[derive(Default)]
 pub(super) struct Seen {
     pub(super) members: BTreeSet<String>,
@@ -48,7 +48,7 @@ impl Watch {
         Self { terminal: Terminal::start(command), bytes_read: 0, seen: Seen::default() }
     }
 
-    /// Reads all events up to now. It closes an unused room as a marker, and waits for that event.
+    /// Reads all events up to now: closes an unused room as a marker, and waits for that event.
     pub(super) fn catch_up(&mut self, instances: &Instances) {
         let marker = unique("marker");
         let instance = instances.running().next().unwrap();

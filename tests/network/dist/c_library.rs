@@ -42,7 +42,7 @@ node.addEventListener('message', ({ from, bytes }) => {
 });
 node.id";
 
-/// Returns the name of the archive for the C library "gnu" or "musl".
+/// Returns the name of the library's archive for a libc, which is "gnu" or "musl".
 pub(super) fn archive(libc: &str) -> String {
     format!("libemnetchain-{}-{ARCH}-unknown-linux-{libc}", env!("CARGO_PKG_VERSION"))
 }
@@ -52,7 +52,7 @@ fn released_project(libc: &str) -> CProject {
     CProject::new(&format!("cp '{}' .\n{unpack}", artifact(&archive(libc)).display()))
 }
 
-/// Returns the last lap of a player that another has heard of, and checks that none is missing.
+/// Returns the last lap of player `id` in another player's output. Checks that no lap is missing.
 fn last_lap(output: &str, id: &str) -> Option<u8> {
     let prefix = format!("{id} has run lap ");
     let lines = output.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
@@ -85,7 +85,7 @@ fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader(
     let from_page = |script| tab.run(script).as_str().unwrap().to_owned();
     let ids = [c_id, cpp_id, python_id, from_page(PAGE_PLAYER)];
 
-    // For each listener and each other player.
+    // Returns the last lap that each player has received from each other player.
     let last_laps = || {
         let outputs = [c.output(), cpp.output(), python.output(), from_page("laps")];
         let laps = outputs.iter().zip(&ids).flat_map(|(output, own_id)| {
@@ -96,7 +96,7 @@ fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader(
     let before = eventually("all hear each other", last_laps);
     let status: Value = hosted.at(1, |instance| instance.get("/status").1).parse().unwrap();
     hosted.kill(status["leader"].as_u64().unwrap().try_into().unwrap());
-    // This outlasts the 12 s in which the members of the lost instance must return.
+    // 15 laps take longer than the 12 s in which the killed instance's members must reconnect.
     eventually("all hear 15 more laps", || {
         last_laps()?.iter().zip(&before).all(|(now, before)| *now >= before + 15).then_some(())
     });

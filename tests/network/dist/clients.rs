@@ -1,5 +1,5 @@
-//! The clients' own tests, on the released wheel, npm package and program. Those have another
-//! linker and other optimisations than the builds that CI tests.
+//! Runs the clients' own tests on the released wheel, npm package and program, which are built with
+//! a different linker and different optimisations than the builds that CI tests.
 
 use std::{fs, path::Path, process::Command};
 
@@ -72,7 +72,7 @@ fn a_thousand_programs_exit_cleanly_on_each_python() {
     let _alone = exclusive();
     for python in PYTHONS {
         let wheel = InstalledWheel::new(python);
-        // In batches, because a run has a time limit.
+        // Run in batches, because each run of the Python tests has a timeout.
         for exits in (250..=1000).step_by(250) {
             wheel.pass("test_exit", &[("EMNETCHAIN_TEST_EXITS", "250")]);
             eprintln!("{python}: {exits} clean exits");

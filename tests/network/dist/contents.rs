@@ -1,4 +1,4 @@
-//! What the files must contain beside their code.
+//! Checks the licence notices and the package metadata in the released files.
 
 use std::{fs, path::Path, process::Command};
 

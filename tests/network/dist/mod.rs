@@ -24,15 +24,15 @@ use crate::{
     web::tutorial::follow_after_install,
 };
 
-/// Gives the host a directory for programs, in which Rust's fail.
+/// Gives the host its own `/usr/local/bin`, in which `cargo` and `rustc` always fail.
 const WITHOUT_RUST: &str = "
 mount -t tmpfs tmpfs /usr/local/bin
 ln -s /bin/false /usr/local/bin/cargo
 ln -s /bin/false /usr/local/bin/rustc
 ";
 
-/// Returns the files, which are built on first use. That also installs the browser's driver.
-/// `EMNETCHAIN_TEST_DIST` may name the parts that the selected tests need.
+/// Returns the released files. The first call builds them and installs the browser's driver.
+/// `EMNETCHAIN_TEST_DIST` may limit the build to the parts that the selected tests need.
 fn artifacts() -> impl Iterator<Item = PathBuf> {
     static BUILT: LazyLock<String> = LazyLock::new(|| {
         let parts = std::env::var("EMNETCHAIN_TEST_DIST").unwrap_or_default();

@@ -1,5 +1,4 @@
-//! The disks of instances: folders, file systems whose power can be cut, and syncs that take as
-//! long as a test wants.
+//! The instances' disks, with simulated power cuts, frozen file systems and slow syncs.
 
 use std::{
     fs,
@@ -14,14 +13,14 @@ use super::{
     slow::Syncs,
 };
 
-/// What the disks of a fleet can do beyond keeping files.
+/// Which faults the disks of a fleet support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Disks {
-    /// Nothing.
+    /// Ordinary directories, which support neither power cuts nor slow syncs.
     Plain,
-    /// They are file systems of their own: their power can be cut, and they can be frozen.
+    /// Separate file systems, which can lose power or be frozen.
     Powered,
-    /// Their syncs can be slow, or hang.
+    /// Directories whose syncs can be delayed or made to hang.
     Slowed,
 }
 
@@ -34,7 +33,7 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// An empty disk; `slow` is the library for [`Disks::Slowed`].
+    /// Creates an empty disk. `slow` is the `LD_PRELOAD` library for [`Disks::Slowed`].
     pub(crate) fn new(disks: Disks, slow: &Path) -> Self {
         let dir = TempDir::new().unwrap();
         let mount = (disks == Disks::Powered).then(|| Mount::ext4(&dir.path().join("image")));
@@ -42,12 +41,12 @@ impl Disk {
         Self { dir, mount, syncs }
     }
 
-    /// The data directory, as the instance calls it.
+    /// Returns the data directory's path, as the instance sees it.
     pub(crate) fn data(&self) -> PathBuf {
         self.mount.as_ref().map_or_else(|| self.dir.path().join("data"), Mount::data)
     }
 
-    /// What an instance with this disk is started through.
+    /// Returns the command prefix that makes an instance use this disk.
     pub(crate) fn wrapper(&self) -> Vec<String> {
         let mut wrapper = Vec::new();
         if let Some(mount) = &self.mount {
@@ -57,34 +56,34 @@ impl Disk {
         wrapper
     }
 
-    /// From now on each sync takes this time, those included that have begun.
+    /// Sets the latency of every sync, including the syncs that are already waiting.
     pub(crate) fn take(&self, time: Duration) {
         self.syncs.as_ref().expect("slowed").take(time);
     }
 
-    /// Has every write wait until what is returned is dropped.
+    /// Blocks all writes until the returned guard is dropped.
     pub(crate) fn freeze(&self) -> Frozen {
         self.mount.as_ref().expect("powered").freeze()
     }
 
-    /// Loses everything, as a new disk in the place of a broken one.
+    /// Deletes all data, as if the disk had been replaced.
     pub(crate) fn wipe(&self) {
         fs::remove_dir_all(self.data()).unwrap();
     }
 
-    /// Copies what it has now; [`Self::put_back`] brings it back.
+    /// Saves a copy of the data, which [`Self::put_back`] restores.
     pub(crate) fn copy(&self) {
         let copy = self.dir.path().join("copy");
         run(&["cp", "-a", path(&self.data()), path(&copy)]);
     }
 
-    /// Brings the copy back.
+    /// Replaces the data with the copy that [`Self::copy`] has saved.
     pub(crate) fn put_back(&self) {
         self.wipe();
         fs::rename(self.dir.path().join("copy"), self.data()).unwrap();
     }
 
-    /// Exchanges what two disks have.
+    /// Swaps the contents of two disks.
     pub(crate) fn exchange(&self, other: &Self) {
         let aside = self.dir.path().join("aside");
         fs::rename(self.data(), &aside).unwrap();
@@ -92,13 +91,13 @@ impl Disk {
         fs::rename(aside, other.data()).unwrap();
     }
 
-    /// The power is back. What used the disk has ended.
+    /// Restores the power after a cut. The process that used the disk must have exited.
     pub(crate) fn restore_power(&self) {
         self.mount.as_ref().expect("powered").restore_power(&self.dir.path().join("image"));
     }
 }
 
-/// Cuts the power of all these at once.
+/// Cuts the power of all given disks at the same moment.
 pub(crate) fn cut_power<'a>(disks: impl IntoIterator<Item = &'a Disk>) {
     cut_power_of(disks.into_iter().map(|disk| disk.mount.as_ref().expect("powered")));
 }

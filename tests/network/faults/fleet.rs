@@ -25,35 +25,32 @@ use crate::{
     support::{Finish as _, PATIENCE, Service, eventually, operator::read_status},
 };
 
-/// Where CONNECT is answered.
+/// The port for CONNECT requests.
 pub(crate) const CHAIN_PORT: u16 = 8081;
 
-/// Where RECONNECT is answered.
+/// The port for RECONNECT requests.
 pub(crate) const REPAIR_PORT: u16 = 8080;
 
 const HTTP_PORT: u16 = 9180;
 
-/// Where the others reach an instance.
 pub(crate) const RAFT_PORT: u16 = 7000;
 
-/// How long an instance that cannot serve may take to find that out.
+/// The timeout for an instance that is expected to refuse to start.
 const REFUSING: Duration = Duration::from_secs(20);
 
-/// What protects the connections between instances.
+/// How the connections between instances are secured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protection {
-    /// Certificates that the program made.
+    /// TLS, with certificates from `EMNetChain cluster certs`.
     Certificates,
-    /// Nothing.
+    /// Plain TCP (`--insecure-cluster`).
     None,
 }
 
-/// One instance.
 #[derive(Debug)]
 struct Instance {
-    /// What it is always started with.
+    /// The command-line arguments that are specific to this instance.
     arguments: Vec<String>,
-    /// The address of its machine.
     ip: IpAddr,
     disk: Disk,
     service: Option<Service>,
@@ -63,7 +60,7 @@ struct Instance {
 #[derive(Debug)]
 pub(crate) struct Fleet {
     instances: BTreeMap<u8, Instance>,
-    /// The highest number that was ever used.
+    /// The highest instance id that has ever been used.
     newest: u8,
     flags: Vec<String>,
     disks: Disks,
@@ -72,12 +69,12 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// This number of instances, all serving. The membership has their IP addresses.
+    /// Starts `count` instances that list each other by IP address, and waits until all are ready.
     pub(crate) fn start(count: u8, protection: Protection, disks: Disks, flags: &[&str]) -> Self {
         Self::start_at(count, protection, disks, flags, |net, id| net.ip(id).to_string())
     }
 
-    /// Three instances, all serving. The membership has their DNS names, as in Kubernetes.
+    /// Starts three instances that list each other by DNS name, as in Kubernetes.
     pub(crate) fn start_named(protection: Protection) -> Self {
         Self::start_at(3, protection, Disks::Plain, &[], |_, id| format!("host{id}.test"))
     }
@@ -96,7 +93,7 @@ impl Fleet {
         fs::write(fleet.path("token"), "a word that operators know").unwrap();
         fs::set_permissions(fleet.path("token"), Permissions::from_mode(0o600)).unwrap();
         fleet.flags.extend(["--admin-token-file".to_owned(), fleet.token()]);
-        // The test looks at the instances from another network than theirs.
+        // The test queries the instances from outside their network, so open these endpoints.
         let open = ["--http-open", "livez,readyz,metrics,views"];
         fleet.flags.extend(open.map(str::to_owned));
         fleet.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
@@ -131,7 +128,7 @@ impl Fleet {
         fleet
     }
 
-    /// A machine for a new instance, which is not started.
+    /// Adds a machine for a new instance, but does not start the instance.
     pub(crate) fn put(&mut self, id: u8, arguments: Vec<String>) {
         self.net.add(id, Access::Public);
         let disk = Disk::new(self.disks, &self.path("slow.so"));
@@ -140,7 +137,7 @@ impl Fleet {
         self.newest = self.newest.max(id);
     }
 
-    /// A further machine with the settings of an instance, and an empty disk. It is not started.
+    /// Adds a machine with the settings of instance `of` and an empty disk, and returns its id.
     pub(crate) fn put_twin(&mut self, of: u8) -> u8 {
         let twin = self.new_id();
         self.put(twin, self.instances[&of].arguments.clone());
@@ -152,8 +149,8 @@ impl Fleet {
         self.instances.get_mut(&id).expect("it is one of them").ip = self.net.renumber(id, 9);
     }
 
-    /// Exchanges the settings and data of two stopped machines. Each instance then has the other's
-    /// address, and goes by the other's number here.
+    /// Swaps the settings and data of two stopped machines. Each instance then has the other's
+    /// address, and this fleet refers to it by the other's id.
     pub(crate) fn exchange(&mut self, one: u8, other: u8) {
         self.disk(one).exchange(self.disk(other));
         let [first, second] = [one, other].map(|id| self.instances[&id].arguments.clone());
@@ -162,7 +159,7 @@ impl Fleet {
         }
     }
 
-    /// Gives every instance a member list with the present IP addresses, and returns those
+    /// Writes the current IP addresses into every instance's `--initial-cluster`, and returns the
     /// addresses by node id.
     pub(crate) fn list_addresses(&mut self) -> BTreeMap<String, String> {
         let value = |it: &Instance, flag: &str| {
@@ -180,45 +177,42 @@ impl Fleet {
         addresses
     }
 
-    /// Forgets an instance for good; its process ends with what is returned.
+    /// Removes an instance from the fleet and the DNS. Returns its process, if it is running.
     pub(crate) fn drop_one(&mut self, id: u8) -> Option<Service> {
         let gone = self.instances.remove(&id).expect("it is one of them");
         self.name_all();
         gone.service
     }
 
-    /// A number that no instance ever had.
+    /// Returns an id that no instance has had.
     pub(crate) fn new_id(&self) -> u8 {
         self.newest + 1
     }
 
-    /// Has the service's name stand for all of the present instances.
+    /// Makes the service's DNS name resolve to all current instances.
     pub(crate) fn name_all(&mut self) {
         let ids = self.ids();
         self.net.name(&ids);
     }
 
-    /// The numbers of all.
     pub(crate) fn ids(&self) -> Vec<u8> {
         self.instances.keys().copied().collect()
     }
 
-    /// Those of all but one.
+    /// Returns the ids of all instances except `than`.
     pub(crate) fn others(&self, than: u8) -> Vec<u8> {
         self.ids().into_iter().filter(|id| *id != than).collect()
     }
 
-    /// An instance that runs.
+    /// Returns the process of an instance, which must be running.
     pub(crate) fn at(&self, id: u8) -> &Service {
         self.instances[&id].service.as_ref().expect("it runs")
     }
 
-    /// The instances that run, with their numbers.
     pub(crate) fn running(&self) -> impl Iterator<Item = (u8, &Service)> {
         self.instances.iter().filter_map(|(id, one)| Some((*id, one.service.as_ref()?)))
     }
 
-    /// Any instance that runs.
     pub(crate) fn any(&self) -> &Service {
         self.running().next().expect("one of them runs").1
     }
@@ -233,17 +227,15 @@ impl Fleet {
         (output.status.code().expect("it exits"), said)
     }
 
-    /// The disk of an instance.
     pub(crate) fn disk(&self, id: u8) -> &Disk {
         &self.instances[&id].disk
     }
 
-    /// The disks of all.
     pub(crate) fn disks(&self) -> impl Iterator<Item = &Disk> {
         self.instances.values().map(|instance| &instance.disk)
     }
 
-    /// Starts an instance over what it had before.
+    /// Starts an instance with its existing data.
     pub(crate) fn start_one(&mut self, id: u8) {
         let service = self.try_start(id).unwrap_or_else(|(status, log)| {
             panic!("instance {id} ended at once with {status}:\n{log}");
@@ -253,7 +245,7 @@ impl Fleet {
 
     fn try_start(&self, id: u8) -> Result<Service, (ExitStatus, String)> {
         let Instance { arguments, ip, disk, .. } = &self.instances[&id];
-        // A real instance does not share its processors with its clients.
+        // Raise the priority, because a real instance does not share its CPUs with its clients.
         let mut command = self.net.host(id).command("nice");
         command.args(["-n", "-10"]).args(disk.wrapper()).arg(program()).env_clear();
         for (server, port) in [("chain", CHAIN_PORT), ("dis", REPAIR_PORT), ("http", HTTP_PORT)] {
@@ -263,8 +255,7 @@ impl Fleet {
         Service::try_start_as(command, &disk.data(), Vec::new())
     }
 
-    /// Starts an instance that finds out that it cannot serve with what its disk has. Returns what
-    /// it said.
+    /// Starts an instance that must refuse its data and exit with code 78. Returns its log.
     pub(crate) fn start_refused(&self, id: u8) -> String {
         let (status, log) = match self.try_start(id) {
             Err(ended) => ended,
@@ -277,8 +268,8 @@ impl Fleet {
         log
     }
 
-    /// Starts an instance again if it has ended because its disk failed. It may do so within a few
-    /// seconds after the disk works again.
+    /// Restarts an instance if it exits because of a disk failure, which can happen up to a few
+    /// seconds after the disk has recovered.
     pub(crate) fn start_if_it_gave_up(&mut self, id: u8) {
         let mut service = self.take(id);
         let ready = |service: &Service| {
@@ -299,7 +290,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until an instance says that its disk hangs.
+    /// Waits until an instance's `/readyz` reports that its disk hangs.
     pub(crate) fn wait_for_hang(&self, id: u8) {
         eventually("it says that its disk hangs", || {
             let (code, why) = self.at(id).get("/readyz");
@@ -307,7 +298,6 @@ impl Fleet {
         });
     }
 
-    /// Waits until an instance has logged this.
     pub(crate) fn wait_for_log(&self, id: u8, text: &str) {
         let deadline = clock::now() + DISK_WAIT_MAX + PATIENCE;
         while !self.at(id).log().contains(text) {
@@ -316,20 +306,20 @@ impl Fleet {
         }
     }
 
-    /// Waits until an instance has applied some more entries.
+    /// Waits until an instance has applied 20 more log entries.
     pub(crate) fn wait_for_progress(&self, id: u8) {
         let applied = || read_status(self.at(id), "/status")["applied_index"].as_u64();
         let enough = applied().expect("the status has it") + 20;
         eventually("more is applied", || (applied()? >= enough).then_some(()));
     }
 
-    /// Takes an instance out, to be ended by the caller.
+    /// Hands over an instance's process, so that the caller can stop or kill it.
     pub(crate) fn take(&mut self, id: u8) -> Service {
         let instance = self.instances.get_mut(&id).expect("it is one of them");
         instance.service.take().expect("it runs")
     }
 
-    /// Waits until all can answer clients.
+    /// Waits until all running instances are ready.
     pub(crate) fn wait_ready(&self) {
         for (id, service) in self.running() {
             eventually(&format!("instance {id} is ready"), || {
@@ -338,13 +328,12 @@ impl Fleet {
         }
     }
 
-    /// The leader, in the opinion of an instance.
+    /// Returns the leader according to the first running instance.
     pub(crate) fn leader(&self) -> Option<u8> {
         let leader = read_status(self.any(), "/status")["leader"].as_u64()?;
         u8::try_from(leader).ok()
     }
 
-    /// Asserts that all instances have the same registry.
     pub(crate) fn assert_equal_registries(&self) {
         let ids = self.ids();
         assert_equal_registries(&ids.iter().map(|id| self.at(*id)).collect::<Vec<_>>());
@@ -354,7 +343,7 @@ impl Fleet {
         self.dir.path().join(name)
     }
 
-    /// The file with the operators' token.
+    /// Returns the path of the admin token file.
     pub(crate) fn token(&self) -> String {
         self.path("token").display().to_string()
     }

@@ -1,4 +1,4 @@
-//! Faults: each begins, lasts for a while, and is over when all instances are whole and run.
+//! The faults. Each begins, lasts for a while, and ends with all instances running and ready.
 
 use std::{os::unix::process::ExitStatusExt as _, thread, time::Duration};
 
@@ -10,30 +10,29 @@ use super::{
 };
 use crate::support::TestRng;
 
-/// What may happen to a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// kill -9 of one instance, which is started again at once.
     Kill,
-    /// kill -9 of all, which are started again in any order.
+    /// kill -9 of all instances, which are restarted in a random order.
     KillAll,
-    /// One instance stands still.
+    /// One instance is paused with SIGSTOP.
     Freeze,
-    /// One instance and the others do not hear each other.
+    /// One instance is partitioned from all other instances.
     Part,
-    /// One instance is heard by the others and does not hear them, or the other way round.
+    /// One instance can send to the other instances but not receive from them, or the reverse.
     PartOneWay,
-    /// One instance and another one do not hear each other.
+    /// Two instances are partitioned from each other, but still reach the rest.
     PartTwo,
-    /// A fifth of what arrives at an instance is lost.
+    /// One instance loses 20 % of its incoming packets.
     Lose,
-    /// Large packets from one instance to the others are lost, or to it, or both ways.
+    /// Large packets between one instance and its peers are lost, in one direction or both.
     LoseLarge,
     /// A firewall closes one instance's Raft port. Its outgoing connections work.
     ClosePort,
     /// The paths from one instance to the others carry only 256 kbit/s.
     ThinPaths,
-    /// One instance after the other is stopped in order and started again.
+    /// The instances are stopped gracefully and restarted, one after the other.
     RollingRestart,
     /// The power of one instance's disk is cut.
     CutPower,
@@ -41,37 +40,36 @@ pub(crate) enum Fault {
     CutPowerOfAll,
     /// The syncs of one instance are slow.
     SlowDisk,
-    /// The syncs of all are slow, and the leader is killed meanwhile.
+    /// The syncs of all instances are slow, and the leader is killed meanwhile.
     SlowDisks,
     /// The syncs of one instance do not return for a while.
     HangingDisk,
     /// The file system of one instance is frozen for a moment.
     FrozenDisk,
-    /// The file system of one instance is frozen until the instance gives it up.
+    /// The file system of one instance is frozen until the instance's 30 s disk timeout expires.
     DeadDisk,
-    /// One instance comes back with an empty disk, is refused, and replaced by a new one.
+    /// One instance restarts with an empty disk, is refused, and is replaced by a new instance.
     Wipe,
     /// One instance comes back with an older copy of its disk, is refused, and replaced.
     OlderCopy,
-    /// Two instances come back with each other's disks, are refused, and get their own back.
+    /// Two instances restart with swapped disks, are refused, and get their own disks back.
     Exchange,
-    /// A new instance is taken in, and one that serves is taken out.
+    /// A new instance is added, and a running instance is removed.
     Replace,
 }
 
-/// What packets in a hundred [`Fault::Lose`] loses.
 const LOST_PERCENT: u8 = 20;
 
 /// The largest packets that [`Fault::LoseLarge`] may let pass. Few batches of legacy requests
 /// exceed a real tunnel's 1,400 bytes, so the lower limit makes sure that entries are lost.
 const PACKET_BYTES_MAX: [u16; 2] = [1400, 300];
 
-/// The line of [`Fault::ThinPaths`].
+/// The bandwidth limit of [`Fault::ThinPaths`].
 pub(crate) const THIN: Bottleneck =
     Bottleneck { bits_per_second: 256_000, queue: Duration::from_millis(200), loss: 0.0 };
 
-/// How long slow syncs take. Those from 500 ms on are for one instance only: if all take as long, a
-/// client gives up before it can be answered.
+/// The latencies of slow syncs. Values from 500 ms on are used for a single instance only: if all
+/// instances were that slow, clients would time out before they got a response.
 const SYNCS: [Duration; 5] = [
     Duration::from_millis(20),
     Duration::from_millis(100),
@@ -80,13 +78,13 @@ const SYNCS: [Duration; 5] = [
     Duration::from_millis(1500),
 ];
 
-/// Within what time clients are answered again.
+/// The usual bound on the time without a response. See [`Fault::answers_within`].
 const SOON: Duration = Duration::from_secs(10);
 
 impl Fault {
-    /// Within what time some client must be answered at any moment of it; `None` if there is no
-    /// majority all the time. An election takes a second or two, and clients try an instance for
-    /// as long before they go to another; a busy machine takes its time as well.
+    /// Returns the longest time for which no client may get a response during this fault, or `None`
+    /// if the fault breaks the quorum. The bound allows for an election (1 to 2 s), for a client's
+    /// timeout before it tries another instance (about as long), and for a busy machine.
     pub(crate) fn answers_within(self, members: usize) -> Option<Duration> {
         match self {
             Self::KillAll | Self::CutPowerOfAll => None,
@@ -113,10 +111,10 @@ impl Fault {
         }
     }
 
-    /// Has it happen, and returns when it is over, with the number of kills.
+    /// Injects the fault, and waits until it is over. Returns how many processes were killed.
     pub(crate) fn happen(self, fleet: &mut Fleet, chance: &mut TestRng) -> usize {
         let ids = fleet.ids();
-        // The leader is the most interesting victim.
+        // Favour the leader as the victim, because its failure also forces an election.
         let victim = match (chance.below(3), fleet.leader()) {
             (0, Some(leader)) => leader,
             _ => chance.pick(&ids),
@@ -175,7 +173,7 @@ impl Fault {
         kills
     }
 
-    /// What happens to disks that keep what they have acknowledged.
+    /// Injects a disk fault that preserves all synced data.
     fn slow_or_cut(self, fleet: &mut Fleet, chance: &mut TestRng, victim: u8, kills: &mut usize) {
         match self {
             Self::CutPower => lose_power(fleet, &[victim]),
@@ -220,7 +218,7 @@ impl Fault {
         }
     }
 
-    /// What happens to a disk that does not keep what it has acknowledged; returns the kills.
+    /// Injects a disk fault that loses synced data. Returns how many processes were killed.
     fn lose_a_disk(self, fleet: &mut Fleet, victim: u8, other: u8) -> usize {
         let mut kills = 0;
         match self {
@@ -258,7 +256,7 @@ impl Fault {
         kills
     }
 
-    /// What happens to the network alone.
+    /// Injects a network fault, and heals the network after a random time.
     fn break_network(self, fleet: &Fleet, chance: &mut TestRng, victim: u8, other: u8) {
         let others = fleet.others(victim);
         match self {
@@ -296,12 +294,12 @@ impl Fault {
     }
 }
 
-/// Cuts the power of these at once. They start again, in this order, with what their disks have.
+/// Cuts the power of these instances' disks at once, then restarts the instances in this order.
 fn lose_power(fleet: &mut Fleet, ids: &[u8]) {
     cut_power(ids.iter().map(|id| fleet.disk(*id)));
     for id in ids {
         let mut service = fleet.take(*id);
-        // It may have noticed, and then it must have said so; or it had nothing to write yet.
+        // An instance that has noticed the cut exits with code 74. Otherwise `end` kills it.
         let status = service.end();
         let is_right = status.code() == Some(74) || status.signal() == Some(9);
         assert!(is_right, "{status}: {}", service.log());
@@ -312,7 +310,7 @@ fn lose_power(fleet: &mut Fleet, ids: &[u8]) {
     }
 }
 
-/// Lasts long enough that an instance may be given up, or not.
+/// Sleeps for 0.2 to 4.7 s, so that only some faults outlast the cluster's failure detection.
 fn last(chance: &mut TestRng) {
     thread::sleep(Duration::from_millis(200 + chance.next() % 4500));
 }

@@ -1,4 +1,4 @@
-//! What operators do to a cluster under load: they take a new instance in, and an old one out.
+//! Membership changes of a cluster under load: an operator adds and removes instances.
 
 use std::{path::Path, process::Command};
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl Fleet {
-    /// Takes a new instance in, which votes in the end. Returns its number.
+    /// Adds and starts a new instance, promotes it to a voter, and returns its id.
     pub(crate) fn grow(&mut self) -> u8 {
         let id = self.add_learner();
         self.start_one(id);
@@ -22,7 +22,7 @@ impl Fleet {
         id
     }
 
-    /// Adds a learner on a new machine, and returns its number. It is not started.
+    /// Adds a learner on a new machine without starting it, and returns its id.
     pub(crate) fn add_learner(&mut self) -> u8 {
         let id = self.new_id();
         let address = format!("{id}={}:{RAFT_PORT}", self.net.ip(id));
@@ -44,7 +44,7 @@ impl Fleet {
         id
     }
 
-    /// Takes an instance out for good, which runs or not.
+    /// Removes an instance from the cluster, and stops it if it is running.
     pub(crate) fn shrink(&mut self, id: u8) {
         self.insist(&["remove", &id.to_string()], "is not a member");
         if let Some(mut gone) = self.drop_one(id) {
@@ -53,8 +53,8 @@ impl Fleet {
         }
     }
 
-    /// Repeats a command until it is done; or until it is refused with these words, which tell that
-    /// it was done before, when its answer was lost.
+    /// Retries a `cluster` command until it succeeds. An error that contains `done_before` also
+    /// counts as success: an earlier attempt took effect, but its response was lost.
     fn insist(&self, words: &[&str], done_before: &str) -> String {
         eventually(&format!("`cluster {}` is done", words.join(" ")), || {
             let (code, said) = self.operate(self.running().next()?.0, words);

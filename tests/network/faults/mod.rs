@@ -1,11 +1,11 @@
-//! A cluster whose instances are killed, frozen, cut off from each other, restarted and replaced,
-//! and whose disks are slow, hang, lose their power, are wiped, exchanged or put back to an older
-//! state, while clients come and go: nothing that was told may ever be told otherwise, clients are
-//! answered again within each fault's deadline, and when it is over, all must be whole.
+//! Injects faults into a cluster while legacy clients join and leave. Instances are killed, frozen,
+//! partitioned, restarted and replaced. Disks are slow, hang, lose power, or are wiped, swapped or
+//! rolled back. No response may contradict an earlier response, clients must be served again within
+//! each fault's deadline, and all registries must be equal at the end.
 //!
-//! The instances live on hosts of the test network. Clients resolve one name by a real DNS
-//! server that knows the addresses of all, go to any of them, and when they get no answer they ask
-//! again somewhere else. `EMNETCHAIN_TEST_SEED` repeats the choices of a run, and not the timing.
+//! The instances run on hosts of the test network. Clients resolve one name at a real DNS server,
+//! connect to a random instance, and retry after a timeout. `EMNETCHAIN_TEST_SEED` repeats the
+//! random choices of a run, but not its timing.
 //!
 //! Namespaces need root: `cargo harness --test network faults:: -- --ignored`, with `ip`, `nft` and
 //! `dnsmasq` installed, and for disks `cc`, `mkfs.ext4` and `python3`. `EMNETCHAIN_FAULTS=10` makes

@@ -1,6 +1,5 @@
-//! Clients that find the service by its name: each time they ask the DNS server and go to any of
-//! the addresses that it tells. A client that gets no answer asks again, most likely somewhere
-//! else.
+//! Finds the service by its DNS name. For each attempt, a client queries the DNS server and picks a
+//! random address, so a retry most likely goes to another instance.
 
 use std::{
     io,
@@ -20,19 +19,17 @@ use super::{
 };
 use crate::support::{TestRng, eventually};
 
-/// How long a connection may take.
+/// The timeout for establishing a connection.
 const CONNECTING_MAX: Duration = Duration::from_millis(300);
 
-/// How long a client waits before it tries another instance: more than an election takes.
+/// The timeout for a response, after which a client retries. It is longer than an election.
 const WAITING_MAX: Duration = Duration::from_millis(1500);
 
-/// The pause before a client tries again.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How long the DNS server may take.
 const LOOK_UP_MAX: Duration = Duration::from_millis(500);
 
-/// The service's name.
+/// The service's DNS name, through which the workload's clients find an instance.
 #[derive(Debug)]
 pub(crate) struct Name {
     dns: SocketAddr,
@@ -41,12 +38,11 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// The name as this DNS server knows it.
     pub(crate) fn new(dns: SocketAddr, chance: TestRng) -> Self {
         Self { dns, chance: Mutex::new(chance), abandoned: AtomicBool::new(false) }
     }
 
-    /// The addresses of the name.
+    /// Resolves the service's name to its IPv4 addresses.
     ///
     /// # Errors
     /// If the DNS server does not answer.
@@ -89,7 +85,7 @@ impl Door for Name {
     }
 }
 
-/// A query for the addresses of the name (RFC 1035, 4.1).
+/// Returns a DNS query for the A records of the service's name (RFC 1035, 4.1).
 fn question() -> Vec<u8> {
     let mut query = vec![0x45, 0x4d, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in SERVICE_NAME.split('.') {
@@ -100,7 +96,7 @@ fn question() -> Vec<u8> {
     query
 }
 
-/// The addresses in an answer, whose names must be compressed, as all servers do it.
+/// Parses the A records of a DNS response. Assumes compressed names, which all servers send.
 fn addresses(answer: &[u8]) -> Option<Vec<IpAddr>> {
     let mut records = answer.get(question().len()..)?;
     let mut addresses = Vec::new();

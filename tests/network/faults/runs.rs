@@ -1,4 +1,4 @@
-//! The runs: clients at work, and faults that happen to the cluster one after another.
+//! Each test runs a workload of legacy clients, while faults hit the cluster one after another.
 
 use std::time::Duration;
 
@@ -17,23 +17,22 @@ use crate::{
     support::{TestRng, eventually, privileged::require},
 };
 
-/// Deadlines that do not pass during a run, so that only repairs may end a link.
+/// Timeouts that never expire during a run, so that only a repair can end a link.
 const UNHURRIED: [&str; 8] =
     ["--gather", "1h", "--resume-grace", "1h", "--retention", "24h", "--shutdown-deadline", "2s"];
 
-/// Answers between two faults at least, for a fault that hits nothing proves nothing.
+/// The fewest responses between two faults. A fault that hits an idle cluster proves nothing.
 const ANSWERS_MIN: u64 = 20;
 
-/// What a run does.
 struct Plan {
     name: &'static str,
     instances: u8,
     protection: Protection,
     disks: Disks,
     faults: &'static [Fault],
-    /// How many faults happen at least; without work to do, for each unit of `EMNETCHAIN_FAULTS`.
+    /// The minimum number of faults. `EMNETCHAIN_FAULTS` multiplies it if `work` is zero.
     rounds: usize,
-    /// How many CONNECTs and repairs are finished at least, for each unit of it.
+    /// The minimum numbers of CONNECTs and repairs. `EMNETCHAIN_FAULTS` multiplies them.
     work: (usize, usize),
 }
 
@@ -44,7 +43,7 @@ impl Plan {
     }
 }
 
-/// By how much a run is longer than in a test of every day.
+/// Returns `EMNETCHAIN_FAULTS`, the factor by which a run is longer than the default.
 fn scale() -> usize {
     match std::env::var("EMNETCHAIN_FAULTS") {
         Ok(text) => text.parse().expect("a number"),
@@ -52,14 +51,14 @@ fn scale() -> usize {
     }
 }
 
-/// Answers before, during and after faults.
+/// Statistics of a run. `before` and `during` count the responses before and during faults.
 #[derive(Debug, Default)]
 struct Tally {
     before: u64,
     during: u64,
     rounds_with_answers: usize,
     kills: usize,
-    /// The longest time without any answer while there was a majority.
+    /// The longest time without any response while the cluster had a quorum.
     silence: Duration,
 }
 
@@ -134,26 +133,26 @@ fn run(plan: &Plan) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn kills_of_one_instance_after_the_other() {
+fn survives_kills_of_one_instance_at_a_time() {
     let plan = Plan { work: (1000, 200), ..Plan::new("kills_of_one", &[Fault::Kill], 40) };
     run(&plan);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn kills_of_all() {
+fn survives_kills_of_all_instances() {
     run(&Plan::new("kills_of_all", &[Fault::KillAll], 20));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn freezes() {
+fn survives_frozen_instances() {
     run(&Plan::new("freezes", &[Fault::Freeze], 4));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn partitions() {
+fn survives_partitions() {
     let faults = &[Fault::Part, Fault::PartOneWay, Fault::PartTwo];
     let plan = Plan { protection: Protection::Certificates, ..Plan::new("partitions", faults, 6) };
     run(&plan);
@@ -161,26 +160,26 @@ fn partitions() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn lost_packets() {
+fn survives_packet_loss() {
     run(&Plan::new("lost_packets", &[Fault::Lose], 3));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn half_working_paths() {
+fn survives_lost_large_packets_closed_ports_and_throttled_paths() {
     let faults = &[Fault::LoseLarge, Fault::ClosePort, Fault::ThinPaths];
     run(&Plan::new("half_working_paths", faults, 6));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn rolling_restarts() {
+fn survives_rolling_restarts() {
     run(&Plan::new("rolling_restarts", &[Fault::RollingRestart], 2));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn everything_to_five_instances() {
+fn five_instances_survive_kills_freezes_and_network_faults() {
     use Fault::{ClosePort, Freeze, Kill, Lose, LoseLarge, Part, PartOneWay, PartTwo, ThinPaths};
     let faults = &[Kill, Freeze, Part, PartOneWay, PartTwo, Lose, LoseLarge, ClosePort, ThinPaths];
     run(&Plan { instances: 5, ..Plan::new("everything_to_five", faults, 9) });
@@ -188,53 +187,53 @@ fn everything_to_five_instances() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn power_cuts() {
+fn survives_power_cuts() {
     let faults = &[Fault::CutPowerOfAll, Fault::CutPowerOfAll, Fault::CutPower];
     run(&Plan { disks: Disks::Powered, ..Plan::new("power_cuts", faults, 8) });
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn frozen_disks() {
+fn survives_frozen_disks() {
     let faults = &[Fault::FrozenDisk, Fault::DeadDisk];
     run(&Plan { disks: Disks::Powered, ..Plan::new("frozen_disks", faults, 3) });
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn slow_disks() {
+fn survives_slow_and_hanging_disks() {
     let faults = &[Fault::SlowDisk, Fault::SlowDisks, Fault::HangingDisk];
     run(&Plan { disks: Disks::Slowed, ..Plan::new("slow_disks", faults, 4) });
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn slow_disks_of_five() {
+fn five_instances_survive_slow_and_hanging_disks() {
     let faults = &[Fault::SlowDisk, Fault::SlowDisks, Fault::HangingDisk];
     run(&Plan { instances: 5, disks: Disks::Slowed, ..Plan::new("slow_disks_of_five", faults, 3) });
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn replaced_instances() {
+fn survives_the_replacement_of_instances() {
     run(&Plan::new("replaced_instances", &[Fault::Replace], 3));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn exchanged_disks() {
+fn refuses_swapped_disks_and_recovers() {
     run(&Plan::new("exchanged_disks", &[Fault::Exchange], 2));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn lost_disks() {
+fn refuses_wiped_or_rolled_back_disks_and_recovers() {
     run(&Plan::new("lost_disks", &[Fault::Wipe, Fault::OlderCopy], 3));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn lost_disks_of_five() {
+fn five_instances_survive_lost_disks_and_replacements() {
     let faults = &[Fault::Wipe, Fault::OlderCopy, Fault::Exchange, Fault::Replace];
     run(&Plan { instances: 5, ..Plan::new("lost_disks_of_five", faults, 4) });
 }

@@ -1,6 +1,6 @@
-//! The time from `join` until another member has the first message, in turns with the last release.
-//! `EMNETCHAIN_TEST_ROUND_TRIP_MS` replaces the 40 ms; a long one counts round trips on a busy
-//! machine.
+//! Measures the time from `join` until another member has the first message, alternating between
+//! this version and the last release. `EMNETCHAIN_TEST_ROUND_TRIP_MS` replaces the round trip of 40
+//! ms. A long round trip lets you count round trips even on a busy machine.
 
 use std::{path::Path, time::Duration};
 
@@ -57,7 +57,7 @@ fn compare<T: Copy, const N: usize>(
     sample: impl Fn(T) -> [Duration; N],
 ) {
     let count = if is_soak() { 15 } else { 3 };
-    // The first fills the caches.
+    // Discard the first sample, which only warms the caches.
     let samples = Vec::from_iter((0..=count).map(|_| versions.map(&sample))).split_off(1);
     for (index, name) in names.into_iter().enumerate() {
         let [old, new] = [0, 1].map(|version| {
@@ -72,7 +72,7 @@ fn compare<T: Copy, const N: usize>(
     }
 }
 
-/// Both browsers read one machine's clock.
+/// Measures two joins in one tab. The browsers' timestamps are comparable: they share a machine.
 fn pages(browsers: &[Browser; 2], package: &str) -> [Duration; 2] {
     let tabs = browsers.each_ref().map(|it| it.open(&format!("{SITE}/{package}/test/")));
     let times = [0; 2].map(|_| {

@@ -16,7 +16,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// One instance at site 1, and two homes at sites 10 and 11.
+/// One instance at site 1, and two hosts behind home routers at sites 10 and 11.
 struct LoneService {
     instance: Option<Terminal>,
     net: Net,

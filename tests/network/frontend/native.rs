@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// Returns a service 40 ms away, at whose site 10 a second host is on the LAN as site 12.
+/// Starts a service with a round trip of 40 ms, and adds site 12 to the LAN of site 10.
 fn start() -> LoneService {
     build_package();
     wheel_python();
@@ -34,7 +34,7 @@ fn start_responder(service: &LoneService, site: u8, url: &str) -> Terminal {
     responder
 }
 
-/// Returns the median of a figure, and a text that also has its range.
+/// Returns the median of a measurement, both as a number and as the text "median (min–max)".
 fn median(samples: &[Value], key: &str) -> (f64, String) {
     let mut values = Vec::from_iter(samples.iter().map(|it| it[key].as_f64().unwrap()));
     values.sort_by(f64::total_cmp);
@@ -78,7 +78,7 @@ fn a_page_and_a_python_node_are_compared_with_two_pages() {
     }
 }
 
-/// One tab has all the pages' nodes, each with its own worker and its own connections.
+/// One tab runs the nodes of all 15 pages. Each node has its own worker and its own connections.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, maturin"]
 fn a_python_host_serves_fifteen_pages_at_thirty_hertz() {

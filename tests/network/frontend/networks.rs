@@ -89,13 +89,13 @@ fn assert_page_survives_outages(browser_kind: &str, outages_in_seconds: &[u64]) 
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, firefox, npm, clang"]
-fn firefox_returns_soon_although_many_sockets_have_broken() {
-    /// A page gives a handshake up after 8 s.
+fn firefox_reconnects_promptly_after_many_websockets_have_broken() {
+    /// A delayed WebSocket would take longer: the page retries only after its timeout of 8 s.
     const HELD_BACK: Duration = Duration::from_secs(6);
     let (mut service, [_, url]) = start();
     let browser = Browser::of_kind("firefox", service.net.host(10), Path::new(PACKAGE));
     let tab = browser.join(&*url);
-    // They stand for relayed links and other tabs.
+    // These WebSockets simulate relayed links and other tabs.
     let open = format!("new WebSocket(new URL('.', {url:?}))");
     tab.run(&format!("others = Array.from({{ length: 15 }}, () => {open}), null"));
     tab.expect("others.every((it) => it.readyState === WebSocket.OPEN)");
@@ -119,7 +119,7 @@ fn chromium_reaches_the_relay_although_many_sockets_have_failed() {
     let browser = Browser::of_kind("chromium", service.net.host(10), Path::new(PACKAGE));
     let tab = browser.join(&*url);
     service.instance = None;
-    // They stand for the retries of a long outage. Chromium then delays each dial by 1 to 5 s.
+    // Simulate the retries of a long outage. Chromium then delays each new WebSocket by 1 to 5 s.
     tab.run(&format!("others = Array.from({{ length: 200 }}, () => new WebSocket({url:?})), null"));
     tab.expect("others.every((it) => it.readyState === WebSocket.CLOSED)");
     service.start();
@@ -149,7 +149,7 @@ fn a_page_links_with_thirty_relayed_members() {
     });
     let browser = Browser::start(service.net.host(10));
     let (tab, began) = (browser.join(url), clock::now());
-    // A link that times out on a busy machine is tried again only for another message.
+    // Keep sending: if a link times out on a busy machine, only a new message triggers a retry.
     let send = "node.members.forEach(({ id }) => id === node.id || node.sendTo(id, 'to you'))";
     tab.run(&format!("{send}; setInterval(() => {send}, 1000)"));
     tab.expect("(await node.paths()).size === 30");

@@ -7,7 +7,7 @@ use crate::web::{
     project::{Project, expect_talk},
 };
 
-/// Opens pages of a project, while its own server runs on port 3000 if it has one.
+/// Checks that a project's pages can join and talk: each path, and `server` on port 3000 if given.
 fn check(project: &Project, server: Option<&str>, paths: &[&str]) {
     let desk = Desk::new("");
     let host = desk.net.host(1);

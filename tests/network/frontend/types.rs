@@ -1,4 +1,4 @@
-//! The package's type declarations, in projects that check their libraries.
+//! Checks the package's type declarations in projects that do not set `skipLibCheck`.
 
 use crate::web::project::Project;
 
@@ -17,7 +17,7 @@ node.addEventListener("left", () => undefined, "once");"#;
 #[test]
 #[ignore = "needs npm and its registry, clang"]
 fn typescript_5_6_and_later_accept_the_types_with_and_without_the_dom() {
-    // Without a compiler of its own, a project uses the package's.
+    // With "", the project uses the TypeScript version that the package itself is built with.
     for compiler in ["typescript@5.6.3", ""] {
         let project = Project::new(&format!("@types/node@22.20.8 {compiler}"));
         project.write("main.ts", PROGRAM);

@@ -30,10 +30,10 @@ use crate::{
     },
 };
 
-/// The member that is a page. It stays to the end, since a new tab would be another member.
+/// The member that is a web page. It never exits, since a new tab would be another member.
 const PAGE: char = 'a';
 
-/// How late a busy machine may run a node, and report what that has seen.
+/// How long a busy machine may delay a node, or the report of a node's event.
 const LAG: Millis = 3 * SECOND;
 
 /// A history that has not settled after this long is judged as it is.
@@ -41,7 +41,6 @@ const SETTLE_MAX: Millis = 60 * SECOND;
 
 #[derive(Default)]
 struct Player {
-    /// `None` for the page.
     python: Option<Node>,
     key: Value,
     events_read: usize,
@@ -56,9 +55,9 @@ struct Stage<'a> {
     chance: TestRng,
     began: Instant,
     record: Record,
-    /// One for each process of the record.
+    /// One player for each process in `record.lives`.
     players: Vec<Player>,
-    /// When each open fault of the record is to end.
+    /// The end time of each active fault, by its index in `record.faults`.
     repairs: BTreeMap<usize, Millis>,
     killed_instances: Vec<u8>,
 }
@@ -101,7 +100,7 @@ impl Stage<'_> {
         (at - self.began).as_millis() as Millis
     }
 
-    /// Reads events and ends faults, for a time or until something is so.
+    /// Reads events and ends the faults that are due, for `time` or until `is_so` returns true.
     fn wait(&mut self, time: Millis, is_so: impl Fn(&Self) -> bool) {
         let end = self.time_of(clock::now()) + time;
         loop {
@@ -120,7 +119,7 @@ impl Stage<'_> {
         }
     }
 
-    /// Skips what only the simulator can do, and what a program cannot do at the moment.
+    /// Performs a step, unless only the simulator can do it, or the member is paused or busy.
     fn perform(&mut self, member: char, act: Act) {
         let (now, life) = (self.record.now, self.record.running(member));
         let awake = life.filter(|_| self.record.suffers(member, &[Fault::Pause]).is_none());
@@ -144,7 +143,7 @@ impl Stage<'_> {
                 self.command(life, &json!({"call": act.to_string()}));
             }
             (Act::Suffer(Fault::Pause | Fault::Suspend, time), Some(life)) => {
-                // Otherwise a message would be sent long after the time that the record has.
+                // Finish pending commands first, or a send would lag behind its recorded time.
                 self.wait(SETTLE_MAX, |stage| stage.players[life].open_commands == 0);
                 self.begin_fault(member, Fault::Pause, time);
             }
@@ -226,7 +225,7 @@ impl Stage<'_> {
         events.iter().for_each(|(at, event)| self.note(life, self.time_of(*at), event));
     }
 
-    /// A node that leaves discards its events. If it joins only then, others must tell its id.
+    /// Learns a node's id from another member, because a node discards its events once it leaves.
     fn note_member(&mut self, id: Option<u64>, key: &Value, at: Millis) {
         let lives = &mut self.record.lives;
         let is_old = lives.iter().any(|life| life.id == id && life.exit == Some(Act::Leave));
@@ -291,7 +290,7 @@ fn play(script: &Script) -> Record {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin"]
-fn real_programs_keep_the_guarantees() {
+fn real_clients_keep_the_delivery_guarantees_under_random_faults() {
     build_package();
     wheel_python();
     let mut chance = TestRng::new();

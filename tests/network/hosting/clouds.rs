@@ -22,8 +22,8 @@ const SERVICE: u8 = 1;
 const COTURN: u8 = 2;
 const PRIVATE_IP: &str = "172.31.0.9";
 
-/// Adds a host that has only [`PRIVATE_IP`]. Packets to the site's public address reach it as the
-/// nftables statements in `mappings` say, and no others do.
+/// Adds a host that has only [`PRIVATE_IP`]. A packet to the site's public address reaches the host
+/// only if one of the nftables statements in `mappings` forwards it.
 fn add_behind_nat(net: &mut Net, site: u8, mappings: &str) {
     net.add(site, Access::Public);
     let (public, gateway) = (net.ip(site), net.dns().ip());
@@ -39,7 +39,7 @@ fn add_behind_nat(net: &mut Net, site: u8, mappings: &str) {
             }}
         }}"
     ));
-    // This thread is in the network's core.
+    // This thread is in the namespace of the test network's core router, so the route goes there.
     let route = format!("route add {public} via {PRIVATE_IP} dev site{site} onlink");
     assert!(Command::new("ip").args(route.split(' ')).finish().status.success());
 }

@@ -1,4 +1,4 @@
-//! Members that are listed by IP address move while the cluster is off, and get only a new list.
+//! Instances change their IP addresses while stopped, and need only a new `--initial-cluster`.
 
 use crate::{
     faults::{
@@ -33,12 +33,12 @@ fn exchange_and_renumber(protection: Protection) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn members_exchange_their_addresses_and_all_move_with_tls() {
+fn instances_recover_from_swapped_and_new_addresses_with_tls() {
     exchange_and_renumber(Protection::Certificates);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn members_exchange_their_addresses_and_all_move_without_tls() {
+fn instances_recover_from_swapped_and_new_addresses_without_tls() {
     exchange_and_renumber(Protection::None);
 }

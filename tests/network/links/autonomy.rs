@@ -1,7 +1,7 @@
-//! Direct links need no service.
+//! Direct links keep working while all instances are down.
 //!
-//! Tests start in the order of their names. This one comes first, and the others run while it
-//! waits.
+//! Tests start in the order of their names. This module sorts first among the link tests, so that
+//! the rest can run while its test sleeps.
 
 use std::{thread, time::Duration};
 

@@ -17,7 +17,7 @@ use crate::{
 
 const NODES: u8 = 10;
 
-/// Waits until the nodes are one chain, sorts them in its order, and returns since when they are.
+/// Waits until the nodes form one chain, and sorts them in its order. Returns when it was formed.
 pub(super) fn wait_until_whole(nodes: &mut [Node]) -> Instant {
     eventually("the chain is whole", || {
         let first = nodes.iter_mut().position(|node| node.neighbour("tail").is_none())?;

@@ -90,7 +90,7 @@ fn expect(complaints: &[String], check: &str, words: &str) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_closed_stun_port_is_not_taken_for_stun_being_off() {
+fn the_doctor_distinguishes_a_blocked_stun_port_from_disabled_stun() {
     let mut cloud = Cloud::new();
     cloud.start(1, |_| String::new());
     cloud.net.publish(SERVER, &format!("udp dport 3478 drop; dnat to {PRIVATE}"), false);
@@ -106,7 +106,7 @@ fn a_closed_stun_port_is_not_taken_for_stun_being_off() {
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_load_balancer_needs_an_address_for_each_relay() {
     let mut cloud = Cloud::new();
-    // With affinity, the client stays at instance 1, and one at site 11 at instance 2.
+    // Simulate session affinity: site 10 always reaches instance 1, and site 11 instance 2.
     cloud.net.add(CLIENT + 1, Access::NoUdp);
     let (ip, other) = (cloud.ip(), cloud.net.ip(CLIENT + 1));
     let rules = format!(
@@ -123,7 +123,7 @@ fn a_load_balancer_needs_an_address_for_each_relay() {
     expect(&complaints, "relay", "its own public address in --relay-addresses");
     expect(&complaints, "relay", "1 of 3 instances");
 
-    // The advice ends the warning, and nodes at two instances link.
+    // Following the doctor's advice ends the warning, and nodes at different instances can link.
     cloud.start(3, |id| format!("--relay-addresses udp://{ip}:3000{id},tcp://{ip}:3000{id}"));
     assert_eq!(cloud.complaints(), [""; 0]);
     let mut nodes = [CLIENT, CLIENT + 1].map(|site| {

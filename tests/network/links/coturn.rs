@@ -80,7 +80,7 @@ fn nodes_without_a_direct_path_link_through_coturn() {
     let _coturn = start_coturn(&net, dir.path());
     let mut service = start_instance(&net, dir.path(), SECRET);
 
-    // One allocates over UDP, the other over TCP.
+    // One node reaches the relay over UDP, and the other node over TCP.
     let url = new_chain();
     let mut nodes = [SYMMETRIC, NO_UDP].map(|site| Node::start(net.host(site), &[&url]));
     for node in &mut nodes {
@@ -101,7 +101,7 @@ fn nodes_without_a_direct_path_link_through_coturn() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn the_doctor_tells_networks_apart() {
+fn the_doctor_diagnoses_nat_kinds_blocked_udp_and_a_lost_quorum() {
     let mut hosted = start_service(&[]);
     hosted.add_client(HOME, Access::Home);
     hosted.add_client(SYMMETRIC, Access::Symmetric);
@@ -115,7 +115,7 @@ fn the_doctor_tells_networks_apart() {
         [("warn  nat", "blocked"), ("warn  relay", "does not answer"), ("ok    relay", "TLS at")];
     expect_doctor(hosted.net.host(NO_UDP), &secure, 0, &expected);
 
-    // The URL names one instance, which advertises the others.
+    // The URL names one instance, which advertises the other two.
     let [second, third] = [2, 3].map(|id| format!("{}:8081", hosted.net.ip(id)));
     let expected = [("ok    nat", "independent mapping, port changed"), ("ok    join", &second)];
     expect_doctor(hosted.net.host(HOME), &["host1.test"], 0, &expected);

@@ -16,11 +16,11 @@ use crate::{
     support::net::{Access, Bottleneck},
 };
 
-/// What forwarding may add to a link's delay, and the pipes of sender and receiver to the whole.
+/// The latency allowed for each forwarding hop, and for the sender's stdin and receiver's stdout.
 const HOP_MS_MAX: f64 = 4.0;
 const ENDS_MS_MAX: f64 = 20.0;
 
-/// Starts a node behind each of these many home routers, and returns them in chain order.
+/// Starts `count` nodes, each behind its own home router, and returns them in chain order.
 fn start_chain(hosted: &mut Hosted, first_site: u8, count: u8) -> Vec<Node> {
     let url = new_chain();
     let nodes = (first_site..first_site + count).map(|site| {
@@ -36,7 +36,7 @@ fn start_chain(hosted: &mut Hosted, first_site: u8, count: u8) -> Vec<Node> {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_forwarder_leaves_while_lines_queue_for_a_slow_node() {
+fn no_message_is_lost_when_a_forwarder_leaves_with_a_backlog_for_a_slow_node() {
     let mut hosted = start_service(&[]);
     let [mut a, mut b, mut c] = start_chain(&mut hosted, FIRST_SITE, 3).try_into().ok().unwrap();
     let queue = Duration::from_millis(100);
@@ -53,7 +53,7 @@ fn a_forwarder_leaves_while_lines_queue_for_a_slow_node() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_broadcast_crosses_one_link_after_another() {
+fn broadcast_latency_is_bounded_by_the_sum_of_the_link_latencies() {
     let (mut hosted, mut first_site) = (start_service(&[]), FIRST_SITE);
     for count in if is_soak() { &[10, 100][..] } else { &[4] } {
         let mut nodes = start_chain(&mut hosted, first_site, *count);
@@ -68,7 +68,7 @@ fn a_broadcast_crosses_one_link_after_another() {
             let what = format!("{count} nodes, from the {place} until all have it");
             let times = Vec::from_iter(times);
             print_times(&what, &times);
-            // The manual: the sum of the links' delays, and about 1 ms for each hop.
+            // The manual promises the sum of the links' latencies, plus about 1 ms for each hop.
             let hops = sender.max(nodes.len() - 1 - sender) as f64;
             let limit = (hops * (ROUND_TRIP_MS as f64 / 2.0 + HOP_MS_MAX) + ENDS_MS_MAX) / 1e3;
             assert!(!is_soak() || percentile(&times, 50) <= limit, "{what}: over {limit:.2} s");

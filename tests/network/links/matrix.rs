@@ -1,4 +1,4 @@
-//! Every kind of network with every other, and neighbours on one LAN.
+//! Links nodes in every pair of network kinds, and neighbours on one LAN.
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{hosted::Hosted, is_soak, support::net::Access};
 /// The long form notes a link's route this long after the start.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 
-/// What became of two nodes.
+/// The outcome of one attempt to link two nodes.
 struct Trial {
     first_message: Option<Duration>,
     /// The route that the table shows.
@@ -107,7 +107,7 @@ fn all_pairs_of_networks_get_an_encrypted_link() {
 
     let cases = (0..rounds).flat_map(|round| pairs.clone().map(move |pair| (round, pair)));
     let results = in_pool(cases, 6, |(round, [a, b])| {
-        // The later node is the ICE controller and the QUIC client, so the two take turns.
+        // The later node is the ICE controller and the QUIC client, so alternate the join order.
         let order = if (round + a + b) % 2 == 0 { [a, b] } else { [b, a] };
         let numbers = [site(order[0], 0), site(order[1], 1)];
         ([a, b], try_pair(&hosted, Sites { numbers, kinds: order.map(|kind| KINDS[kind].0) }))

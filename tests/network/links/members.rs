@@ -22,8 +22,8 @@ fn start_chain(hosted: &mut Hosted, ends: Access) -> [BlockingNode; 3] {
     })
 }
 
-/// Sends messages until one passes the middle by, and returns the bytes that the first site has
-/// sent straight to the last for that one.
+/// Sends messages from the first node to the last, until a message bypasses the middle node.
+/// Returns how many bytes the first site sent directly to the last site for that message.
 fn bypass_middle(hosted: &Hosted, [first, _, last]: &mut [BlockingNode; 3]) -> usize {
     eventually("a message passes the middle by", || {
         let capture = hosted.net.capture(SITES[0]);
@@ -41,7 +41,7 @@ fn allocations(hosted: &Hosted) -> f64 {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn ends_behind_home_routers_link_directly() {
+fn chain_ends_behind_home_routers_get_a_direct_member_link() {
     let mut hosted = start_service(&[]);
     let mut nodes = start_chain(&mut hosted, Access::Home);
     eventually("it is direct", || {
@@ -52,7 +52,7 @@ fn ends_behind_home_routers_link_directly() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn ends_behind_symmetric_nats_link_by_the_relay() {
+fn chain_ends_behind_symmetric_nats_get_a_relayed_member_link() {
     let mut hosted = start_service(&[]);
     let mut nodes = start_chain(&mut hosted, Access::Symmetric);
     assert!(bypass_middle(&hosted, &mut nodes) < MESSAGE_BYTES / 4);

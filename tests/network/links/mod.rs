@@ -71,7 +71,6 @@ pub(crate) fn start_service(flags: &'static [&'static str]) -> Hosted {
     Hosted::with(ROUND_TRIP_MS, flags, is_soak().then(exclusive))
 }
 
-/// Two sites.
 #[derive(Clone, Copy, Debug)]
 struct Sites {
     numbers: [u8; 2],
@@ -117,7 +116,7 @@ fn in_pool<T, R: Send>(
     concurrently(0..threads, Duration::from_millis(500), work).into_iter().flatten().collect()
 }
 
-/// Polls like [`crate::support::eventually`], but leaves the verdict to the caller.
+/// Polls like [`crate::support::eventually`], but returns `None` on a timeout.
 pub(crate) fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = clock::now() + PATIENCE;
     loop {

@@ -1,5 +1,5 @@
-//! The largest packets on paths of the smallest MTU. `EMNetChain node` sends no unreliable
-//! messages, so the nodes that do are the library's.
+//! Sends the largest packets over paths with the smallest MTU. The test of unreliable messages uses
+//! the client library, because `EMNetChain node` cannot send them.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ fn unreliable_messages_of_1200_bytes_pass_a_path_mtu_of_1280() {
     concurrently(pairs, Duration::ZERO, |sites| {
         let both_done = Barrier::new(2);
         let sent = concurrently([0, 1], Duration::ZERO, |end| {
-            // A thread has the host's network but not its resolver.
+            // Use an IP address: a thread can enter a host's network, but cannot use its resolver.
             let is_v6 = matches!(sites.kinds[end], Ipv6Only | DualStack);
             let host = if is_v6 { format!("[{}]", net.ipv6(1)) } else { net.ip(1).to_string() };
             let url = format!("emnet://{host}/site{}", sites.numbers[0]);
@@ -80,7 +80,7 @@ fn unreliable_messages_of_1200_bytes_pass_a_path_mtu_of_1280() {
     });
 }
 
-/// TURN's header takes a full packet beyond 1,280 bytes in IPv6, and beyond 1,260 in IPv4.
+/// With TURN's header, a full packet exceeds 1,280 bytes in IPv6, and 1,260 bytes in IPv4.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn the_relay_fragments_what_exceeds_the_path_mtu_and_the_doctor_notices_if_that_fails() {

@@ -22,7 +22,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// How a link runs.
+/// The path of a link. `Direct` and `Relayed` imply that the link is encrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     Direct,
@@ -77,7 +77,7 @@ impl Node {
         Life { events: self.events().to_vec(), name: self.name, sent, ended_at }
     }
 
-    /// Starts another program with the same input and output, given the node's name.
+    /// Starts a program that behaves like `node --json --stdin`. `command` gets the node's name.
     pub(crate) fn start_as(command: impl FnOnce(&str) -> Command) -> Self {
         let name = unique("node");
         let terminal = Terminal::start(command(&name));
@@ -100,7 +100,7 @@ impl Node {
         self.wait_for(|event| event["event"] == "service" && event["id"].is_string())
     }
 
-    /// Returns the last of these kinds of event, on one side or on any.
+    /// Returns the latest event of one of these kinds. `part` restricts it to the head or the tail.
     fn last(&mut self, kinds: &[&str], part: Option<&str>) -> Option<&(Instant, Value)> {
         self.events().iter().rfind(|(_, event)| {
             kinds.iter().any(|kind| event["event"] == *kind)
@@ -108,13 +108,13 @@ impl Node {
         })
     }
 
-    /// Returns the name of a neighbour that is up, and since when it is.
+    /// Returns the name of the neighbour on one side and the time of linking, if the link is up.
     pub(crate) fn neighbour(&mut self, part: &str) -> Option<(String, Instant)> {
         let (at, event) = self.last(&["up", "down"], Some(part))?;
         Some((event["name"].as_str()?.to_owned(), *at))
     }
 
-    /// Returns how the link runs that changed last.
+    /// Returns the route of the link that changed last, or `None` if that link is down.
     pub(crate) fn route(&mut self) -> Option<Route> {
         let (_, event) = self.last(&["link", "down"], None)?;
         match (event["path"].as_str()?, event["encrypted"].as_bool()?) {
@@ -129,10 +129,10 @@ impl Node {
         self.events().iter().filter(|(_, event)| event["event"] == "down").count()
     }
 
-    /// Broadcasts a new line that ends with this text, and returns it as others print it.
+    /// Broadcasts a unique line that ends with `text`, and returns it as the recipients print it.
     pub(crate) fn say(&mut self, text: &str) -> String {
         let line = format!("{}{text}", unique("line"));
-        // If the node has exited, the failure is that nobody hears the line.
+        // Ignore errors: if the node has exited, the test fails later because nobody gets the line.
         let _ = self.terminal.try_type_line(&line);
         format!("{}: {line}", self.name)
     }
@@ -143,7 +143,7 @@ impl Node {
     }
 }
 
-/// Has each node broadcast one line, and returns when the last node had them all.
+/// Has each node broadcast one line, and returns the time at which the last delivery happened.
 #[track_caller]
 pub(super) fn converse(nodes: &mut [Node], text: &str) -> Instant {
     let mut last = clock::now();
@@ -163,12 +163,12 @@ pub(super) struct Pair {
     pub(super) nodes: [Node; 2],
     /// When the second process started.
     pub(super) started: Instant,
-    /// From then until the first node had its first message, if it ever had.
+    /// The time from `started` until the first node received a message, or `None` on a timeout.
     pub(super) first_message: Option<Duration>,
 }
 
 impl Pair {
-    /// Starts one node and, when that has joined, one that has a line to send.
+    /// Starts a node, waits until it has joined, and starts a second node that sends a line.
     pub(super) fn start(hosted: &Hosted, sites: Sites, arguments: &[&str]) -> Self {
         let mut first = Node::start(hosted.net.host(sites.numbers[0]), arguments);
         let has_joined = first.wait_joined().is_some();

@@ -1,4 +1,4 @@
-//! Paths that are slow, that open late, and that are given up.
+//! Links over high latency, direct paths that open late, and the release of relay allocations.
 
 use std::time::Duration;
 
@@ -62,14 +62,14 @@ fn a_relayed_link_takes_a_direct_path_that_opens_later() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_stopped_command_frees_its_allocations() {
+fn a_node_frees_its_relay_allocations_on_sigterm() {
     let mut hosted = start_service(&[]);
     let sites = add_pairs(&mut hosted, &[[Symmetric, Symmetric]])[0];
     let allocations = || {
         let count = |id| hosted.metric(id, "relay_allocations{transport=\"udp\"}");
         INSTANCES.map(count).iter().sum::<f64>()
     };
-    // The exit races with the last datagram, so once is not enough.
+    // Repeat, because the process's exit races with the datagram that frees its allocation.
     for _ in 0..5 {
         let mut pair = Pair::link(&hosted, sites);
         assert!(allocations() > 0.0);

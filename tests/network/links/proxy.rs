@@ -29,10 +29,10 @@ use crate::{
 const PROXY: u8 = FIRST_SITE;
 const NEIGHBOUR: u8 = FIRST_SITE + 1;
 
-/// Its firewall drops all but DNS and connections to the proxy.
+/// A site whose firewall drops everything except DNS and connections to the proxy.
 const FILTERED: u8 = FIRST_SITE + 2;
 
-/// It has a route only to DNS and to the proxy.
+/// A site that has routes only to the DNS server and to the proxy.
 const UNROUTED: u8 = FIRST_SITE + 3;
 
 /// A name of instance 1 that only the proxy knows.

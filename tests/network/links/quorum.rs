@@ -1,4 +1,4 @@
-//! Relayed links and the instances that carry them: what they hold at one, and the loss of two.
+//! The relay allocations that a link uses, and relayed links after the cluster loses its quorum.
 
 use super::{
     Sites, add_pairs,
@@ -22,8 +22,8 @@ fn grants(hosted: &Hosted, id: u8) -> f64 {
     hosted.metric(id, "relay_grants_total{outcome=\"granted\"}")
 }
 
-/// Links two nodes whose sessions are at these instances, and waits until each has asked its own
-/// for a relay. On a busy machine a node may fail over meanwhile; then both start again.
+/// Links two nodes whose sessions are at `ids`, and waits until each has a relay grant from its own
+/// instance. Retries with new nodes if a node fails over, as it may on a busy machine.
 fn link_at(hosted: &Hosted, sites: Sites, ids: [u8; 2]) -> Pair {
     let attempt = |_| {
         let (url, before) = (new_chain(), INSTANCES.map(|id| grants(hosted, id)));
@@ -59,11 +59,11 @@ fn close(pair: Pair) {
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_link_takes_two_allocations_at_each_instance_that_relays_it() {
     let mut hosted = start_service(&[]);
-    // Over TCP, an allocation ends with its node.
+    // Use TCP, where an allocation ends as soon as its node exits.
     let sites = add_pairs(&mut hosted, &[[NoUdp, NoUdp]])[0];
     for (ids, expected) in [([1, 1], [2.0, 0.0, 0.0]), ([2, 3], [0.0, 2.0, 2.0])] {
         let mut pair = link_at(&hosted, sites, ids);
-        // Time for allocations that must not be made.
+        // Allow time for surplus allocations to appear, so that the check below would catch them.
         (0..3).for_each(|_| _ = converse(&mut pair.nodes, ""));
         std::thread::sleep(SILENCE);
         poll(|| (allocations(&hosted) == expected).then_some(()));
@@ -72,7 +72,7 @@ fn a_link_takes_two_allocations_at_each_instance_that_relays_it() {
     }
 }
 
-/// Has instances 1 and 2 relay a link over UDP and one over TCP, and then fail.
+/// Relays two links (UDP and TCP) through instances 1 and 2, fails both, and checks the links.
 fn survive(fail: fn(&mut Hosted, u8)) {
     let mut hosted = start_service(&[]);
     let sites = add_pairs(&mut hosted, &[[Symmetric, Symmetric], [NoUdp, Symmetric]]);

@@ -20,11 +20,11 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a pair is started until it uses the chosen instance.
+/// How many times to start a pair, at most, until its link uses the chosen instance.
 const ATTEMPTS_MAX: usize = 5;
 
-/// Returns the instance that each node sends its messages to, if there is one. Each selects its own
-/// path, so they may differ once their sessions are at different instances.
+/// Returns the instance through which each node relays its messages, if any. Each node selects its
+/// own path, so the two may differ if their sessions are at different instances.
 fn relays_of(hosted: &Hosted, pair: &mut Pair) -> [Option<u8>; 2] {
     let captures = pair.sites.numbers.map(|site| hosted.net.capture(site));
     let (text, lines) = ("x".repeat(1000), 5);
@@ -68,7 +68,7 @@ impl Relays {
         pairs
     }
 
-    /// Returns the time until each pair has exchanged lines again.
+    /// Kills the relaying instance, and returns how long each pair takes to exchange lines again.
     fn kill(&mut self, id: u8) -> Vec<Duration> {
         let pairs = self.link_through(id);
         let killed = clock::now();
@@ -76,7 +76,7 @@ impl Relays {
         concurrently(pairs, Duration::ZERO, |mut pair| converse(&mut pair.nodes, "") - killed)
     }
 
-    /// Returns the time until each pair's messages took another instance, and kills this one.
+    /// Drains the relaying instance and then kills it. Returns how long each link took to move.
     fn drain(&mut self, id: u8) -> Vec<Duration> {
         let mut pairs = self.link_through(id);
         let drained = clock::now();
@@ -137,7 +137,7 @@ fn links_recover_from_a_nat_flush_and_a_new_address() {
             };
             flushed.push(recover_from(&|| hosted.net.flush_nat(site)));
             renumbered.push(recover_from(&|| _ = hosted.net.renumber(site, 10 + round)));
-            // The faults hit the other end of the next link.
+            // Reverse the join order, so that the next faults hit the other end of the link.
             sites.numbers.reverse();
             sites.kinds.reverse();
         }

@@ -1,4 +1,4 @@
-//! A line on which a TCP handshake takes longer than one dial waits.
+//! A line on which a TCP handshake takes longer than the timeout of one connection attempt.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ fn a_node_joins_over_a_round_trip_of_three_seconds_and_names_the_cause_meanwhile
     let mut hosted = start_service(&[]);
     hosted.add_client(FIRST_SITE, Access::Home);
     hosted.net.delay(FIRST_SITE, Duration::from_millis(1500));
-    // The slow handshake alone may complete before any dial has failed, and so without trouble.
+    // Cut the line at first, or the slow handshake might succeed before any trouble is reported.
     (1..=3).for_each(|instance| hosted.net.cut(instance, FIRST_SITE));
     let mut node = Node::start(hosted.net.host(FIRST_SITE), &[&new_chain()]);
     node.wait_for(|event| event["trouble"].is_string()).expect("it reports trouble");

@@ -1,5 +1,5 @@
 //! Rust and Python nodes in all kinds of network broadcast while nodes and instances are killed.
-//! With `EMNETCHAIN_TEST_NO_DIRECT_LINKS=1` they have only the chain.
+//! With `EMNETCHAIN_TEST_NO_DIRECT_LINKS=1` they open no member links, and use only the chain.
 
 use std::{
     thread,
@@ -29,7 +29,7 @@ const INSTANCE_DOWN_TICKS: u32 = 300;
 /// One process, from its start to its death.
 struct Member {
     node: Node,
-    /// The lines that it was given, with their times.
+    /// The lines that the node was told to broadcast, with their times.
     sent: Vec<(Instant, String)>,
     killed_at: Option<Instant>,
 }
@@ -48,12 +48,12 @@ impl Member {
     }
 }
 
-/// Returns all processes that have run.
+/// Runs the scenario, and returns all processes, including the killed processes.
 fn run(hosted: &mut Hosted, nodes: usize, ticks: u32) -> Vec<Member> {
     let (url, mut chance) = (new_chain(), TestRng::new());
     let mut living = Vec::from_iter((0..nodes).map(|slot| Member::start(hosted, &url, slot)));
     living.iter_mut().for_each(|member| _ = member.node.wait_joined().expect("it joins"));
-    // The oldest node is the host, and every third kill takes it.
+    // The oldest node is the host, and it is the victim of every third kill.
     let (mut dead, mut ages) = (Vec::new(), Vec::from_iter(0..nodes));
     let started = clock::now();
     for tick in 1..=ticks {

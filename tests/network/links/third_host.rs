@@ -56,7 +56,7 @@ impl Session {
     }
 }
 
-/// A TURN client that sends whatever it is told to, whether or not the relay has allowed it.
+/// A TURN client that sends to any peer, whether or not the relay has granted a permission.
 struct TurnClient {
     socket: UdpSocket,
     user: String,
@@ -148,7 +148,7 @@ fn the_relay_sends_nothing_to_a_third_host() {
         assert_eq!(own.ask(CHANNEL_BIND, address), Some(code));
         own.send(address, b"lost");
     }
-    // A permission for the partner covers nobody else.
+    // A permission for the link's other allocation does not extend to the third host.
     assert_eq!(own.ask(CREATE_PERMISSION, peer_address), None);
     third.iter().for_each(|(ip, _)| own.send((*ip, peer_address.port()).into(), b"lost"));
     own.send(peer_address, b"sent");

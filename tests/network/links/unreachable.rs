@@ -12,7 +12,7 @@ use crate::support::{
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn without_a_relay_both_report_the_cause_and_a_newcomer_still_links() {
+fn without_a_relay_unlinkable_nodes_report_the_cause_and_a_newcomer_still_links() {
     let mut hosted = start_service(&["--relay", "off"]);
     for (site, access) in (FIRST_SITE..).zip([Symmetric, Symmetric, Public]) {
         hosted.add_client(site, access);

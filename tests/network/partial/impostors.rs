@@ -1,5 +1,5 @@
-//! A second machine starts with the settings of a running instance: a twin with an empty disk, or a
-//! copy with the instance's data. It must exit, and the cluster must not notice.
+//! A second machine starts with the settings of a running instance: a *twin* with an empty disk, or
+//! a *copy* with the instance's data. The second machine must exit without disturbing the cluster.
 
 use std::{process::Command, thread, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 /// Longer than the instances take to report a partial failure.
 const OBSERVED: Duration = Duration::from_secs(8);
 
-/// Waits until the leader counts on all instances, and the followers have connected to each other.
+/// Waits until the cluster is fully connected and can tolerate a failure. Returns the leader.
 fn wait_healthy(fleet: &Fleet) -> u8 {
     let connections = r#"emnetchain_raft_connections{kind="calls"}"#;
     fleet.running().for_each(|(_, instance)| instance.expect_metric(connections, 2.0));
@@ -63,20 +63,20 @@ fn refuse_twins_and_copies(mut fleet: Fleet) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn twins_and_copies_are_refused_among_names_with_tls() {
+fn duplicate_instances_are_refused_in_a_cluster_with_dns_names_and_tls() {
     refuse_twins_and_copies(Fleet::start_named(Protection::Certificates));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn twins_and_copies_are_refused_among_addresses_without_tls() {
+fn duplicate_instances_are_refused_in_a_cluster_with_ip_addresses_and_no_tls() {
     refuse_twins_and_copies(Fleet::start(3, Protection::None, Disks::Plain, &[]));
 }
 
 /// The old process's connections stay open at its peers, and the DNS keeps the old address.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn an_instance_that_returns_from_a_power_cut_is_no_copy() {
+fn an_instance_that_returns_from_a_power_cut_is_not_mistaken_for_a_duplicate() {
     for was_leader in [false, true] {
         let mut fleet = Fleet::start_named(Protection::Certificates);
         let leader = wait_healthy(&fleet);

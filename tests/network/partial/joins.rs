@@ -1,4 +1,4 @@
-//! Measures when an instance serves: clients keep joining there, and the test records each WELCOME.
+//! Measures an instance's availability: clients keep joining, and each WELCOME is recorded.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -15,13 +15,13 @@ use std::{
 use emnetchain::clock;
 use serde_json::json;
 
-/// How long a client waits for each answer. It is longer than a join takes on the slowest disks.
+/// The timeout for each response. It is longer than a join takes on the slowest disks.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time between two clients. It adds to every gap.
+/// The time between the starts of two clients. A measured gap can be too long by this much.
 const INTERVAL: Duration = Duration::from_millis(400);
 
-/// After this many clients, only every third is started. That makes the long form cheap.
+/// After this many clients, the rate drops to a third, which saves CPU time in the long form.
 const DENSE_CLIENTS: u32 = 150;
 
 /// The clients of one instance. They stop when this is dropped.

@@ -1,4 +1,4 @@
-//! Partial failures: a path or a disk of the cluster half works, while clients reach every
+//! Partial failures: a network path or a disk of the cluster degrades, while clients reach every
 //! instance. The cluster must keep serving, without repeated elections and without losing a member.
 //!
 //! Each of the [`rows`] is a fault with its bounds, and runs with and without TLS between the

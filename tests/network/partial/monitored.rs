@@ -39,7 +39,7 @@ struct Monitored<'a> {
 }
 
 pub(super) fn run() {
-    // The oracle of the legacy clients knows no deadlines.
+    // Use long timeouts, because the legacy clients' oracle does not model their expiry.
     let fleet = Fleet::start(3, Protection::Certificates, Disks::Slowed, &UNHURRIED);
     let (mut chance, history) = (TestRng::new(), History::default());
     let name = Name::new(fleet.net.dns(), chance.fork());
@@ -130,8 +130,8 @@ impl Monitored<'_> {
     }
 }
 
-/// Waits until this is the only one of [`ALERTS`] that fires, and checks that it stays so. The
-/// test's rules fire after 2 s instead of a minute, so the fault's first seconds may raise others.
+/// Waits until `alert` is the only one of [`ALERTS`] that fires, and checks that this holds for 5
+/// s. The test's rules fire after 2 s, not a minute, so other alerts may fire briefly at first.
 fn expect_only(prometheus: &Prometheus, alert: &str) {
     prometheus.expect_firing(&[alert]);
     prometheus.expect_clear(&Vec::from_iter(ALERTS.into_iter().filter(|other| *other != alert)));

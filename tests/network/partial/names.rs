@@ -1,5 +1,5 @@
-//! Faults of the DNS, in a cluster whose membership has names. A restarted instance serves if the
-//! others can find it at all. Otherwise it names the true cause, and blames no healthy instance.
+//! DNS faults in a cluster that lists its instances by name. A restarted instance must serve if its
+//! peers can find it at all. Otherwise it must report the true cause, and blame no healthy peer.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
 /// Far less than the 30 s for which CoreDNS caches an answer.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 
-/// What the other instances log when they connect past the DNS.
+/// What an instance logs when it reaches a peer by the peer's source address instead of by DNS.
 const BYPASS: &str = "connected to the source address";
 
 /// Starts a cluster, and returns it with its leader and a follower.
@@ -60,7 +60,7 @@ fn restart_at_a_new_address(protection: Protection) {
     assert_serves_soon(&fleet, moved);
     assert_eq!(fleet.leader(), Some(leader));
     assert!(fleet.at(leader).expect_log(BYPASS).contains(&format!("host{moved}.test")));
-    // It can lead too: both others must find it to forward their requests.
+    // The moved instance can lead too, which requires both followers to find it and forward to it.
     eventually("the leadership moves", || {
         (fleet.operate(leader, &["transfer-leader", &moved.to_string()]).0 == 0).then_some(())
     });
@@ -69,19 +69,19 @@ fn restart_at_a_new_address(protection: Protection) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_stale_record_hides_no_instance_with_tls() {
+fn a_moved_instance_serves_despite_a_stale_dns_record_with_tls() {
     restart_at_a_new_address(Protection::Certificates);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_stale_record_hides_no_instance_without_tls() {
+fn a_moved_instance_serves_despite_a_stale_dns_record_without_tls() {
     restart_at_a_new_address(Protection::None);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn without_dns_an_instance_returns_at_its_address_and_explains_itself_at_another() {
+fn without_dns_an_instance_rejoins_at_its_old_address_and_blames_dns_at_a_new_address() {
     let (mut fleet, leader, follower) = start(Protection::Certificates);
     // Followers connect to each other a second after their start.
     let connections = r#"emnetchain_raft_connections{kind="calls"}"#;
@@ -110,11 +110,11 @@ fn without_dns_an_instance_returns_at_its_address_and_explains_itself_at_another
     assert_serves_soon(&fleet, follower);
 }
 
-/// The closed port stands for a NAT, whose source address leads nowhere. A former leader remembers
-/// no other leader, and a former follower does.
+/// The closed port simulates a NAT, whose source address does not lead back to the instance. Both
+/// roles are tested, because only a former follower remembers another instance as the leader.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn an_instance_that_nobody_finds_names_its_own_address() {
+fn an_unreachable_instance_reports_its_own_address_as_the_cause() {
     for was_leader in [false, true] {
         let (mut fleet, leader, follower) = start(Protection::Certificates);
         let moved = if was_leader { leader } else { follower };

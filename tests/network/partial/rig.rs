@@ -1,4 +1,4 @@
-//! A cluster with clients at every instance, and the run that judges it during one fault.
+//! A cluster with clients at every instance, and the measurement of its outages during one fault.
 
 use std::{
     collections::BTreeMap,
@@ -41,9 +41,8 @@ pub(super) struct Row {
     pub(super) instances: u8,
     /// The instances' flags, beyond their addresses and the operator's access.
     pub(super) flags: &'static [&'static str],
-    /// Begins the fault.
     pub(super) begin: fn(&mut Rig),
-    /// Is called again and again while the fault lasts.
+    /// Runs in a loop while the fault lasts.
     pub(super) repeat: fn(&mut Rig),
     /// Makes further checks after the measurement, while the fault still lasts.
     pub(super) check: fn(&Rig),
@@ -99,7 +98,7 @@ impl Row {
     }
 }
 
-/// The cluster and its clients. The clients are dropped first.
+/// The cluster and its clients. The clients' fields come first, so that they are dropped first.
 pub(super) struct Rig {
     joins: BTreeMap<u8, Joins>,
     pub(super) room: Room,
@@ -108,9 +107,8 @@ pub(super) struct Rig {
     pub(super) fleet: Fleet,
     /// The leader before the fault.
     pub(super) leader: u8,
-    /// The other instances.
     pub(super) followers: Vec<u8>,
-    /// Gaps count from this time on.
+    /// The start of the measurement of gaps, which are periods without a successful join.
     since: Instant,
 }
 
@@ -134,12 +132,12 @@ impl Rig {
         self.measure_from_now();
     }
 
-    /// Leaves the time until now out of the gaps.
+    /// Restarts the measurement, so that earlier outages do not count as gaps.
     pub(super) fn measure_from_now(&mut self) {
         self.since = clock::now();
     }
 
-    /// Waits until these instances have each welcomed another client.
+    /// Waits until a quorum or all instances, as `serving` says, have each welcomed a new client.
     pub(super) fn wait_for(&self, serving: Serving) {
         let now = clock::now();
         let needed = match serving {
@@ -211,7 +209,7 @@ impl Rig {
         self.state_write = Some(connection);
     }
 
-    /// Makes the syncs of these instances take this long.
+    /// Sets the sync latency of these instances' disks.
     pub(super) fn slow_down(&self, ids: &[u8], time: Duration) {
         ids.iter().for_each(|id| self.fleet.disk(*id).take(time));
     }
@@ -238,7 +236,6 @@ impl Rig {
     }
 }
 
-/// Lets time pass.
 pub(super) fn pause(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
 }

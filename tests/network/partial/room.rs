@@ -9,7 +9,6 @@ use crate::{
     support::net::{Access, Net, SERVICE_NAME},
 };
 
-/// The room's chain.
 pub(super) const ROOM: &str = "room";
 
 /// The members, each at a site of its own.

@@ -39,7 +39,7 @@ pub(super) fn large_packets_are_lost() -> Row {
     Row { begin, ..DEFAULT }
 }
 
-/// The large write reaches the leader from a follower, which will repeat it at the next leader.
+/// The large write goes through a follower, which will retry it at the next leader.
 pub(super) fn large_packets_from_the_leader_are_lost() -> Row {
     let begin = |rig: &mut Rig| {
         rig.lose_large_packets(false);
@@ -68,7 +68,7 @@ pub(super) fn transfer_from_a_leader_with_a_closed_port() -> Row {
     Row { begin, seconds: 8, ..DEFAULT }
 }
 
-/// A join takes a few syncs, and no other leader would be faster.
+/// No election may happen, because no other leader would be faster. A join takes a few syncs.
 pub(super) fn all_disks_are_slow() -> Row {
     let begin = |rig: &mut Rig| rig.slow_down(&rig.fleet.ids(), SLOW_SYNC);
     Row {
@@ -129,7 +129,7 @@ pub(super) fn leader_reaches_only_a_lagging_follower() -> Row {
             lengthen_log(rig.fleet.at(rig.leader));
         }
         let last = rig.status(lagging, "last_log_index");
-        // Healing the receiver would remove the bottleneck, so the leader's end opens last.
+        // Healing a site clears the throttles towards it, so throttle after healing the follower.
         [lagging, one, other].into_iter().for_each(|id| rig.fleet.net.heal(id));
         rig.fleet.net.throttle_path(rig.leader, lagging, THIN);
         rig.fleet.net.heal(rig.leader);
@@ -145,7 +145,7 @@ pub(super) fn leader_reaches_only_a_lagging_follower() -> Row {
 /// The third instance reaches both, so all three can serve if it leads.
 pub(super) fn leader_and_follower_are_separated() -> Row {
     let begin = |rig: &mut Rig| rig.fleet.net.separate(rig.leader, &rig.followers[..1]);
-    // All instances are ready, so only these reports keep an operator from stopping the third.
+    // All instances are ready, so only these warnings tell an operator not to stop the third.
     let check = |rig: &Rig| {
         let third = rig.followers[1];
         let warning = format!("Warning: instance {} cannot connect to instance", rig.leader);
@@ -159,7 +159,7 @@ pub(super) fn leader_and_follower_are_separated() -> Row {
 }
 
 /// The third instance's connection to the follower has just failed too, so the leader waits longer
-/// before it gives way. All three must still serve within the promised time.
+/// before it hands over. All three instances must still serve within the promised 15 s.
 pub(super) fn leader_and_restarted_follower_are_separated() -> Row {
     let begin = |rig: &mut Rig| {
         let restarted = rig.followers[0];
@@ -179,7 +179,7 @@ pub(super) fn syncs_take_half_a_second() -> Row {
 pub(super) fn transfer_target_is_cut_off() -> Row {
     let begin = |rig: &mut Rig| {
         let (target, term) = (rig.followers[0], rig.term());
-        // The cut catches the requests while they are on the line.
+        // Add latency, so that the partition drops the vote requests while they are in flight.
         rig.fleet.net.delay(target, Duration::from_millis(150));
         let (fleet, leader) = (&rig.fleet, rig.leader);
         thread::scope(|scope| {
@@ -193,7 +193,7 @@ pub(super) fn transfer_target_is_cut_off() -> Row {
     Row { begin, ..DEFAULT }
 }
 
-/// The first outage deposes the leader. Its returns must not disturb its successor.
+/// The first outage deposes the leader. Its reconnections must not disturb the new leader.
 pub(super) fn leaders_network_flaps() -> Row {
     let repeat = |rig: &mut Rig| {
         rig.fleet.net.separate(rig.leader, &rig.followers);
@@ -237,7 +237,7 @@ fn stall_star(rig: &mut Rig, delay_ms: u64) {
     rig.slow_down(&rig.followers, FOR_EVER);
     thread::sleep(STALL);
     rig.slow_down(&rig.fleet.ids(), Duration::ZERO);
-    // No cluster can serve without a disk.
+    // Exclude the stall from the measurement: no cluster can serve while all its disks hang.
     rig.measure_from_now();
 }
 
@@ -246,7 +246,7 @@ fn stall_star(rig: &mut Rig, delay_ms: u64) {
 fn lengthen_log(leader: &Service) {
     let request = format!(r#"{{"msg":"ADD_PEER","IP_Peer":"{}"}}"#, "a".repeat(64));
     thread::scope(|scope| {
-        // More clients at once would share their entries.
+        // With more concurrent clients, the leader would batch several requests into one entry.
         for _ in 0..PROPOSALS_IN_FLIGHT_MAX {
             scope.spawn(|| {
                 let mut client =

@@ -49,7 +49,7 @@ fn assert_outlasts_a_restart(nodes: usize, late: usize) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_host_that_returns_late_stays_the_host_of_two() {
+fn the_host_of_two_nodes_keeps_its_role_if_it_reconnects_late() {
     assert_outlasts_a_restart(2, 0);
 }
 
@@ -67,8 +67,8 @@ struct Outage {
 }
 
 impl Outage {
-    /// Returns outages of one, two and all instances in turn. Those of the short form are just long
-    /// enough to break the relayed links.
+    /// Returns outages of one, two and all instances in turn. In the short form, an outage is just
+    /// long enough to break the relayed links.
     fn schedule(chance: &mut TestRng) -> Vec<Self> {
         let (count, [shortest, longest]) = if is_soak() { (20, [2, 25]) } else { (3, [5, 6]) };
         let outages = (0..count).map(|round| {
@@ -91,7 +91,7 @@ struct Deployment {
 
 impl Deployment {
     fn start() -> Self {
-        // Before a restore, each stop would wait for clients that have nowhere to go.
+        // The stops before a restore would otherwise wait for clients that cannot move anywhere.
         let flags = &["--http-addr", "[::]:9180", "--shutdown-deadline", "1s"];
         let (mut hosted, mut sites) = (Hosted::with(20, flags, is_soak().then(exclusive)), SITES);
         let targets = INSTANCES.map(|id| {

@@ -31,7 +31,7 @@ impl Node {
         events.filter(|event| event["event"] == kind).collect()
     }
 
-    /// Returns its id, while it has a session and no link fails.
+    /// Returns the node's id, or `None` unless the node has a session and reports no trouble.
     pub(super) fn id(&self) -> Option<Value> {
         let status = self.events("service").pop()?;
         (status["id"].is_string() && status["trouble"].is_null()).then(|| status["id"].clone())
@@ -96,7 +96,7 @@ impl Room {
         });
     }
 
-    /// Asserts that each node has only ever been linked with those that joined before and after it.
+    /// Asserts that each node has only ever linked with its neighbours in the join order.
     #[track_caller]
     pub(super) fn assert_same_neighbours(&self, after: &str) {
         for (index, node) in self.nodes.iter().enumerate() {
@@ -108,7 +108,7 @@ impl Room {
         }
     }
 
-    /// Asserts that too, and that no node has seen another host or epoch, or a member leave.
+    /// Asserts that no node has seen a different neighbour, a new host or epoch, or a departure.
     #[track_caller]
     pub(super) fn assert_unchanged(&self, after: &str) {
         self.assert_same_neighbours(after);

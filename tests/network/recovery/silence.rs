@@ -18,7 +18,7 @@ use crate::{
 
 const HOST_CHANGE_TIME_MAX: Duration = Duration::from_secs(8);
 
-/// Unnoticed, the host would stay until its session times out, which is beyond the tests' patience.
+/// If the service missed the freeze, the test would time out before the host's session does.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_host_that_freezes_with_its_neighbour_is_replaced() {

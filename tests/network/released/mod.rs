@@ -1,4 +1,4 @@
-//! The last release's npm package and pages, beside today's. The compatibility check runs this.
+//! Tests the last release's npm package and pages against this version, for compatibility.
 
 use std::{
     fs,
@@ -21,7 +21,7 @@ use crate::{
     web::browser::{Browser, PACKAGE, SITE, build_package},
 };
 
-/// Returns a site with the release's pages twice: in `old` on its package, and in `new` on today's.
+/// Returns a site with the release's pages twice: in `old` and `new`, one for each package.
 fn site(release: &Path) -> TempDir {
     let (site, old) = (TempDir::new().unwrap(), release.join("proto-docs/clients/web"));
     let manual = fs::read_to_string(old.join("README.md")).unwrap();
@@ -53,7 +53,7 @@ pub(crate) fn build_optimised_released_program() -> PathBuf {
     build_part("optimised").join("target/release/EMNetChain")
 }
 
-/// Builds a part of the release, and returns the directory of them all.
+/// Builds a part of the last release, and returns the directory that holds all its parts.
 fn build_part(part: &str) -> PathBuf {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/run");
     run_build_command(Command::new(script).arg(part));
@@ -75,7 +75,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());
 
-        // Each package is the older and the newer end of a link with the other.
+        // In this order, each package is once the older and once the newer end of a mixed link.
         let tabs = ["old", "new", "old"].map(|package| {
             let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
             tab.join("ws://127.0.0.1:8081");

@@ -33,9 +33,9 @@ impl Bystanders {
             instances: INSTANCES.len() as u8,
             tls: Some(TlsKey::P256),
             requires_tokens: true,
-            // One thread stands for all members. At the priority of a single player, it gets so
-            // little CPU time that it reconnects them too slowly. The instances are then not
-            // behind, so they do not extend the recovery, and the last members time out.
+            // One thread simulates all members. At normal priority it gets too little CPU time to
+            // reconnect them all. The instances, which are not overloaded, then do not extend their
+            // recovery period, and the last members time out.
             crowd_niceness: -10,
             ..Setup::default()
         };

@@ -41,7 +41,7 @@ struct Report {
     frames: u64,
     /// By sender, the number of frames up to the newest reliable message.
     inputs: BTreeMap<String, u64>,
-    /// The same for unreliable messages.
+    /// As `inputs`, for unreliable messages.
     positions: BTreeMap<String, u64>,
     positions_received: u64,
     departures: Vec<String>,
@@ -92,7 +92,7 @@ impl Game {
             Player { terminal: Terminal::start(command), bytes_read: 0 }
         });
         let mut game = Self { players: players.collect(), is_restored: false };
-        // All players are then owed every message, from frame 0 on.
+        // Start only when all have joined, so that each player is owed every message from frame 0.
         eventually("the players have joined", || {
             game.ask_all("report").iter().all(|it| it.members == PLAYERS.len()).then_some(())
         });
@@ -130,7 +130,7 @@ impl Game {
         assert!(caught_up.is_some(), "the game is stuck: {before:#?} became {reports:#?}");
     }
 
-    /// Returns the process of the first player, so that a leak would show.
+    /// Returns the process id of the first player, which the soak watches for leaks.
     pub(super) fn first_pid(&self) -> u32 {
         self.players[0].terminal.pid()
     }

@@ -7,8 +7,8 @@ use crate::{
     support::{descriptors, resident_kib},
 };
 
-/// What a peak may gain, in KiB or descriptors. The legacy clients' records and the watch's events
-/// are growth by design, and a purge of the log removes only whole segments.
+/// How much a gauge's peak may grow, in KiB or descriptors. Some growth is normal: the legacy
+/// clients' records and the watch's events accumulate, and a log purge removes only whole segments.
 const MEMORY: u64 = 8 * 1024;
 const DESCRIPTORS: u64 = 8;
 const REGISTRY: u64 = 8 * 1024;
@@ -46,8 +46,8 @@ impl Gauges {
         self.note("an instance: other files".to_owned(), REGISTRY, size("--exclude raft ."));
     }
 
-    /// Prints each gauge's peak in each third of the run. The first third warms up. Returns the
-    /// gauges whose last third exceeds the second.
+    /// Prints each gauge's peak in each third of the run. The first third is warm-up. Returns the
+    /// gauges whose last peak exceeds the second peak by more than their allowance.
     pub(super) fn report(&self) -> Vec<String> {
         let mut grown = Vec::new();
         for (name, (allowance, readings)) in &self.0 {

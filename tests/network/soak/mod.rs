@@ -46,15 +46,15 @@ use crate::{
     web::browser::build_package,
 };
 
-/// How late in a round a fault begins, and how long it lasts. Even two in a row leave a member
-/// within the 30 s for which it is owed messages.
+/// The ranges of a fault's start within a round, and of its length. Even after two faults in a row,
+/// a member has been absent for less than the 30 s for which it is owed messages.
 const BEGIN_MS: [u64; 2] = [0, 3000];
 const LENGTH_MS: [u64; 2] = [300, 7000];
 
 /// The site of all legacy clients.
 const LEGACY_SITE: u8 = 8;
 
-/// The new answers that legacy clients get between two rounds.
+/// How many new responses the legacy clients must get between two rounds.
 const LEGACY_ANSWERS: u64 = 10;
 
 /// How often each member broadcasts, and a legacy client asks for its neighbours again.
@@ -83,7 +83,7 @@ struct Soak<'a> {
 }
 
 impl Soak<'_> {
-    /// Returns the gauges that have grown.
+    /// Runs the upgrade, the faults and the restore. Returns the gauges that have grown.
     fn run(&mut self, ca: &Path, length: Duration, faults_min: usize) -> Vec<String> {
         self.settle();
         for id in INSTANCES {
@@ -111,7 +111,7 @@ impl Soak<'_> {
         let grown = gauges.report();
         self.bystanders.expect_connections(&self.hosted);
 
-        // All memberships begin anew.
+        // A restore ends all memberships, so departures are expected from here on.
         self.watcher.iter_mut().for_each(|it| it.excuse(self.room.names()));
         self.game.iter_mut().for_each(|it| it.is_restored = true);
         let sessions_before = self.bystanders.sessions();
@@ -138,8 +138,8 @@ impl Soak<'_> {
     fn round(&mut self, service: ServiceFault) {
         let slots = self.chance.shuffled(&Vec::from_iter(0..MEMBERS.len()));
         let members = [slots[0], slots[1]].map(|slot| (slot, Room::draw(slot, &mut self.chance)));
-        // With a member missing or the chain broken, a flush may rightly end in doubt. So a member
-        // leaves only when both are over.
+        // If a member is missing or the chain is broken, a leaving member's flush may rightly fail.
+        // So wait until the room has recovered from the previous round.
         if members.iter().any(|(_, fault)| *fault == MemberFault::Leave) {
             self.expect_exact_members();
             self.room.wait_until_chain_is_whole();
@@ -162,7 +162,7 @@ impl Soak<'_> {
                     (begin + 1, service_end)
                 }
                 Fault::Member(_, MemberFault::Leave) => (0, length),
-                // This thread waits for a page to join, so it could not repair the service.
+                // End after the service's fault, because this thread blocks until the page rejoins.
                 Fault::Member(_, MemberFault::Reload | MemberFault::Close) => {
                     (begin + 1, service_end.max(begin + length) + 1)
                 }
@@ -209,7 +209,7 @@ impl Soak<'_> {
         self.game.iter_mut().for_each(Game::expect_all_playing);
         self.bystanders.expect_all_present();
         self.watcher.iter_mut().for_each(|it| it.expect_members(&self.room.names()));
-        // The oracle of legacy clients knows no gather window, so they join and repair in the calm.
+        // Legacy clients work only between faults: their oracle does not model the gather window.
         let (crowd, enough) = (self.crowd, self.crowd.history.count() + LEGACY_ANSWERS);
         let has_enough = || (crowd.history.count() >= enough).then_some(());
         let (tip, _) = self.hosted.net.host(LEGACY_SITE).within(|| {
@@ -237,7 +237,7 @@ impl Soak<'_> {
     }
 }
 
-/// Ends the background threads, also when the test fails. Then it tells what the members have seen.
+/// Stops the background threads when dropped. On a failure, it also prints the members' events.
 struct Stopping<'a>(&'a AtomicBool, &'a Crowd<'a>, &'a Room<'a>);
 
 impl Drop for Stopping<'_> {
@@ -289,7 +289,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     let grown = thread::scope(|scope| {
         let _stopping = Stopping(&is_over, &crowd, &room);
         scope.spawn(|| repeat(&mut || room.talk()));
-        // A thread stays in the network in which it began.
+        // A thread inherits the network namespace in which it is spawned.
         soak.hosted.net.host(LEGACY_SITE).within(|| {
             scope.spawn(|| {
                 repeat(&mut || {
@@ -304,7 +304,7 @@ fn everything_together_loses_nothing_and_does_not_grow() {
 
     room.wait_until_all_hear_all();
     let settled = history.settled();
-    // In parallel, because there are thousands.
+    // Check the legacy clients in parallel, because there are thousands.
     soak.hosted.net.host(LEGACY_SITE).within(|| {
         thread::scope(|scope| {
             for some in settled.chunks(settled.len().div_ceil(8)) {
@@ -317,6 +317,6 @@ fn everything_together_loses_nothing_and_does_not_grow() {
     let mut lives = room.end_all();
     lives.extend(soak.watcher.take().map(Watcher::into_life));
     check_lives(&lives, soak.elapsed().as_secs() as usize * MEMBERS.len());
-    // A short run is all warm-up.
+    // Only the long form checks for growth, because a short run never gets past its warm-up.
     assert!(!is_soak() || grown.is_empty(), "these grow: {grown:?}");
 }

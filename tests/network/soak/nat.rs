@@ -1,5 +1,5 @@
-//! Legacy clients behind a NAT. They must announce its public address, whereas their oracle names
-//! the sockets of members 127.0.0.1, and those of strangers 127.0.0.2.
+//! Translates the addresses of legacy clients behind a NAT. They must announce its public address,
+//! but their oracle uses 127.0.0.1 for members, and 127.0.0.2 for sockets in no chain (strangers).
 
 use std::{
     net::{IpAddr, SocketAddr},

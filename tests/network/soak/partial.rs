@@ -1,5 +1,5 @@
-//! The soak's partial failures: the leader half works, while clients reach every instance. The
-//! suite `partial` bounds the outage of each fault; here they meet a crowd and the members' faults.
+//! The soak's partial failures: the leader's network or disk degrades, while clients reach every
+//! instance. The suite `partial` tests each fault alone; here they overlap with members' faults.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     support::{eventually, net::Firewall},
 };
 
-/// Longer than a leader may take for a sync before it hands over to a follower.
+/// Longer than the sync latency at which a leader hands over to a follower.
 const SLOW_SYNC: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug)]

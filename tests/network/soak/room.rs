@@ -29,13 +29,13 @@ pub(super) const CHAIN: &str = "soak";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It keeps its identity through a restart.
+    /// `EMNetChain node` with a secret file, so that it keeps its identity through a restart.
     Rust,
     Python,
     Page,
 }
 
-/// The first keeps its process, so that a leak would show.
+/// The first member is never restarted, so that a leak in its process would show.
 pub(super) const MEMBERS: [(Kind, Access); 7] = [
     (Kind::Rust, Access::Home),
     (Kind::Page, Access::Home),
@@ -243,7 +243,7 @@ impl<'a> Room<'a> {
         }
     }
 
-    /// Has each member that runs broadcast a line.
+    /// Has each running member broadcast a line, unless the member is paused.
     pub(super) fn talk(&self) {
         for player in self.state().players.iter_mut().flatten().filter(|it| !it.is_paused) {
             let now = clock::now();
@@ -256,7 +256,7 @@ impl<'a> Room<'a> {
     }
 
     pub(super) fn wait_until_all_hear_all(&self) {
-        // A member is owed only what is sent once it runs.
+        // Wait for all members to join: a member is not owed messages from before its start.
         for slot in 0..MEMBERS.len() {
             eventually(&format!("member {slot} joins"), || {
                 let mut state = self.state();
@@ -307,7 +307,7 @@ impl<'a> Room<'a> {
         });
     }
 
-    /// Tells what the members have lately reported beside messages.
+    /// Returns the members' recent events other than messages, for a failure report.
     pub(super) fn story(&self) -> String {
         let lives =
             Vec::from_iter(self.state().players.iter_mut().flatten().map(|it| it.life(None)));

@@ -23,7 +23,7 @@ pub(super) const LONG_LIVED: u8 = 1;
 
 const ROUND_TRIP_MS: u64 = 40;
 
-/// Legacy clients ask about repairs of any age.
+/// Keeps finished repairs for the whole soak, because legacy clients repeat repairs of any age.
 const FLAGS: [&str; 2] = ["--retention", "24h"];
 
 /// Gives the data a file system that can be filled, and adds tokens, pages and the watch.
@@ -67,14 +67,14 @@ pub(super) fn leader(hosted: &Hosted) -> u8 {
 pub(super) enum ServiceFault {
     Upgrade(u8),
     Kill(u8),
-    /// All but the long-lived one.
+    /// Kills all instances except [`LONG_LIVED`].
     KillMajority,
     Pause(u8),
     /// Clients still reach it, but the other instances do not.
     Partition(u8),
     Unplug(u8),
     FullDisk(u8),
-    /// Names the leader.
+    /// The number is the leader's id.
     Partial(PartialFault, u8),
 }
 
@@ -83,7 +83,7 @@ pub(super) fn others(id: u8) -> impl Iterator<Item = u8> {
 }
 
 impl ServiceFault {
-    /// Returns the clean failures, in a random order.
+    /// Returns one fault of each kind except upgrades and partial faults, in a random order.
     pub(super) fn one_of_each(chance: &mut TestRng) -> Vec<Self> {
         let mortal = Vec::from_iter(others(LONG_LIVED));
         let faults = [
@@ -141,8 +141,8 @@ impl ServiceFault {
     }
 }
 
-/// Writes a large state through an instance, which uses up some of the room that a log has
-/// preallocated. Returns whether the write has succeeded; it fails during an election.
+/// Writes a large state through an instance, which uses up some of the Raft log's preallocated disk
+/// space. Returns whether the write has succeeded; it fails during an election.
 pub(super) fn write_ballast(hosted: &Hosted, id: u8) -> bool {
     hosted.at(id, |instance| {
         let version = call(instance, "/state?chain=ballast", &Value::Null).1["version"].as_u64();

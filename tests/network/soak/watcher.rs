@@ -1,5 +1,5 @@
-//! A back end that watches the soak's room. It must come to list every member, and never hear that
-//! one has left which had no fault of its own.
+//! A back end that watches the soak's room. It must eventually list every member, and may see a
+//! member leave only if that member has suffered a fault.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,7 @@ pub(super) struct Watcher {
     bytes_read: usize,
     /// The name of each member, by its id.
     members: BTreeMap<String, String>,
-    /// The names of those that may be reported as gone.
+    /// The names of the members that may be reported as gone.
     excused: BTreeSet<String>,
     /// The names from before a reset, until the new list is complete.
     forgotten: BTreeSet<String>,
@@ -62,13 +62,13 @@ impl Watcher {
         self.excused.extend(names);
     }
 
-    /// Waits until it lists these members, which then have no excuse any more.
+    /// Waits until the watcher lists these members. From then on, their departure is an error.
     pub(super) fn expect_members(&mut self, names: &BTreeSet<String>) {
         eventually_eq("what the watcher lacks", || names - &self.read(), BTreeSet::new());
         self.excused.retain(|name| !names.contains(name));
     }
 
-    /// Waits until it has heard of the restore. Its earlier list must not end an excuse.
+    /// Waits until the watcher has seen the restore. Until then, its member list is out of date.
     pub(super) fn expect_restore(&mut self) {
         eventually("the watcher hears of the restore", || {
             self.read();
@@ -103,7 +103,7 @@ impl Watcher {
                     let name = self.members.remove(&text("id")).expect("it was a member");
                     assert!(self.excused.contains(&name), "a false alarm about {name}: {event}");
                 }
-                // A reset repeats the last one.
+                // Skip duplicates, because the service repeats the last host event after a reset.
                 "host"
                     if event["id"].is_string()
                         && self.hosts.last().is_none_or(|it| it.1 != event) =>
@@ -116,7 +116,7 @@ impl Watcher {
         self.members.values().cloned().collect()
     }
 
-    /// Returns its hosts, which must be those of the members.
+    /// Returns the host events as a [`Life`], so that the oracle compares them with the members'.
     pub(super) fn into_life(self) -> Life {
         Life { name: "watcher".to_owned(), events: self.hosts, sent: Vec::new(), ended_at: None }
     }

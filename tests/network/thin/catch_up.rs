@@ -1,4 +1,4 @@
-//! An instance behind a thin line catches up, by entries or by a snapshot.
+//! An instance behind a slow or lossy line catches up, from log entries or from a snapshot.
 
 use std::{process::Command, thread, time::Duration};
 
@@ -23,7 +23,7 @@ pub(super) fn status(fleet: &Fleet, id: u8, key: &str) -> u64 {
     read_status(fleet.at(id), "/status")[key].as_u64().expect(key)
 }
 
-/// A follower misses states, and returns to a new leader, which must search for the end of its log.
+/// A follower misses state writes, and returns to a new leader, which must find where its log ends.
 pub(super) fn by_entries(line: Line, protection: Protection) {
     let _exclusive = exclusive();
     let mut fleet = Fleet::start(3, protection, Disks::Plain, &[]);
@@ -61,7 +61,7 @@ impl Compacted {
         let mut client = Client::connect((server.chain().ip(), 8082).into());
         while status(&fleet, 1, "applied_index") < 11_000 {
             for _ in 0..250 {
-                // Two entries, which leave nothing in the registry.
+                // Adding and looking up a peer writes two log entries, but leaves no record.
                 client.send(r#"{"msg":"ADD_PEER","IP_Peer":"a"}"#);
                 let added: Value = client.object().parse().unwrap();
                 client.send(json!({"msg": "ASK_IP", "id": added["id"]}).to_string());
@@ -81,7 +81,7 @@ impl Compacted {
         backup.args(["--admin-token-file", &self.fleet.token()]);
         let output = backup.arg(format!("--http-addr={}", server.address("HTTP"))).finish();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        // The log is checked, and then purged, once a second.
+        // Wait for the purge: the instance checks once a second whether it can purge its log.
         thread::sleep(Duration::from_secs(2));
         server.metric("emnetchain_snapshot_bytes") as usize
     }

@@ -62,7 +62,7 @@ pub(super) fn use_cubic(fleet: &Fleet, id: u8) {
     fleet.net.host(id).shell("ip route change $(ip route show default) congctl cubic");
 }
 
-/// What a transfer has cost.
+/// The duration and the traffic of a transfer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cost {
     pub(super) time: Duration,
@@ -103,7 +103,7 @@ impl Cost {
         Self { time: times[times.len() / 2], bytes: all.bytes / copies }
     }
 
-    /// Returns the time by which a transfer that takes as long as this one has evidently failed.
+    /// Returns a generous deadline for a transfer that is expected to take `self.time`.
     pub(super) fn deadline(self) -> Instant {
         clock::now() + 3 * self.time + Duration::from_secs(30)
     }
@@ -121,7 +121,6 @@ impl Cost {
     }
 }
 
-/// Waits until a condition holds.
 #[track_caller]
 pub(super) fn wait_until(deadline: Instant, what: &str, mut holds: impl FnMut() -> bool) {
     while !holds() {

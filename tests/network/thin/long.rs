@@ -19,7 +19,7 @@ use crate::{
     support::eventually,
 };
 
-/// In the order of their numbers of states, because one registry grows through all of them.
+/// Sorted by their number of states, because one growing registry is used for all of these lines.
 const LINES: [Line; 4] = [Line::KBIT_250, Line::MBIT_2, Line::LOSSY, Line::MBIT_20];
 
 /// Declares the tests that run with and without TLS.
@@ -140,7 +140,7 @@ fn both_ends_name_a_disk_that_is_too_small_for_the_snapshot() {
     wait_until(deadline, "it is ready", || fleet.at(id).get("/readyz").0 == 200);
 }
 
-/// Entries of two states each make the 10,000 kept entries larger than the log's bound.
+/// At two states per entry, the 10,000 entries that the log retains would exceed its size limit.
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn rewritten_states_cause_one_snapshot_and_leave_the_log_within_its_bound() {

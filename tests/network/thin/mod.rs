@@ -1,4 +1,4 @@
-//! Replication over thin and lossy lines between the instances.
+//! Replication over low-bandwidth ("thin") and lossy lines between the instances.
 //!
 //! Each scenario also copies its bytes over the same line with plain TCP, and prints the ratio of
 //! the two times (`make performance STAGES=lines`). The tests assert only what does not depend on

@@ -1,4 +1,4 @@
-//! A crowd that starts at once. It takes all processors, so it cannot run beside tests that wait.
+//! 200 nodes start at once. They use all CPUs, so this cannot run beside tests with timeouts.
 
 use std::time::Duration;
 

@@ -32,7 +32,7 @@ fn peak_memory(process: &Terminal) -> Option<u64> {
 }
 
 /// Sends a file in a new chain, prints the figures, and returns the time from the start of `send`
-/// until the last receiver has the file. The victim is killed when it has half.
+/// until the last receiver has the file. The receiver `victim` is killed halfway through.
 fn measure(lab: &Lab, file: &Path, count: usize, victim: Option<usize>) -> Duration {
     let bytes = file.metadata().unwrap().len();
     let chain = format!("files-{bytes}-{count}-{}", victim.is_some());

@@ -1,4 +1,4 @@
-//! A host that addresses a hundred members, on loopback. They take all processors.
+//! A room's host exchanges addressed messages with 100 members on loopback. This uses all CPUs.
 
 use std::collections::BTreeSet;
 

@@ -21,7 +21,7 @@ use crate::{
 /// NATs between any two of which there is a direct path, so that no relay limits the rate.
 const NATS: [Access; 4] = [Access::Home, Access::OpenWrt, Access::Carrier, Access::Cone];
 
-/// The site of the instance. Clients have the following ones.
+/// The site of the instance. The clients get the following sites.
 const SERVICE_SITE: u8 = 1;
 
 /// The longest that one transfer may take, with unoptimised code on a busy machine.

@@ -82,7 +82,7 @@ impl Lab {
         self.wrapped_receiver(chain, host, &[])
     }
 
-    /// Starts a receiver through a command that ends by executing it.
+    /// Starts a receiver with the command prefix `wrapper`, which must `exec` the receiver.
     pub(super) fn wrapped_receiver(
         &self,
         chain: &str,
@@ -145,7 +145,7 @@ fn a_receiver_that_was_cut_off_gets_only_what_it_lacks() {
     let [far, middle] = &receivers[..] else { unreachable!() };
     patiently("it has a part", || (middle.bytes() >= 4 * MIB).then_some(()));
     middle.terminal.signal("STOP");
-    // The rest is more than the chain's history holds.
+    // The paused receiver misses more than the nodes' history holds, so the sender must resend.
     patiently("the other has the file", || far.has_file().then_some(()));
     middle.terminal.signal("CONT");
     assert!(patiently("the sender exits", || sender.exit_status()).success());
@@ -159,11 +159,11 @@ fn a_receiver_that_was_cut_off_gets_only_what_it_lacks() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_receiver_that_starts_behind_the_senders_backlog_gets_the_file() {
+fn a_receiver_that_joins_while_the_sender_has_a_backlog_gets_the_file() {
     let (_exclusive, lab) = (exclusive(), Lab::new(3));
     let line = Bottleneck { bits_per_second: 8 * MB, queue: Duration::from_millis(50), loss: 0.0 };
     lab.net.throttle(lab.sites[0], line);
-    // The sender's node accepts all of it at once.
+    // The file is small enough for the sender's node to queue all of it at once.
     let (file, early) = (lab.random_file(4 * MB), lab.receiver("files", 1));
     let mut sender = lab.sender("files", &file, 1, "5min");
     patiently("it has half", || (early.bytes() >= 2 * MB).then_some(()));

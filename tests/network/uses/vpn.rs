@@ -36,7 +36,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-/// Runs the example for the first time, and returns the line that it asks for.
+/// Runs the example without a hosts file, and returns the hosts line that its error asks for.
 fn first_run(lab: &Lab, site: u8, address: Ipv4Addr) -> String {
     let run = example::linux::run(builder(lab, site), address, "", async {});
     let error = lab.net.host(site).within(|| block_on(run)).unwrap_err().to_string();
@@ -58,7 +58,7 @@ impl Member {
         let run = move || block_on(example::linux::run(builder, address, &hosts, stopped)).unwrap();
         let host = lab.net.host(site);
         let thread = host.within(|| thread::spawn(run));
-        // Until then, packets for the VPN would take the default route.
+        // Wait for the route, or packets for the VPN would take the default route.
         eventually("it has a route", || host.shell("ip route").contains("10.77.0.").then_some(()));
         Self { address, stop: Some(stop), thread: Some(thread) }
     }
@@ -122,7 +122,7 @@ fn packets_received(host: &Host) -> u64 {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, ping"]
-fn a_member_gets_neither_the_address_nor_the_packets_of_another() {
+fn a_member_cannot_take_over_another_members_address_or_packets() {
     require(&["ping"]);
     let (_exclusive, lab) = (exclusive(), Lab::new(3));
     let [client, thief, owner] = lab.sites[..] else { unreachable!() };
@@ -151,7 +151,7 @@ fn a_member_gets_neither_the_address_nor_the_packets_of_another() {
 }
 
 #[test]
-fn a_bad_hosts_file_is_refused_with_its_fault() {
+fn a_bad_hosts_file_is_refused_with_the_reason() {
     let [one, other] = ["A", "Q"].map(|letter| format!("10.77.0.1 {}\n", letter.repeat(43)));
     for (hosts, fault) in [("10.77.0.1 abc", "KEY: 10.77.0.1 abc"), (&(one + &other), "two keys")] {
         let run = example::linux::run(Node::builder("127.0.0.1:0"), address_of(1), hosts, async {});
@@ -159,7 +159,7 @@ fn a_bad_hosts_file_is_refused_with_its_fault() {
     }
 }
 
-/// They share a public address, so they try each other's private ones, those of the VPN included.
+/// The hosts share a public address, so they try each other's private addresses, even the VPN's.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, ping"]
 fn isolated_hosts_behind_one_nat_lose_no_ping() {

@@ -22,13 +22,13 @@ use crate::{
 /// The npm package's directory.
 pub(crate) const PACKAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/proto-docs/clients/web");
 
-/// Where a browser has its directory.
+/// The URL at which the browser's driver serves a directory.
 pub(crate) const SITE: &str = "http://localhost:8000";
 
-/// Longer than the driver's own timeouts, which say more.
+/// Longer than the driver's own timeouts, whose error messages are more helpful.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Builds the package. It must come before the test network, which reaches no registry.
+/// Builds the package. Call this before creating the test network, which has no npm registry.
 pub(crate) fn build_package() {
     static BUILT: LazyLock<String> = LazyLock::new(|| {
         require(&["node", "npm"]);
@@ -43,7 +43,7 @@ struct Driver {
     lines: Vec<(Instant, Value)>,
 }
 
-/// It is closed when dropped.
+/// A browser and its driver process. The browser is closed when this is dropped.
 pub(crate) struct Browser {
     driver: Mutex<Driver>,
     last_id: AtomicU64,
@@ -73,7 +73,6 @@ impl Browser {
         browser
     }
 
-    /// Opens a tab.
     pub(crate) fn open(&self, url: &str) -> Tab<'_> {
         let tab = Tab { browser: self, number: self.next_id(), name: String::new() };
         tab.ask("open", url);
@@ -130,7 +129,7 @@ impl Drop for Browser {
 pub(crate) struct Tab<'a> {
     browser: &'a Browser,
     number: u64,
-    /// That of its latest node.
+    /// The name of the node that last joined in this tab.
     pub(crate) name: String,
 }
 
@@ -167,7 +166,7 @@ impl Tab<'_> {
         self.join_with(url, json!({}))
     }
 
-    /// The same with further options.
+    /// As [`Self::join`], with further options.
     #[track_caller]
     pub(crate) fn join_with(&mut self, url: impl Into<Value>, mut options: Value) -> Value {
         self.name = crate::links::node::unique("page");
@@ -175,7 +174,7 @@ impl Tab<'_> {
         self.run(&format!("start({}, {options})", url.into()))
     }
 
-    /// Returns whether one of the browser's last lines is a matching event of its node.
+    /// Returns whether the driver's last `count` lines have a matching event of this tab's node.
     pub(crate) fn has_among_last(&self, count: usize, matches: impl Fn(&Value) -> bool) -> bool {
         let is_it = |(_, line): &(_, Value)| line["name"] == self.name && matches(line);
         self.browser.look(|lines| lines.iter().rev().take(count).any(is_it))
@@ -201,7 +200,7 @@ impl Tab<'_> {
         assert!(poll(is_logged).is_some(), "never logged: {text}");
     }
 
-    /// Broadcasts a new line, and returns it as others get it.
+    /// Broadcasts a unique line, and returns it as the recipients get it.
     pub(crate) fn say(&self) -> String {
         let line = crate::links::node::unique("line");
         self.tell("evaluate", format!("say({line:?})"));

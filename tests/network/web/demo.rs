@@ -80,7 +80,7 @@ fn the_plain_demo_stays_on_loopback_and_shows_the_readmes_greeting() {
     let ada = enter(&browser, LAPTOP_URL, "ada");
     let _greeter = Terminal::start(command);
     ada.expect(&format!("{CHAT}.endsWith('to you: hello, ada')"));
-    // This greeting has as many bytes as a cursor.
+    // "hello, b" has as many bytes as a cursor message, and must still be shown as chat.
     let b = enter(&browser, LAPTOP_URL, "b");
     b.expect(&format!("{CHAT}.endsWith('to you: hello, b')"));
 }

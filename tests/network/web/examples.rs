@@ -69,7 +69,7 @@ fn the_editor_merges_edits_and_shows_a_late_joiner_the_text_and_the_cursors() {
     expect(&bob, "output", "bob at 8, cy at 1");
 }
 
-/// Asks for the uptime, and returns by how much of the file the download advances until the answer.
+/// Requests the uptime, and returns the fraction of the file that arrives before the response.
 const PROGRESS_DURING_COMMAND: &str = "new Promise((resolve) => {
     const [bar, output] = ['progress', 'output'].map((name) => document.querySelector(name));
     const before = bar.value;

@@ -17,12 +17,12 @@ use crate::{
     support::{Finish as _, eventually, net::Access, privileged::require},
 };
 
-/// The origin of the manual's page: its browser serves it.
+/// The origin that replaces the manual's example. The browser's own host serves the page.
 const ORIGIN: &str = "http://host10.test:8000";
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_page_of_a_foreign_origin_is_told_the_setting() {
+fn a_page_of_a_forbidden_origin_gets_an_error_that_names_web_origins() {
     build_package();
     let desk = Desk::new("--web-origins https://game.example");
     let browser = Browser::start(desk.net.host(1));
@@ -41,7 +41,7 @@ fn a_page_survives_the_freeze_of_each_instance() {
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let (browser, [native, url]) = (Browser::start(hosted.net.host(10)), new_urls());
     let at = |id: u8| url.replace("chain.test", &format!("host{id}.test"));
-    // It learns of the other instances from this one.
+    // The page is given only instance 1, which must tell it about the other instances.
     let page = browser.join(at(1));
     let mut node = Node::start(hosted.net.host(11), &[&native, "--members"]);
     node.wait_joined().unwrap();
@@ -60,7 +60,7 @@ fn a_page_survives_the_freeze_of_each_instance() {
     assert_eq!((page.count("missed"), page.count("message")), (0, 6));
 }
 
-/// Applies a block of the page's settings on every host.
+/// Applies a block of settings from `deploy/web.md` on every host.
 fn configure(hosted: &Hosted, settings: &str) {
     let settings = settings.replace("https://game.test", ORIGIN);
     for id in INSTANCES {
@@ -73,7 +73,7 @@ fn configure(hosted: &Hosted, settings: &str) {
     }
 }
 
-/// Has the doctor check a URL, and a page there talk with a native node while each instance dies.
+/// Runs `doctor` on `endpoint`. Then a page talks to a native node while each instance is killed.
 fn follow(hosted: &mut Hosted, browser: &Browser, endpoint: &str) {
     let [native, _] = new_urls();
     let url = format!("{endpoint}{}", native.rsplit('/').next().unwrap());
@@ -93,7 +93,7 @@ fn follow(hosted: &mut Hosted, browser: &Browser, endpoint: &str) {
         node.hear(&page.say()).unwrap();
         hosted.start(id);
         hosted.wait_ready();
-        // A link finds its standby relay.
+        // Give the link time to set up its standby relay before the next kill.
         thread::sleep(Duration::from_secs(1));
     }
     page.run("node.leave()");
@@ -110,7 +110,7 @@ fn pages_join_by_tls_directly_and_behind_nginx() {
     hosted.enable_tls();
     hosted.add_client(10, Access::Public);
     hosted.add_client(11, Access::Home);
-    // The page must reach the relay by these URLs too.
+    // Block the direct path, so that the page must also reach the relay by these URLs.
     hosted.net.separate(10, &[11]);
     let browser = Browser::start(hosted.net.host(10));
     configure(&hosted, &direct);
@@ -133,7 +133,7 @@ fn pages_join_by_tls_directly_and_behind_nginx() {
     let error = tab.run("join('wss://chain.test/emnet/blue').catch((error) => error.message)");
     assert!(error.as_str().unwrap().contains("--web-proxies"), "{error}");
     configure(&hosted, &proxied);
-    // Only 443 leads to the service now.
+    // Block port 8081, so that the page can reach the service only through nginx.
     hosted.net.host(10).nft(
         "add table inet web; add chain inet web out { type filter hook output priority 0; }
          add rule inet web out tcp dport 8081 reject",

@@ -1,4 +1,4 @@
-//! Who a tab is after a remount, a crash, a duplication and a visit to another page.
+//! A tab's identity after a React remount, a crash, a duplication and a visit to another page.
 
 use std::path::Path;
 
@@ -60,7 +60,7 @@ fn a_cached_or_crashed_tab_returns_to_a_closed_room() {
     // A browser is free not to cache a page, or to evict it. The member must return then too.
     for attempt in 1.. {
         tab.run("node.detach()");
-        // A closed WebRTC connection blocks the cache for a moment, whose end no event tells.
+        // A closed WebRTC connection briefly blocks the cache, and no event says for how long.
         tab.run(&format!("new Promise((resolve) => setTimeout(resolve, 500 * {attempt}))"));
         tab.ask("visit", format!("{SITE}/LICENSE"));
         if tab.run("typeof node") == "object" {

@@ -1,4 +1,4 @@
-//! The package's interface, and what users do to a tab.
+//! Tests the package's API, and tabs that are reloaded, closed, hidden, busy or frozen.
 
 use emnetchain::clock;
 use serde_json::Value;

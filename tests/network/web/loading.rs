@@ -1,4 +1,4 @@
-//! Where the package loads, and what it says where it cannot.
+//! Loads the package from another origin, from a bundle, and under a Content Security Policy.
 
 use super::{
     Desk,

@@ -1,4 +1,4 @@
-//! A transfer from the optimised wheel to a page that outlasts the 32-bit counters of SCTP.
+//! The optimised wheel sends a page so much data that the 32-bit counters of SCTP overflow.
 
 use std::{path::Path, process::Command, thread, time::Duration};
 
@@ -42,7 +42,7 @@ const RECEIVER: &str = "async (url) => {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, maturin"]
-fn a_node_sends_a_page_more_than_4_gib_after_a_break() {
+fn a_node_sends_a_page_more_than_4_gib_after_a_brief_partition() {
     build_package();
     let python =
         run_build_command(Command::new(Path::new(PAGES).join("native/build")).arg("release"));
@@ -62,7 +62,7 @@ fn a_node_sends_a_page_more_than_4_gib_after_a_break() {
     hosted.net.separate(10, &[11]);
     thread::sleep(Duration::from_millis(500));
     [10, 11].into_iter().for_each(|site| hosted.net.heal(site));
-    // In steps, so that a stall fails the test soon, and a slow machine does not.
+    // Wait in steps with a timeout each, so that a stall fails soon but a slow machine passes.
     (32..=MIB).step_by(16).for_each(|mib| page.expect(&format!("mib >= {mib}")));
     sender.expect("sent");
     page.expect(is_direct);

@@ -61,7 +61,7 @@ impl<'a> MixedPair<'a> {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn on_one_lan_they_link_directly_and_talk_while_the_internet_line_is_down() {
+fn a_page_and_a_node_on_one_lan_link_directly_and_talk_while_the_internet_is_down() {
     build_package();
     let mut hosted = start_service(&[]);
     hosted.add_client(10, Access::Home);
@@ -76,10 +76,10 @@ fn on_one_lan_they_link_directly_and_talk_while_the_internet_line_is_down() {
     pairs.iter_mut().for_each(|pair| pair.expect(Route::Direct));
 }
 
-/// No end knows its public address. The third member's link with the first is a member link.
+/// No member can learn its public address. The first and third members use a member link.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn on_a_lan_that_passes_no_udp_they_link_directly_as_two_pages_do() {
+fn pages_and_a_node_link_directly_on_a_lan_whose_router_blocks_udp() {
     build_package();
     let mut hosted = start_service(&[]);
     hosted.add_client(10, Access::NoUdp);
@@ -97,7 +97,7 @@ fn on_a_lan_that_passes_no_udp_they_link_directly_as_two_pages_do() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_page_elsewhere_learns_no_private_address_by_listing_the_nodes_public_address() {
+fn a_remote_page_that_claims_the_nodes_public_address_learns_no_private_address() {
     build_package();
     let mut hosted = start_service(&[]);
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
@@ -115,7 +115,7 @@ fn a_page_elsewhere_learns_no_private_address_by_listing_the_nodes_public_addres
     assert!(!capture.contains("192.168."));
 }
 
-/// The page is the DTLS client. Firefox's first ClientHello does not fit, so it cuts the next anew.
+/// The page is the DTLS client. Firefox's first ClientHello is lost, and resent in smaller pieces.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_that_joins_second_links_directly_on_a_path_that_drops_large_packets() {
@@ -151,7 +151,7 @@ fn nothing_is_lost_when_the_direct_path_fails_the_node_moves_or_the_page_freezes
     pair.talk(1);
     pair.expect(Route::Direct);
 
-    // Long enough for the node to give the link up.
+    // Freeze the page for 6 s, which is long enough for the node to drop the link.
     pair.page.ask("freeze", true);
     let lines = Vec::from_iter((0..24).map(|_| {
         thread::sleep(Duration::from_millis(250));

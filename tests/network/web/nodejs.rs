@@ -45,7 +45,7 @@ fn a_bot_keeps_its_identity_in_a_file_and_ends_by_itself() {
     assert_eq!(fs::read_to_string(file).unwrap(), "notes");
 }
 
-/// A panic in WebAssembly is an uncaught error in the node's thread. So is a malformed order.
+/// Simulates a WebAssembly panic: a malformed message also throws an uncaught error in the worker.
 const CRASHING_BOT: &str = r#"import assert from "node:assert";
 import { once } from "node:events";
 import { join } from "emnetchain";
@@ -59,7 +59,7 @@ for (const call of ["broadcast", "flush", "leave"]) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, npm, clang"]
-fn a_crash_ends_the_loop_and_every_call_with_an_error() {
+fn a_worker_crash_fails_the_event_iterator_and_every_call() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     project.write("bot.js", CRASHING_BOT);
     project.start(desk.net.host(1), "node bot.js").succeed();

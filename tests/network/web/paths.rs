@@ -10,9 +10,9 @@ use crate::{
     support::net::Access,
 };
 
-/// Each kind has a page, which links with another kind's page and with a native node there. It has
-/// a direct path to the native node wherever two native nodes or two pages have a direct path. The
-/// long form takes all pairs.
+/// A page in each kind of network links with a page and a native node behind a home router, or in
+/// the long form in each kind of network. Its path to the native node must be direct wherever two
+/// native nodes or two pages would have a direct path.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
 fn a_page_links_with_a_page_and_a_native_node_over_every_kind_of_network() {

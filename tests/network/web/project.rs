@@ -19,7 +19,7 @@ join(`ws://127.0.0.1:8081/${location.hash.slice(1)}`).then((node) => {
   return node.broadcast("loaded");
 });"#;
 
-/// The same as a component, on the README's hook.
+/// [`SCRIPT`] as a React component, which uses the hook from `proto-docs/build/react.md`.
 const COMPONENT: &str = r#""use client";
 import { useEffect } from "react";
 import { useChain } from "./hook.js";
@@ -35,7 +35,7 @@ export default function Room() {
 pub(crate) struct Project(TempDir);
 
 impl Project {
-    /// It must come before the test network if it has `tools`, which are from the registry.
+    /// Call this before creating the test network if `tools` names packages from the npm registry.
     pub(crate) fn new(tools: &str) -> Self {
         build_package();
         Self::with_package(Path::new(PACKAGE), tools)
@@ -64,7 +64,7 @@ impl Project {
         fs::write(path, text).unwrap();
     }
 
-    /// Its own tools come before the package's.
+    /// Returns a shell command whose `PATH` prefers the project's tools to the package's.
     fn shell(&self, mut sh: Command, script: &str) -> Command {
         let path = format!("$PWD/node_modules/.bin:'{PACKAGE}/node_modules/.bin':$PATH");
         sh.arg("-ec").arg(format!("cd '{}'; PATH={path}; {script}", self.path().display()));

@@ -21,7 +21,7 @@ fn a_frozen_page_with_a_grace_is_away_and_stays_the_host() {
     let mut hosted = start_service(&[]);
     [10, 11].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let [_, url] = new_urls();
-    // Firefox can only be frozen as a whole.
+    // Use two browsers, because Firefox cannot freeze a single tab.
     let browsers = [10, 11].map(|site| Browser::start(hosted.net.host(site)));
     let [mut host, mut watcher] = browsers.each_ref().map(|it| it.open(&format!("{SITE}/test/")));
     let id = host.join_with(&*url, json!({"graceMs": 30_000}));
@@ -43,7 +43,7 @@ fn a_frozen_page_with_a_grace_is_away_and_stays_the_host() {
 /// The sender is a page, and the recipient a native node behind the relay's quota of 10 Mbit/s.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_download_delays_no_other_send_and_does_not_reach_the_next_run_of_its_recipient() {
+fn a_backlog_for_one_member_delays_no_other_send_and_is_dropped_if_the_member_restarts() {
     build_package();
     let desk = Desk::new("");
     let host = desk.net.host(1);
@@ -73,7 +73,7 @@ fn a_download_delays_no_other_send_and_does_not_reach_the_next_run_of_its_recipi
     sender.expect("(await node.linkStats()).get(slow).queuedBytes > 32e6");
     assert_eq!(sender.run("Boolean(window.hasRoom)"), false);
 
-    // A node may get messages that were sent up to a second before its start.
+    // Wait for the departure before restarting: a new node may get messages up to a second old.
     drop(slow);
     sender.wait_for(|event| event["event"] == "left").unwrap();
     bystander.hear(&sender.say());

@@ -17,7 +17,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// These would only build the program, the wheel and the package under test again.
+/// The test skips these commands: they would rebuild the program, the wheel and the package.
 const BUILDS: &str = "\
 cargo install --locked --path ../EMNetChain
 python3 -m venv venv
@@ -44,7 +44,7 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
     follow_after_install(host, &dir);
 }
 
-/// Follows the page in a directory in which the clients are installed.
+/// Follows the tutorial in a directory in which the clients are installed.
 pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     require(&["curl"]);
     let tutorial = page("proto-docs/tutorial.md");
@@ -81,7 +81,7 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     service.expect(&format!("instance {leader} is ready"));
     talk(&tab, "after");
 
-    // Instance 1 is frozen instead of killed, because a restart would hide a page that waits.
+    // Freeze instance 1: if killed, it would restart, and a page that never fails over would pass.
     let one_instance = html.lines().find(|line| line.contains("const service")).unwrap();
     fs::write(dir.join("index.html"), html.replace(one_instance, &all_instances)).unwrap();
     host.shell(&format!("kill -STOP {}", pid_of(&service, 1)));
@@ -128,7 +128,7 @@ fn leader_at(host: &Host, instance: u64) -> Option<u64> {
     status.parse::<Value>().ok()?["leader"].as_u64()
 }
 
-/// Returns an empty text if nothing listens.
+/// Returns the body at a URL, or an empty string if nothing listens there.
 fn fetch(host: &Host, url: &str) -> String {
     host.shell(&format!("curl --noproxy '*' --silent --max-time 10 {url} || true"))
 }

@@ -17,7 +17,7 @@ use crate::{
     terminal::Terminal,
 };
 
-/// The programs that follow the watch. None of them is ever restarted.
+/// The programs that consume the watch stream. None of them is ever restarted.
 struct Followers {
     example: Terminal,
     command: Terminal,
@@ -34,7 +34,7 @@ impl Followers {
         Self { example, command, sources }
     }
 
-    /// Finishes a game with a single run of the command line, and expects all to learn of it.
+    /// Writes a game's result with one CLI command, without retries. All followers must receive it.
     fn expect_service(&self, site: &BackEndSite, game: &str) {
         let output = site.cli(&format!("chain set-state {game} result --if-version 0")).finish();
         assert!(output.status.success(), "{game}: {output:?}");
@@ -45,7 +45,7 @@ impl Followers {
     }
 }
 
-/// Waits until the other instances have a leader among themselves: a room's read commits an entry.
+/// Waits until the remaining instances can commit. Reading a room tests that: it commits an entry.
 fn wait_for_quorum_without(site: &BackEndSite, lost: u8) {
     for id in INSTANCES.into_iter().filter(|id| *id != lost) {
         let read = || site.hosted.at(id, |instance| instance.get("/api/v1/room?chain=any").0);
@@ -73,7 +73,7 @@ fn back_ends_outlive_the_loss_of_any_instance_and_a_restart_of_all() {
     INSTANCES.into_iter().for_each(|id| site.hosted.kill(id));
     // Longer than the 3 s after which an EventSource reconnects.
     sleep(Duration::from_secs(5));
-    // Alone, an instance answers 503.
+    // Without a quorum, instance 1 responds with 503.
     site.hosted.start(1);
     direct.expect(r#"{"error":"#);
     site.hosted.start(2);
@@ -128,7 +128,7 @@ fn with_stand_in<T>(site: &BackEndSite, id: u8, response: &str, action: impl FnO
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, nginx, npm, python3-backend"]
-fn nginx_repeats_a_change_only_if_it_certainly_had_no_effect() {
+fn nginx_retries_a_write_only_if_it_certainly_had_no_effect() {
     const READ: &str = "/api/v1/room/state?chain=doubt";
     let mut site = BackEndSite::new();
     for family in ["-4", "-6"] {
@@ -152,7 +152,7 @@ fn nginx_repeats_a_change_only_if_it_certainly_had_no_effect() {
     site.hosted.kill(2);
     site.hosted.kill(3);
     assert_eq!((site.post_result(1, "nobody"), site.curl(1, READ, &[]).0), (503, 503));
-    // The change passes over host 3, which refuses connections, and is lost at host 2.
+    // nginx skips host 3, which refuses connections. Host 2 takes the change and never responds.
     site.hosted
         .net
         .host(3)

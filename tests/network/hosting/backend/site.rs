@@ -38,7 +38,7 @@ impl BackEndSite {
     pub(super) fn new() -> Self {
         require(&["nginx", "python3-backend", "node", "npm"]);
         let dir = TempDir::new().unwrap();
-        // This needs the registry, so it precedes the test network.
+        // This needs the npm registry, which is unreachable once the test network exists.
         install_eventsource(dir.path());
         let mut hosted = Hosted::with(4, &[], None);
         hosted.net.add(BACK_END, Access::Server);
@@ -66,7 +66,7 @@ impl BackEndSite {
     pub(super) fn prefer(&self, first: u8) {
         let mut order = INSTANCES;
         order.sort_by_key(|id| *id != first);
-        // Only that host has an IPv6 address here, which sorts before all IPv4 addresses.
+        // Only the preferred host gets an IPv6 address, which sorts before all IPv4 addresses.
         let net = &self.hosted.net;
         let addresses = [net.ipv6(first)].into_iter().chain(order.map(|id| net.ip(id)));
         let lines = Vec::from_iter(addresses.map(|ip| format!("{ip} {SERVICE_NAME}\n")));
@@ -75,7 +75,7 @@ impl BackEndSite {
         net.host(BACK_END).shell(&format!("mount --bind '{}' /etc/hosts", file.display()));
     }
 
-    /// Returns a command of the program that goes through the proxies.
+    /// Returns an `EMNetChain` command that reaches the service through the nginx proxies.
     pub(super) fn cli(&self, line: &str) -> Command {
         let mut command = self.command(BACK_END, program());
         command.args(line.split(' '));
@@ -129,7 +129,7 @@ impl BackEndSite {
     }
 }
 
-/// Returns a finished game of the largest size, for which nginx buffers the request in a file.
+/// Returns a finished game's state of the largest size, which makes nginx buffer it in a file.
 fn result() -> String {
     format!("{:16384}", r#"{"is_over": true}"#)
 }

@@ -8,7 +8,7 @@ use crate::{
     support::eventually,
 };
 
-/// Returns the commands with the test network's address for each instance's new address.
+/// Replaces the runbook's example addresses in `commands` with the instances' real addresses.
 fn with_addresses(commands: &str, addresses: [IpAddr; 3]) -> String {
     let replace = |text: String, (id, address): (u8, IpAddr)| {
         text.replace(&format!("198.51.100.{id}"), &address.to_string())
@@ -30,9 +30,9 @@ fn expect_addresses(hosted: &Hosted, addresses: [IpAddr; 3]) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn one_instance_moves_and_then_all() {
+fn links_survive_an_address_change_of_one_instance_and_then_of_all() {
     let mut hosted = start_with_chain();
-    // Names would follow the hosts by themselves.
+    // List the instances by IP address, because DNS names would follow a move automatically.
     let mut addresses = INSTANCES.map(|id| hosted.net.ip(id));
     for (id, address) in INSTANCES.into_iter().zip(addresses) {
         let add = format!("EMNetChain cluster add {id}={address}:7000");

@@ -1,5 +1,5 @@
 //! "From one server to a cluster": a server with stored rooms grows into three instances under one
-//! DNS name, one of them behind a thin line, and they serve through failures.
+//! DNS name, one of them behind a slow line. The cluster must then keep serving through failures.
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +43,7 @@ fn for_each_room(hosted: &Hosted, id: u8, command: &str) {
 }
 
 fn start_single_server() -> Hosted {
-    // Each stop would wait for clients that have nowhere to go.
+    // By default, each stop would wait for clients that have no other instance to move to.
     let hosted = Hosted::single_server(&["--shutdown-deadline", "1s"]);
     drop(hosted.at(1, |instance| chain(instance, &MEMBERS)));
     hosted
@@ -94,7 +94,7 @@ fn assert_serves(hosted: &Hosted, running: &[u8], round: usize) {
     });
 }
 
-/// Waits until a learner has the server's entries, for as long as it makes progress.
+/// Waits until a learner has caught up with instance 1. Times out only if it stops progressing.
 fn watch_catching_up(hosted: &Hosted, id: u8) {
     let applied = |id| status(hosted, id)["applied_index"].as_u64();
     let (goal, mut reached) = (applied(1), None);
@@ -159,7 +159,7 @@ fn one_server_grows_into_a_cluster_that_survives_failures() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn the_list_of_three_is_refused_with_the_name_of_the_page() {
+fn a_single_server_refuses_a_list_of_three_instances_and_names_the_growth_guide() {
     let mut hosted = start_single_server();
     let list = "--initial-cluster 1=host1.test:7000,2=host2.test:7000,3=host3.test:7000";
     hosted.follow(

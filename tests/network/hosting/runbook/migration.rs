@@ -12,8 +12,8 @@ use crate::{
 /// The members that the fixture records.
 const MEMBERS: &str = "1=127.2.0.1:7205,2=127.2.0.2:7205,3=127.2.0.3:7205";
 
-/// Gives the guide's hosts the fixture's data and members, and certificates for those. The client
-/// ports move to 127.0.0.1, because the fixture's clients may return only from there.
+/// Installs the fixture's data and member list on the guide's hosts, with matching certificates.
+/// The client ports move to 127.0.0.1, because the fixture's clients may return only from there.
 fn install_old_cluster(hosted: &mut Hosted) {
     hosted.run_in_checkout(&format!(
         "EMNetChain cluster certs old --initial-cluster {MEMBERS}
@@ -66,10 +66,10 @@ fn a_cluster_of_0_2_0_is_migrated() {
         hosted.follow(id, &import);
     }
     hosted.wait_ready();
-    // Instance 1 was behind the others.
+    // In the fixture, instance 1 lagged behind its peers, but it must have all the data now.
     hosted.at(1, |instance| legacy::assert_answers("cluster", &[instance]));
 
-    // All three vote: any two go on.
+    // All three instances must be voters, so the cluster survives the loss of its leader.
     let leader = status(&hosted, 1)["leader"].clone();
     let mut ids = INSTANCES;
     ids.sort_by_key(|id| leader != *id);

@@ -1,5 +1,5 @@
-//! The operators' procedures, executed: every block as it stands on its page, on the cluster of
-//! `deploy/HOSTING.md`. Several procedures share a cluster, as they do in an operator's hands.
+//! Runs every command block of the operators' procedures verbatim, on the cluster of
+//! `deploy/HOSTING.md`. Several procedures run on the same cluster, as they would in production.
 
 mod addresses;
 mod growth;
@@ -30,8 +30,8 @@ const PAGES: [&str; 9] = [
     "RUNBOOK",
 ];
 
-/// The sections that have commands. Each is followed by a function in this module's children,
-/// except "Replace a lost instance", which `recipes::systemd` follows.
+/// The sections that have commands. A function in one of the submodules runs each of them, except
+/// "Replace a lost instance", which `recipes::systemd` runs.
 const SECTIONS: [&str; 18] = [
     "What a socket is linked to",
     "Back up",
@@ -72,7 +72,7 @@ fn section_of<const N: usize>(pages: &str, heading: &str) -> [String; N] {
 }
 
 #[test]
-fn every_section_with_commands_is_followed() {
+fn every_runbook_section_with_commands_is_tested() {
     let pages = procedures();
     let with_commands = pages.split("\n## ").filter(|text| text.contains("```"));
     assert_eq!(Vec::from_iter(with_commands.filter_map(|text| text.lines().next())), SECTIONS);
@@ -86,7 +86,7 @@ fn start_with_chain() -> Hosted {
     hosted
 }
 
-/// Asserts that the clients in the middle of that chain get the neighbours that they had.
+/// Asserts that the inner clients of [`start_with_chain`] still get their original neighbours.
 fn assert_same_links(hosted: &Hosted, id: u8) {
     for three in MEMBERS.windows(3) {
         let mut again = hosted.at(id, |it| Client::say(it.chain(), three[1].connect()));
@@ -118,7 +118,7 @@ fn copy(hosted: &Hosted, (from, source): (u8, &str), (to, target): (u8, &str)) {
     fs::write(hosted.home(to).join(target), bytes).unwrap();
 }
 
-/// Follows "Back up" on a running instance, and returns the file and what it holds.
+/// Follows "Back up" on a running instance. Returns the file's name and its printed summary.
 fn back_up(hosted: &mut Hosted, id: u8) -> (String, String) {
     let [running, _] = section("Back up");
     let said = hosted.follow(id, &running);

@@ -52,7 +52,7 @@ fn restore(hosted: &mut Hosted) -> String {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_backup_is_restored_under_live_nodes() {
-    // Each stop would wait for clients that have nowhere to go.
+    // By default, each stop would wait for clients that have no other instance to move to.
     let mut hosted = Hosted::with(0, &["--shutdown-deadline", "1s"], None);
     [10, 11, 12].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let (ca, url) = (hosted.enable_tls(), format!("emnets://{SERVICE_NAME}"));
@@ -71,7 +71,7 @@ fn a_backup_is_restored_under_live_nodes() {
             INSTANCES.map(|id| hosted.metric(id, r#"sessions{protocol="2",tls="true"}"#));
         (sessions.iter().sum::<f64>() == 2.0).then_some(())
     });
-    // The two replacements are a quorum.
+    // Instances 2 and 3, which joined after the restore, must form a quorum without instance 1.
     hosted.kill(1);
     let cyd = start_node(hosted.net.host(12), &arguments, "cyd");
     cyd.expect(r#""name":"bob""#);
@@ -83,7 +83,7 @@ fn a_backup_is_restored_under_live_nodes() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_survivor_becomes_a_new_cluster_also_after_a_restore() {
+fn the_last_instance_seeds_a_new_cluster_even_after_an_earlier_restore() {
     let mut hosted = start_with_chain();
     let [check, back_up] = section("When a majority is lost");
     for (survivor, voters) in [(3, [1, 1_000_002, 1_000_003]), (2, [1, 2_000_002, 2_000_003])] {
@@ -133,7 +133,7 @@ fn replace_a_wrong_registry(hosted: &mut Hosted) {
     assert_same_links(hosted, 1);
 }
 
-/// Moves the data to a file system of its own, and gives most of that to a damaged image.
+/// Moves the data to its own file system, and fills most of that with a damaged registry image.
 const SMALL_DISK: &str = "
 systemctl stop emnetchain
 mv /var/lib/emnetchain data; mkdir /var/lib/emnetchain
@@ -172,7 +172,7 @@ fn a_single_instance_is_restored_from_its_snapshot_or_a_backup() {
          rm -r /var/lib/emnetchain; systemctl start emnetchain",
     );
     drop(hosted.at(1, |instance| chain(instance, &MEMBERS)));
-    // A backup makes a snapshot.
+    // Taking a backup also writes the snapshot from which the instance will recover.
     let (file, _) = back_up(&mut hosted, 1);
     hosted.follow(1, "systemctl stop emnetchain; rm -r /var/lib/emnetchain/raft");
     let [commands] = section("When a data directory is refused");

@@ -35,7 +35,7 @@ fn first_look(hosted: &mut Hosted) {
     assert_eq!(json.expect("a line of JSON")["node"], 2);
 }
 
-/// The restarts that follow make new connections with it.
+/// Installs a new certificate. The restarts that follow test it, by making new connections.
 fn rotate_a_certificate(hosted: &mut Hosted) {
     let [issue, install] = section("Rotate a certificate");
     hosted.run_in_checkout(&issue.replace("CLUSTER", &cluster_id(hosted)));
@@ -57,7 +57,7 @@ fn upgrade(hosted: &mut Hosted) {
 }
 
 impl Hosted {
-    /// Follows "Upgrade" with the program in a host's home, and returns what its backup holds.
+    /// Follows "Upgrade" with the program in a host's home. Returns the backup's summary.
     pub(crate) fn upgrade(&mut self, id: u8) -> String {
         let ([install, _], [restart]) =
             (section("Upgrade"), section("Restart one after the other"));
@@ -67,7 +67,7 @@ impl Hosted {
         installed
     }
 
-    /// Follows the end of "Upgrade".
+    /// Follows the last step of "Upgrade", which raises the rules version.
     pub(crate) fn raise_rules(&mut self) {
         let [_, raise] = section("Upgrade");
         let said = self.follow(1, &raise);
@@ -104,11 +104,11 @@ fn a_lost_instance_is_replaced_by_another_host() {
     let mut hosted = start_with_chain();
     hosted.kill(3);
     fs::remove_dir_all(hosted.data_dir(3)).unwrap();
-    // With the directory it has lost its votes.
+    // Without its data directory the instance has lost its Raft votes, so it must refuse to start.
     let start = "timeout 20 EMNetChain --config /etc/emnetchain/emnetchain.toml --data-dir empty";
     let said = hosted.follow(3, &format!("{start} || echo exit $?"));
     assert!(said.contains("exit 78") && said.contains("cluster remove 3"), "{said}");
-    // The lost instance may have been the leader, and a change needs its successor.
+    // The lost instance may have been the leader, and a membership change needs a new leader.
     eventually("another instance leads", || {
         let leader = status(&hosted, 1)["leader"].as_u64().filter(|id| *id != 3)?;
         (status(&hosted, leader as u8)["leader"] == leader).then_some(())
