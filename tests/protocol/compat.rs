@@ -1,5 +1,5 @@
-//! What the seed's clients could see and a transcript cannot say: which of two connections hears
-//! first, and that neither cuts in the stream nor a crowd of silent connections matter.
+//! Compatibility with the original implementation that transcripts cannot check: the order of
+//! responses across connections, split requests, and tolerance of many idle connections.
 
 use std::{collections::VecDeque, process::Command};
 
@@ -9,9 +9,9 @@ use crate::support::{
     Client, Member, Service, eventually, privileged::require, reconnect, repaired, told,
 };
 
-/// How often the kernel may swap two answers on the way, out of [`ROUNDS`]: two processors may
-/// carry them. A service that wrote them the other way round was caught ten times on a busy
-/// machine.
+/// How many of the [`ROUNDS`] may deliver their two responses out of order, which happens when the
+/// kernel handles them on different CPUs. A service that writes the responses in the wrong order
+/// had ten swaps even on a busy machine, so this limit detects it.
 const SWAPPED_MAX: usize = 3;
 
 const ROUNDS: usize = 150;
@@ -57,7 +57,6 @@ fn a_repair_is_announced_to_the_second_caller_first() {
     assert!(swapped <= SWAPPED_MAX, "{swapped} of {ROUNDS} heard in the wrong order");
 }
 
-/// A client of today, of another project.
 #[test]
 #[ignore = "needs coturn"]
 fn the_stun_client_of_coturn_is_told_its_address() {
@@ -99,7 +98,7 @@ fn a_request_may_be_cut_at_every_byte() {
     }
 }
 
-/// The seed went to a standstill with as many as there are processors.
+/// In the original implementation, one idle connection per CPU blocks all other clients.
 #[test]
 fn silent_connections_hold_up_no_client() {
     let dir = TempDir::new().unwrap();
@@ -124,7 +123,7 @@ fn silent_connections_hold_up_no_client() {
 
     let mut peer = Client::say(service.address("EMNet"), "{}");
     assert_eq!(peer.object(), "{\"msg\":\"FAILED\"}");
-    // They are still there, and may yet speak.
+    // The idle connections are still open, and can still send a request.
     silent.last_mut().unwrap().expect_silence();
     silent[0].send(Member(2).connect());
     assert_eq!(silent[0].object(), told("tail", &Member(1).head()));

@@ -1,4 +1,4 @@
-//! A registry that moves to another machine: `backup`, `restore`, and the clients that come back.
+//! Moves a registry to another data directory with `backup` and `restore`, and reconnects clients.
 
 use std::{
     collections::BTreeMap,
@@ -16,7 +16,7 @@ use crate::support::{
 /// The node id of the instance that is restored.
 const NEW_NODE: [&str; 2] = ["--node-id", "9"];
 
-/// Runs `EMNetChain WORD FILE --data-dir DIR`, and more.
+/// Runs `EMNetChain WORD FILE --data-dir DIR`, followed by the arguments in `more`.
 fn run(word: &str, file: &Path, dir: &Path, more: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.arg(word).arg(file).arg("--data-dir").arg(dir).args(more).env_clear();
@@ -30,7 +30,7 @@ fn done(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// Asserts that it ended with this code, and one line that contains all of these.
+/// Asserts that a command exited with `code`, and printed one error line that contains all `words`.
 #[track_caller]
 fn refused(output: &Output, code: i32, words: &[&str]) {
     let line = std::str::from_utf8(&output.stderr).unwrap();
@@ -55,7 +55,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Four clients are linked, and the tip waits, when the instance ends in one of two ways.
+/// Links four clients, stops the instance with `end`, and restores its backup into a new directory.
 fn a_chain_moves(end: impl Fn(&mut Service)) {
     let room = TempDir::new().unwrap();
     let [old, new, file] = ["old", "new", "it.backup"].map(|name| room.path().join(name));
@@ -78,28 +78,28 @@ fn a_chain_moves(end: impl Fn(&mut Service)) {
     assert!(line.ends_with(&format!(", node 9, {held}\n")), "{line}");
 
     let service = Service::start(&new, &[&NEW_NODE[..], &["--resume-grace", "1h"]].concat());
-    // A client that comes back is told the same.
+    // A client that reconnects gets the same partners as before.
     let mut middle = Client::say(service.chain(), members[1].connect());
     assert_eq!(middle.rest(), told("tail", &members[0].head()) + &told("head", &members[2].tail()));
-    // The tip comes back, waits on, and gets its partner.
+    // The tip reconnects, keeps waiting, and is linked with the next newcomer.
     let mut tip = Client::say(service.chain(), members[3].connect());
     assert_eq!(tip.object(), told("tail", &members[2].head()));
     let mut newcomer = Client::say(service.chain(), Member(4).connect());
     assert_eq!(newcomer.object(), told("tail", &members[3].head()));
     assert_eq!(tip.rest(), told("head", &Member(4).tail()));
-    // And it is a data directory like any other.
+    // The restored directory survives a crash like any other data directory.
     let service = service.kill_and_restart();
     let mut tip = Client::say(service.chain(), members[3].connect());
     assert_eq!(tip.rest(), told("tail", &members[2].head()) + &told("head", &Member(4).tail()));
 }
 
 #[test]
-fn a_chain_moves_after_a_stop() {
+fn a_backup_taken_after_a_graceful_stop_restores_the_chain() {
     a_chain_moves(|service| assert!(service.stop().success()));
 }
 
 #[test]
-fn a_chain_moves_after_kill_9() {
+fn a_backup_taken_after_kill_9_restores_the_chain() {
     a_chain_moves(Service::kill);
 }
 
@@ -132,14 +132,14 @@ fn invalid_backup_and_restore_commands_are_refused() {
     }
     fs::write(&file, &whole).unwrap();
     done(&run("restore", &file, &new, &[]));
-    // The old node id belongs to another cluster; the new directory knows its own.
+    // The restored directory refuses any node id but the default id that it was restored with.
     let other = Service::try_start(&new, NEW_NODE.map(str::to_owned).to_vec());
     assert_eq!(other.unwrap_err().0.code(), Some(78));
     drop(Service::start(&new, &[]));
 }
 
-/// A command that copies the image of a data directory into `scratch`, and does not get on: one of
-/// the files is a pipe into which nothing is written.
+/// Starts a command that copies the image of a data directory into `scratch`. The copy blocks
+/// forever, because one of the files is a FIFO without a writer.
 fn hanging(words: &[&str], dir: &Path, scratch: &Path) -> Child {
     let pipe = dir.join("registry/pipe");
     if !pipe.exists() {
@@ -180,7 +180,7 @@ fn an_interrupted_command_leaves_no_copy_behind() {
             assert_eq!(names(room.path()).len(), whole, "{words:?} {by}");
         }
     }
-    // One that is killed cannot clean up. The next one does, and leaves alone what is in use.
+    // A killed command cannot clean up. The next command removes that copy, but no copy in use.
     let killed = hanging(&["check"], &one, &scratch);
     signal(&killed, "KILL");
     support::output_of(killed);
@@ -198,8 +198,8 @@ fn an_interrupted_command_leaves_no_copy_behind() {
     assert_eq!(names(&scratch), Vec::<PathBuf>::new());
 }
 
-/// A backup that the real version 0.2.0 made of three instances: five clients, a caller that waits
-/// for its repair id, one id that was answered, and an address that EMNet kept.
+/// Version 0.2.0 made this backup of three instances. It holds five clients, a pending repair
+/// request, a finished repair and an EMNet entry.
 #[test]
 fn a_backup_of_version_0_2_0_restores_its_links_and_repairs() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0");
@@ -211,7 +211,7 @@ fn a_backup_of_version_0_2_0_restores_its_links_and_repairs() {
     let mut service = Service::start(&new, &[NEW_NODE, emnet].concat());
     support::eventually("it serves", || (service.get("/readyz").0 == 200).then_some(()));
 
-    // The caller that waits has the resume grace, so it comes first.
+    // Check the pending repair first, because it expires after the resume grace.
     let mut waits = Client::say(service.repair(), reconnect("waits", "127.0.0.1:31002"));
     let mut second = Client::say(service.repair(), reconnect("waits", "127.0.0.1:31003"));
     assert_eq!(second.rest(), repaired("127.0.0.1:31002"));
@@ -228,7 +228,7 @@ fn a_backup_of_version_0_2_0_restores_its_links_and_repairs() {
         let partners = told("tail", &at(head(n - 1))) + &told("head", &at(tail(n + 1)));
         assert_eq!(again.rest(), partners);
     }
-    // The tip is linked with the next that comes.
+    // The tip is linked with the next newcomer.
     let mut tip = Client::say(service.chain(), connect(4));
     assert_eq!(tip.object(), told("tail", &at(head(3))));
     let mut next = Client::say(service.chain(), connect(5));
@@ -240,7 +240,7 @@ fn a_backup_of_version_0_2_0_restores_its_links_and_repairs() {
 }
 
 #[test]
-fn a_member_of_a_cluster_of_version_0_2_0_is_refused_with_the_way_out() {
+fn a_cluster_directory_of_version_0_2_0_is_refused_with_the_migration_command() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v0.2.0/cluster/1");
     let room = TempDir::new().unwrap();
     let old = room.path().join("old");

@@ -1,5 +1,5 @@
-//! What the service does for its clients and operators, seen from outside: with plain sockets,
-//! signals, and GET.
+//! Black-box tests of what the service does for clients and operators. They use only plain sockets,
+//! Unix signals and HTTP GET.
 
 use std::{
     fs,
@@ -35,13 +35,13 @@ fn five_clients_are_linked_and_a_graceful_leave_is_repaired() {
     assert_eq!(first.rest(), repaired(&members[3].tail()));
 }
 
-/// Logs that are not read cost lines, and neither clients nor a stop.
+/// If nobody reads standard error, the service drops log lines but still serves and stops cleanly.
 #[test]
 fn a_stalled_reader_of_the_logs_holds_up_nothing() {
     let dir = TempDir::new().unwrap();
     let pipe = dir.path().join("stderr");
     crate::support::make_fifo(&pipe);
-    // It is open at this end too, and not read.
+    // Hold the FIFO open without reading, so that writes to it block.
     let stalled = fs::File::options().read(true).write(true).open(&pipe).unwrap();
     let script = r#"to=$1; shift; exec "$@" 2>"$to""#;
     let wrapper = ["/bin/sh", "-c", script, "sh", pipe.to_str().unwrap()];
@@ -50,7 +50,7 @@ fn a_stalled_reader_of_the_logs_holds_up_nothing() {
     let mut service = Service::try_start_through(&wrapper, &data, level).unwrap();
     eventually("lines are dropped", || {
         assert_eq!(service.get("/livez").0, 200);
-        // An idle instance has little to say.
+        // Send requests, because an idle instance logs too little to fill the pipe.
         for id in ["1", "2", "3", "4", "5", "6", "7", "8"] {
             drop(Client::say(service.repair(), reconnect(id, "127.0.0.1:9")));
         }
@@ -62,7 +62,7 @@ fn a_stalled_reader_of_the_logs_holds_up_nothing() {
     drop(stalled);
 }
 
-/// A standard output that is not read, and full, holds up neither the service nor its end.
+/// A full pipe on standard output must block neither the service's start nor its shutdown.
 #[test]
 fn a_stalled_reader_of_the_banner_holds_up_nothing() {
     let dir = TempDir::new().unwrap();
@@ -131,7 +131,7 @@ fn a_healthy_start_does_not_begin_with_a_warning() {
     assert!(log.lines().next().unwrap().contains(" INFO "), "{log}");
 }
 
-/// `EMNetChain dev` relies on this to leave no instance behind.
+/// `EMNetChain dev` relies on this behaviour to leave no instance running after it exits.
 #[test]
 fn an_instance_of_dev_exits_when_its_input_closes() {
     let dir = TempDir::new().unwrap();
@@ -162,9 +162,9 @@ fn metrics_and_status_match_the_client_activity() {
     let waiting = Client::say(service.repair(), reconnect("7", &members[1].head()));
     let figures = [
         ("clients", 5.0),
-        ("cut_off", 0.0), // no word from the other side of the third
+        ("cut_off", 0.0), // the third client's other neighbour has not reported it
         ("chains", 1.0),
-        ("asks", 2.0), // the tip's head, and the second's
+        ("asks", 2.0), // the heads of the tip and of the second client
         ("links", 3.0),
         ("broken_links", 1.0),
         ("repairs_pending", 1.0),
@@ -205,7 +205,7 @@ fn metrics_and_status_match_the_client_activity() {
         ("links_total{by=\"repair\"}", 1.0),
         ("repairs_total{outcome=\"linked\"}", 1.0),
         ("half_closed_total{listener=\"chain\"}", 1.0),
-        // The tip's process has ended, but it may yet be a legal half-close.
+        // The tip has closed its socket, but the service cannot tell that from a half-close.
         ("connections{listener=\"chain\"}", 1.0),
         ("connections{listener=\"repair\"}", 0.0),
         ("connections{listener=\"emnet\"}", 0.0),
@@ -213,7 +213,7 @@ fn metrics_and_status_match_the_client_activity() {
     expect_figures(&service, &figures);
 }
 
-/// Waits until the figures are all so; what is told to a client is counted a moment later.
+/// Waits until each metric has its value, because metrics are updated just after the response.
 fn expect_figures(service: &Service, figures: &[(&str, f64)]) {
     for (name, value) in figures {
         service.expect_metric(&format!("emnetchain_{name}"), *value);
@@ -221,7 +221,7 @@ fn expect_figures(service: &Service, figures: &[(&str, f64)]) {
 }
 
 #[test]
-fn a_stop_closes_every_client_in_order_and_loses_none() {
+fn a_graceful_stop_closes_every_connection_cleanly_and_loses_no_state() {
     let dir = TempDir::new().unwrap();
     let mut service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);
     let members = five();
@@ -257,7 +257,7 @@ fn a_stop_closes_every_client_in_order_and_loses_none() {
 }
 
 #[test]
-fn the_bounds_in_force_are_exported_and_follow_a_reload() {
+fn the_configured_limits_are_exported_as_metrics_and_follow_a_reload() {
     let dir = TempDir::new().unwrap();
     let config = dir.path().join("emnetchain.toml");
     let bounds = |base: u32| {
@@ -284,7 +284,7 @@ fn the_bounds_in_force_are_exported_and_follow_a_reload() {
 }
 
 #[test]
-fn a_hangup_signal_reads_the_configuration_again() {
+fn sighup_reloads_the_configuration() {
     let dir = TempDir::new().unwrap();
     let config = dir.path().join("emnetchain.toml");
     fs::write(&config, "log_level = \"info\"\n").unwrap();
@@ -311,9 +311,9 @@ fn a_hangup_signal_reads_the_configuration_again() {
     junk();
     eventually("more is logged", || (times("DEBUG") > 0).then_some(()));
 
-    // Limits of the edge and settings of the registry hold from now on; others need a restart.
+    // Connection limits and registry settings apply at once. `shutdown_deadline` needs a restart.
     let mut patient = Client::connect(service.chain());
-    // Connections are accepted in order, so the first has its deadline once this one is served.
+    // Connections are accepted in order, so `patient` has the old deadline once `junk` returns.
     junk();
     let text =
         "ask_max = \"77s\"\nfirst_message_deadline = \"150ms\"\nshutdown_deadline = \"1s\"\n";
@@ -321,7 +321,7 @@ fn a_hangup_signal_reads_the_configuration_again() {
     hang_up_until("these keys have changed too, and need a restart keys=\"shutdown_deadline\"");
     let changed = "changed=\"log_level first_message_deadline ask_max\"";
     assert_eq!(service.expect_log(changed).matches(changed).count(), 1);
-    // The listener may take the new limits a moment after the log has them.
+    // The listener may apply the new limits slightly after the reload is logged.
     eventually("a silent connection is overdue", || {
         let _silent = Client::connect(service.chain());
         std::thread::sleep(crate::support::SILENCE);
@@ -341,7 +341,7 @@ fn a_hangup_signal_reads_the_configuration_again() {
         (left <= 77_000).then_some(())
     });
 
-    // A token is not in this file, and a new one in its own is a change all the same.
+    // A new token counts as a change, although it is stored outside the configuration file.
     let token = dir.path().join("token");
     let set_token = |text: &str| {
         fs::write(&token, text).unwrap();
@@ -355,7 +355,7 @@ fn a_hangup_signal_reads_the_configuration_again() {
     hang_up_until("the configuration was reloaded; nothing has changed");
     assert_eq!(times("hunter"), 0, "no token is told");
 
-    // A slip in the file changes nothing and ends nothing.
+    // An invalid file changes no setting and does not stop the service.
     fs::write(&config, "log_level = \"loud\"\n").unwrap();
     hang_up_until("the configuration was not reloaded");
     service.wait_ready();
@@ -410,7 +410,7 @@ fn the_metrics_of_the_process_agree_with_the_kernel() {
     let service = Service::start_with_files_max(dir.path(), 1000, &[]);
     let after = emnetchain::clock::unix_seconds() as f64;
     let metric = |name| service.metric(&format!("process_{name}"));
-    // The boot time and the time since are each rounded down.
+    // Allow 2 s, because the boot time and the time since boot are each rounded down.
     assert!((before - 2.0..=after).contains(&metric("start_time_seconds")));
     assert_eq!(metric("max_fds"), 1000.0);
     assert!(metric("virtual_memory_bytes") > metric("resident_memory_bytes"));

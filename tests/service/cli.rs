@@ -1,4 +1,4 @@
-//! The command line from outside: the real binary, its bytes and its exit codes.
+//! Runs the real binary, and checks its exact output and its exit codes.
 
 use std::{
     fs,
@@ -16,13 +16,13 @@ use tempfile::TempDir;
 
 use crate::support::{self, Finish as _, output_of, process::ChildGuard};
 
-/// How long a started process may take for its next line; a bound, not a wait.
+/// The timeout for a process's next output line.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 const PROMPTS: &str =
     "insert ipv4:port for emdisi server :\ninsert ipv4:port for emnetchain server \n";
 
-/// The binary in an empty directory, with none of its variables in the environment.
+/// Returns a command that runs the binary in `home`, with an empty environment.
 fn program(home: &Path) -> Command {
     let mut program = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     program.env_clear().current_dir(home).stdin(Stdio::null());
@@ -63,7 +63,7 @@ fn assert_refused(arguments: &[&str], line: &str) {
     assert_eq!(output.status.code(), Some(2), "{arguments:?}");
 }
 
-/// A process that serves; it is killed when it goes out of scope.
+/// A running service process, which is killed on drop.
 struct Serving {
     _child: ChildGuard,
     lines: mpsc::Receiver<String>,
@@ -276,14 +276,14 @@ fn an_address_that_is_taken_ends_the_process() {
         assert_eq!(text(&output.stdout), "", "no banner before all are bound");
         assert!(text(&output.stderr).contains(&format!("-{flag}")), "{output:?}");
     };
-    // Each waits ten seconds for the address.
+    // Run both cases in parallel, because each process waits ten seconds for the address.
     thread::scope(|scope| {
         scope.spawn(|| ends("-chain-addr", "-dis-addr"));
         ends("-dis-addr", "-chain-addr");
     });
 }
 
-/// What `cluster certs` prints starts an instance, whether it is one of three or the only one.
+/// The printed flags must work for a single instance and for an instance in a cluster of three.
 #[test]
 fn the_flags_that_certs_prints_start_an_instance() {
     for others in ["", ",2=127.0.0.1:7001,3=b.example:7002"] {
@@ -303,7 +303,7 @@ fn the_flags_that_certs_prints_start_an_instance() {
     }
 }
 
-/// At boot the network may be later than the service.
+/// At boot, the service may start before the network has its addresses.
 #[test]
 #[ignore = "slow"]
 fn an_address_that_the_host_does_not_have_is_waited_for() {
@@ -337,7 +337,7 @@ fn startup_waits_for_a_busy_port_to_be_released() {
     assert_eq!(banner.unwrap(), format!("EMNetChain Server listening on {address}"));
 }
 
-/// Every socket of a list has its line, and answers.
+/// Each listed UDP address gets its own banner line, and responds.
 #[test]
 #[ignore = "needs Linux"]
 fn datagrams_are_answered_at_several_addresses() {
@@ -362,7 +362,7 @@ fn datagrams_are_answered_at_several_addresses() {
     }
 }
 
-/// Every listener of a list has its line, and serves one and the same chain.
+/// Each listed address gets its own banner line, and all addresses serve the same chain.
 #[test]
 #[ignore = "needs Linux"]
 fn chains_are_served_at_several_addresses() {
@@ -402,7 +402,7 @@ fn chains_are_served_at_several_addresses() {
 }
 
 #[test]
-fn a_flag_wins_over_the_environment_and_that_over_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let home = TempDir::new().unwrap();
     let path = home.path().join("emnetchain.toml");
     fs::write(&path, "node_id = 2\nclients_max = 20\npeers_max = 200\n").unwrap();
@@ -434,7 +434,7 @@ fn config_check_accepts_the_output_of_config_print() {
     assert_eq!(checked.status.code(), Some(0));
     let again = run_with(page, &["config", "print", "--config", "-"]);
     assert_eq!(text(&again.stdout), page);
-    // A default that is written out is taken as well.
+    // The file is still valid when its commented-out defaults are uncommented.
     let written_out: Vec<&str> = page
         .lines()
         .map(|line| {
@@ -447,7 +447,7 @@ fn config_check_accepts_the_output_of_config_print() {
 }
 
 #[test]
-fn config_check_tells_all_faults_at_once() {
+fn config_check_reports_all_errors_in_a_file_at_once() {
     let home = TempDir::new().unwrap();
     let path = home.path().join("bad.toml");
     let file =
@@ -499,7 +499,7 @@ fn help_names_every_flag_its_default_and_the_exit_codes() {
 }
 
 #[test]
-fn the_version_is_told() {
+fn every_spelling_of_the_version_flag_prints_the_version() {
     for flag in ["--version", "-version", "-V"] {
         let output = run(&[flag]);
         assert_eq!(text(&output.stdout), concat!("EMNetChain ", env!("CARGO_PKG_VERSION"), "\n"));
@@ -508,7 +508,7 @@ fn the_version_is_told() {
 }
 
 #[test]
-fn every_repair_id_is_new() {
+fn the_id_command_prints_a_different_repair_id_each_time() {
     let id = || text(&run(&["id"]).stdout).to_owned();
     let (one, other) = (id(), id());
     assert_ne!(one, other);
@@ -531,7 +531,7 @@ fn logs_are_json_on_request() {
 }
 
 #[test]
-fn http_answers_the_prober() {
+fn livez_responds_to_an_http_1_0_request() {
     let flags =
         ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr=127.0.0.1:0"];
     let serving = Serving::start(&flags, "", |_| {});
@@ -545,7 +545,7 @@ fn http_answers_the_prober() {
     assert!(answer.starts_with("HTTP/1.0 200 OK\r\n"), "{answer}");
 }
 
-/// The example is what the program prints; `make fix` writes it again.
+/// The example file is the output of `config print`. `make fix` regenerates it.
 #[test]
 fn the_example_configuration_is_up_to_date_and_good() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/emnetchain.example.toml");

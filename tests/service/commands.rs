@@ -1,4 +1,4 @@
-//! What commands do that no instance serves: how they end, what they read, and what they refuse.
+//! The commands other than `serve`: their exit codes, the files that they read, and their errors.
 
 use std::{
     fs::{self, OpenOptions},
@@ -30,7 +30,6 @@ fn ends(output: &Output, code: i32, words: &[&str]) {
 
 const ADDRESSES: [&str; 4] = ["-chain-addr", "127.0.0.1:8081", "-dis-addr", "127.0.0.1:8080"];
 
-/// Proves that an answer that cannot be written is no success: a full disk is noticed.
 #[test]
 #[ignore = "needs Linux"]
 fn a_command_fails_if_stdout_cannot_be_written() {
@@ -64,7 +63,7 @@ fn a_command_fails_if_stdout_cannot_be_written() {
         let output = command(&words).stdout(full).output().unwrap();
         ends(&output, 74, &["standard output cannot be written"]);
     }
-    // As a shell closes it, and as a shell has it that mixes up its arrows.
+    // Standard output is closed, or is open only for reading because of a mistyped redirection.
     for redirection in [">&-", "1</dev/null"] {
         for words in alone {
             drop(fs::remove_dir_all(&certs));
@@ -74,13 +73,12 @@ fn a_command_fails_if_stdout_cannot_be_written() {
             ends(&shell.output().unwrap(), 74, &["standard output cannot be written"]);
         }
     }
-    // A reader that has seen enough is none.
+    // A reader that closes the pipe early, as `head` does, is not an error.
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     ends(&command(&["config", "print"]).stdout(writer).output().unwrap(), 0, &[]);
 }
 
-/// Proves that commands take a name, and the address that a configuration has for all interfaces.
 #[test]
 fn commands_accept_a_host_name_or_a_wildcard_address() {
     let dir = TempDir::new().unwrap();
@@ -101,7 +99,6 @@ fn commands_accept_a_host_name_or_a_wildcard_address() {
     }
 }
 
-/// Proves that scripts are not given what another program answers.
 #[test]
 fn a_response_from_another_program_fails_in_text_and_json_mode() {
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -128,7 +125,6 @@ fn a_response_from_another_program_fails_in_text_and_json_mode() {
     });
 }
 
-/// Proves that what no instance can take is a slip, whether one runs or not.
 #[test]
 fn invalid_arguments_are_usage_errors_with_or_without_an_instance() {
     let dir = TempDir::new().unwrap();
@@ -143,7 +139,7 @@ fn invalid_arguments_are_usage_errors_with_or_without_an_instance() {
         (&["chain", "list", "--limit", "1001"], "--limit"),
         (&["chain", "show", "--at", "1.2.3.4:5", "--from", "3"], "--at and --from cannot both"),
         (&["backup", "-"], "give a path"),
-        // An unset variable must not open the chain of all legacy clients.
+        // An unset shell variable must not delete the join policy of the default room.
         (&["chain", "delete", ""], "`default` for the unnamed room"),
         (&["chain", "create", "café"], "is not a room name"),
         (&["chain", "show", "a b"], "is not a room name"),
@@ -158,7 +154,7 @@ fn invalid_arguments_are_usage_errors_with_or_without_an_instance() {
     ends(&command(&asked).finish(), 0, &[]);
 }
 
-/// Proves that a new file system is as good as a new directory: it has one directory of its own.
+/// A new file system contains `lost+found`, but must still count as an empty directory.
 #[test]
 fn a_backup_is_restored_into_a_fresh_file_system() {
     let dir = TempDir::new().unwrap();
@@ -174,8 +170,8 @@ fn a_backup_is_restored_into_a_fresh_file_system() {
     ends(&command(&["restore", &file, "--data-dir", root]).finish(), 2, &["not empty"]);
 }
 
-/// Proves that each command shows what it takes, and that one which is told where to ask is not
-/// kept from it by the service's file.
+/// A command that is given `--http-addr` must work even if the file in `EMNETCHAIN_CONFIG` is
+/// missing.
 #[test]
 fn commands_list_only_their_own_flags_and_read_the_config_only_if_needed() {
     for (words, takes) in [
@@ -205,7 +201,6 @@ fn commands_list_only_their_own_flags_and_read_the_config_only_if_needed() {
     ends(&asked(&["--http-addr", &http, "--config", &(named + ".too")]), 2, &["missing.too"]);
 }
 
-/// Proves that a start which its certificates forbid leaves nothing behind.
 #[test]
 fn missing_certificates_are_reported_before_the_data_directory_is_created() {
     let dir = TempDir::new().unwrap();
@@ -219,9 +214,8 @@ fn missing_certificates_are_reported_before_the_data_directory_is_created() {
     assert!(!dir.path().join("data").exists());
 }
 
-/// Proves that one look finds all that is wrong with a configuration.
 #[test]
-fn a_configuration_is_told_all_its_faults_at_once() {
+fn config_check_reports_all_errors_in_flags_and_variables_at_once() {
     let dir = TempDir::new().unwrap();
     let missing = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
     let (token, key) = (missing("no-token"), missing("no-key"));
@@ -250,7 +244,7 @@ fn a_configuration_is_told_all_its_faults_at_once() {
     let mut good =
         command(&[&["config", "check", "--admin-token-file", &token], &ADDRESSES[..]].concat());
     ends(&good.env("EMNETCHAIN_CONFIG", "").finish(), 0, &[]);
-    // What a start would refuse is no good configuration.
+    // `config check` also rejects the files and directories that a real start would reject.
     fs::set_permissions(&token, fs::Permissions::from_mode(0o644)).unwrap();
     let said = good.env("EMNETCHAIN_DATA_DIR", &token).finish();
     ends(&said, 2, &["other users can read it", "is not a directory"]);

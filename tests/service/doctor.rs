@@ -95,7 +95,7 @@ fn a_healthy_service_passes_and_its_members_notice_nothing() {
 }
 
 #[test]
-fn a_wrong_port_is_named() {
+fn a_wrong_port_fails_with_advice_to_use_the_chain_port() {
     let dir = TempDir::new().unwrap();
     let service = start(dir.path(), &[]);
     // Bound but not listening, so it refuses connections.
@@ -169,7 +169,7 @@ fn a_certificate_must_be_trusted_and_have_the_name() {
 #[test]
 fn the_doctor_the_log_and_the_alerts_metric_warn_in_the_last_sixth_of_a_certificates_lifetime() {
     const HOUR: u64 = 3600;
-    // certbot renews with a third left.
+    // certbot renews when a third of the lifetime is left, which must not trigger the warning.
     for (days, hours_left, is_late) in [
         (90, 30 * 24 - 12, false),
         (90, 15 * 24 - 1, true),

@@ -1,5 +1,5 @@
-//! What an operator is told about changes that lock clients or members out: unusable certificates,
-//! and join policies that exclude present clients.
+//! The warnings and errors for changes that would lock out clients or cluster members: unusable
+//! certificates, and join policies that exclude connected clients.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ use crate::support::{
 
 const EXPIRY: &str = "emnetchain_client_certificate_expiry_timestamp_seconds";
 
-/// The first and last years of certificates that are out of date, and what is said of them.
+/// The validity periods of an expired and of a future certificate, each with its error message.
 const OUT_OF_DATE: [([i32; 2], &str); 2] =
     [([2000, 2001], "it has expired"), ([2300, 2301], "it is not valid yet")];
 
@@ -37,7 +37,7 @@ impl Files {
         ["--client-tls-cert", certificate, "--client-tls-key", key]
     }
 
-    /// Writes a chain of certificates for these years, and returns when the last one ends.
+    /// Writes a certificate chain with these validity periods. Returns its last entry's expiry.
     fn issue(&self, chain: &[[i32; 2]]) -> f64 {
         let key = rcgen::KeyPair::from_pem(&fs::read_to_string(&self.0[1]).unwrap()).unwrap();
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();

@@ -1,5 +1,5 @@
-//! Traces, as a collector receives them: the span of each request, under the id that `explain`
-//! tells. `cargo test --features otlp --test service otlp::`.
+//! Checks that an OTLP collector receives a span for each request, with the request id that
+//! `explain` shows. Run `cargo test --features otlp --test service otlp::`.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::support::{Client, Member, PATIENCE, Service, chain, told};
 
-/// Takes one request after another, and passes on its path and its body.
+/// Starts a fake collector. Returns its URL, and a channel of each request's first line and body.
 fn collector() -> (String, mpsc::Receiver<(String, Vec<u8>)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());

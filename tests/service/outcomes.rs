@@ -20,7 +20,7 @@ use crate::support::{Finish as _, Service, free_address};
 
 const UNKNOWN: &str = "the outcome is unknown";
 
-/// The changes that are one request, and that any instance can make.
+/// The commands that make their change in a single request, which any instance can serve.
 const CHANGES: [&str; 15] = [
     "chain create blue",
     "chain change blue --max 3",
@@ -70,7 +70,7 @@ impl Scripted {
         let counter = Arc::clone(&posts);
         thread::spawn(move || {
             for mut stream in listener.incoming().map(Result::unwrap) {
-                // The command abandons its other probes when the first is answered.
+                // The command closes its other probe connections once one address has responded.
                 let Ok(line) = read_request(&stream) else { continue };
                 counter.fetch_add(line.starts_with("POST").into(), Ordering::SeqCst);
                 drop(stream.write_all(respond(&line).as_bytes()));
@@ -96,7 +96,7 @@ impl Scripted {
         Self::start(|_| response(502, "<html>"))
     }
 
-    /// Returns the number of changes that it has received since the last call.
+    /// Returns the number of POST requests received since the last call.
     fn take_posts(&self) -> usize {
         self.posts.swap(0, Ordering::SeqCst)
     }
@@ -144,7 +144,7 @@ fn a_change_without_a_definite_answer_is_reported_as_unknown_and_never_repeated(
 }
 
 #[test]
-fn a_refusal_is_definite_and_final() {
+fn a_refused_change_is_reported_as_failed_and_not_retried() {
     for answer in [error(403), error(409), error(501), error(507), response(404, "<html>")] {
         let instance = Scripted::answering(answer);
         for line in CHANGES {
@@ -198,7 +198,7 @@ fn commands_reach_a_real_instance_behind_addresses_that_hang_or_fail() {
 
 #[test]
 #[ignore = "needs Linux"]
-fn a_failure_after_the_change_does_not_pass_for_a_refusal() {
+fn a_failure_after_a_successful_change_is_not_reported_as_a_refusal() {
     let healthy = Scripted::healthy();
     for line in all_changes() {
         let full = File::options().write(true).open("/dev/full").unwrap();
@@ -206,13 +206,13 @@ fn a_failure_after_the_change_does_not_pass_for_a_refusal() {
         let said = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(74) && said.contains("change was made"), "{said}");
     }
-    // The command then reads the status, which this instance refuses.
+    // After adding the instance, the command reads the status, which this fake instance refuses.
     let adding = Scripted::answering(done("start it with an empty data directory"));
     assert!(run("cluster add 4=127.0.0.1:1", &[&adding.address], 0).contains("was added"));
 }
 
 #[test]
-fn a_replacement_that_times_out_reports_an_earlier_attempt_in_doubt() {
+fn a_replacement_that_times_out_reports_an_earlier_attempt_with_an_unknown_outcome() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     service.wait_ready();

@@ -55,7 +55,7 @@ fn post(service: &Service, path: &str, header: &str, body: &str) -> String {
 }
 
 #[test]
-fn a_body_over_the_limit_is_refused_and_an_announced_one_is_not_awaited() {
+fn an_oversized_body_is_refused_and_an_oversized_content_length_is_refused_at_once() {
     let (service, _dir) = start();
     for (path, limit) in [("/api/v1/cluster/promote", BODY_BYTES_MAX), ("/sign-in", 16 * 1024)] {
         let expect_refusal = |response: String| {

@@ -11,7 +11,7 @@ struct Asker {
 }
 
 impl Asker {
-    /// A higher `seq` stands for a restarted program, because it is the data too.
+    /// `seq` is also sent as the member data, so a higher `seq` looks like a restarted program.
     fn join(service: &Service, number: u16, chain: &str, seq: u64) -> Self {
         let mut asker = Self { client: Client::connect(service.chain()), node: Value::Null };
         asker.say(&json!({
@@ -82,7 +82,7 @@ fn a_node_learns_who_is_present_without_the_member_list() {
 }
 
 #[test]
-fn a_killed_host_is_absent_for_a_time_that_runs_while_the_log_is_idle() {
+fn the_absence_time_of_a_killed_host_grows_while_the_raft_log_is_idle() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
     let Asker { client: host, node } = Asker::join(&service, 0, "blue", 1);
@@ -91,7 +91,7 @@ fn a_killed_host_is_absent_for_a_time_that_runs_while_the_log_is_idle() {
     eventually("its absence lasts", || (heir.ask()["absent"].as_u64()? >= 300).then_some(()));
     assert!(heir.returns(&node));
 
-    // Log time resumes from the last entry.
+    // After a restart, log time resumes from the last entry, so add an entry by sending STATUS.
     heir.say(&json!({"msg": "STATUS"}));
     heir.next("STATUS");
     let service = service.kill_and_restart();

@@ -1,5 +1,5 @@
-//! What becomes of a chain when clients die, and when the service does: seen by clients that have
-//! nothing but sockets. `proto-docs/transcripts/mended_*` and `restart_*` tell the small stories.
+//! Checks with plain sockets how a chain recovers when clients or the service are killed. The
+//! simple cases are in `proto-docs/transcripts/mended_*` and `restart_*`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -45,7 +45,7 @@ fn members(count: u16) -> Vec<Member> {
     (0..count).map(Member).collect()
 }
 
-/// The neighbours of a lost client ask with ids of their own, and are told each other.
+/// Requests a repair for both neighbours of a lost client, with different ids, and expects a link.
 fn expect_repair(service: &Service, before: Member, after: Member) {
     let mut one = Client::say(service.repair(), reconnect("my own", &before.head()));
     let mut other = Client::say(service.repair(), reconnect("another", &after.tail()));
@@ -53,7 +53,7 @@ fn expect_repair(service: &Service, before: Member, after: Member) {
     assert_eq!(other.rest(), repaired(&before.head()));
 }
 
-/// A client that comes back is told its neighbours, and closed if it has both or is the first.
+/// Reconnects `member`, and expects its neighbours' addresses and then the end of the connection.
 fn expect_neighbours(service: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(service.chain(), member.connect());
     let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
@@ -61,7 +61,7 @@ fn expect_neighbours(service: &Service, member: Member, tail: Option<Member>, he
 }
 
 #[test]
-fn the_third_of_five_is_killed() {
+fn the_neighbours_of_a_killed_client_are_linked_with_each_other() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(Member);
@@ -81,10 +81,10 @@ fn the_third_of_five_is_killed() {
     expect_neighbours(&service, d, Some(b), e);
 }
 
-/// Its system closes the connection, which looks like a half-close until something is sent; or
-/// resets it, if it was killed before it had read its answer.
+/// The killed client's kernel closes the connection, which looks like a half-close until the
+/// service writes. If the client had not read its response yet, the kernel sends a reset instead.
 #[test]
-fn the_third_of_five_is_killed_while_it_waits() {
+fn the_chain_is_repaired_after_its_waiting_tip_is_killed() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(Member);
@@ -101,7 +101,7 @@ fn the_third_of_five_is_killed_while_it_waits() {
 }
 
 #[test]
-fn the_third_of_five_is_reset_while_it_waits() {
+fn the_chain_is_repaired_after_its_waiting_tip_resets_the_connection() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(Member);
@@ -110,7 +110,7 @@ fn the_third_of_five_is_reset_while_it_waits() {
     expect_survivors_to_close_the_gap(&service, [a, b, d, e]);
 }
 
-/// `d` and `e` arrive behind a dead tip, `b` finds out that it is dead, and `d` does not even know.
+/// `d` and `e` join behind a dead tip. `b` then reports the tip as lost, and is linked with `d`.
 fn expect_survivors_to_close_the_gap(service: &Service, [a, b, d, e]: [Member; 4]) {
     let mut fourth = Client::say(service.chain(), d.connect());
     fourth.expect_silence();
@@ -130,7 +130,7 @@ fn the_tip_is_killed_and_a_newcomer_is_linked_to_the_survivor() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [a, b, c, d, e] = [0, 1, 2, 3, 4].map(Member);
-    // The survivor asks first: it is the tip again.
+    // The survivor requests a repair before the newcomer joins, and so becomes the tip again.
     let mut tip = chain(&service, &[a, b]);
     let third = client_process(&service, c);
     assert_eq!(tip.rest(), told("head", &c.tail()));
@@ -152,7 +152,7 @@ fn the_tip_is_killed_and_a_newcomer_is_linked_to_the_survivor() {
     newcomer.expect_silence();
 }
 
-/// Three in a row die but for the one in the middle, which only speaks up when it is given up.
+/// Three adjacent clients are cut off. The middle client is alive, and requests a repair too late.
 #[test]
 fn a_late_survivor_joins_at_the_tip() {
     let dir = TempDir::new().unwrap();
@@ -167,8 +167,8 @@ fn a_late_survivor_joins_at_the_tip() {
     expect_neighbours(&service, e, Some(a), c);
 }
 
-/// All come at once. Returns them in the order in which the service heard them, by what they were
-/// told, and the connection of the last.
+/// Joins `count` clients at once. Returns them in chain order, as derived from their responses, and
+/// the connection of the tip.
 fn crowd(service: &Service, count: u16) -> (Vec<Member>, Client) {
     let mut clients: BTreeMap<String, (Member, Client)> = members(count)
         .into_iter()
@@ -202,7 +202,7 @@ fn crowd(service: &Service, count: u16) -> (Vec<Member>, Client) {
 }
 
 #[test]
-fn thirty_percent_of_two_hundred_are_killed_at_once() {
+fn the_chain_is_repaired_in_order_after_60_of_200_clients_die_at_once() {
     let mut chance = TestRng::new();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -213,7 +213,7 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
     let is_dead = |member: &Member| dead.contains(member);
     let survivors: Vec<Member> = path.iter().copied().filter(|member| !is_dead(member)).collect();
     let unheard = path.iter().take_while(|member| is_dead(member)).count();
-    // All but the tip have no connection, and are just not heard of any more.
+    // Only the tip still has a connection, so the other dead clients simply stay silent.
     let mut tip = if is_dead(path.last().unwrap()) {
         if chance.below(2) == 0 {
             tip.reset()
@@ -225,7 +225,7 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
         Some(tip)
     };
 
-    // Each survivor that misses a neighbour asks for it, with an id of its own, in any order.
+    // Each survivor that has lost a neighbour requests a repair with its own id, in random order.
     let mut lost: Vec<String> = Vec::new();
     for pair in path.windows(2) {
         match (is_dead(&pair[0]), is_dead(&pair[1])) {
@@ -251,7 +251,7 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
         assert_eq!((before.rest(), after.rest()), (repaired(&tail), repaired(&head)));
     }
 
-    // The last one is the tip, and told the next newcomer.
+    // The last survivor is the tip, and is linked with the next newcomer.
     let (first, last) = (survivors[0], *survivors.last().unwrap());
     let newcomer = Member(1000);
     let mut next = Client::say(service.chain(), newcomer.connect());
@@ -261,27 +261,27 @@ fn thirty_percent_of_two_hundred_are_killed_at_once() {
         (None, Some(last)) => assert_eq!(last.rest(), told("head", &newcomer.tail())),
         (asks, tip) => panic!("the last asks {asks:?} and waits {tip:?}"),
     }
-    // The first has no client to wait for.
+    // The first survivor has no live predecessor, so its repair request stays pending.
     if let Some(mut waits) = asking.remove(&first.tail()) {
         waits.expect_silence();
     }
     assert!(asking.is_empty(), "{asking:?}");
 
-    // And a client that asks again is told just that.
+    // A client that reconnects gets its new neighbours.
     let path: Vec<Member> = survivors.into_iter().chain([newcomer]).collect();
     for (at, pair) in path.windows(2).enumerate().skip(1) {
         expect_neighbours(&service, pair[0], Some(path[at - 1]), pair[1]);
     }
-    // The dead before the first survivor stay in the path, and nobody has reported their links.
+    // Dead clients before the first survivor stay in the path, as nobody has reported their links.
     let links = (path.len() - 1) + unheard.saturating_sub(1);
     service.expect_metric("emnetchain_links", links as f64);
 }
 
-/// Everything that clients were ever told, by client and socket.
+/// Every partner address that the clients have received, by client and socket.
 type Told = Mutex<BTreeMap<(Member, &'static str), BTreeSet<String>>>;
 
-/// A client as the seed's documentation describes it, which comes back whenever its connection ends
-/// before it has both neighbours.
+/// Runs a client as the original implementation's documentation describes it: the client reconnects
+/// whenever its connection ends before it has both neighbours.
 fn insist(member: Member, server: &Mutex<SocketAddr>, told: &Told, enough: &AtomicBool) {
     while !enough.load(Ordering::Relaxed) {
         let address = *server.lock().unwrap();
@@ -315,7 +315,7 @@ fn insist(member: Member, server: &Mutex<SocketAddr>, told: &Told, enough: &Atom
     }
 }
 
-/// Lets the clients go, however the test ends.
+/// Stops the client threads on drop, even if the test panics.
 struct Enough<'a>(&'a AtomicBool);
 
 impl Drop for Enough<'_> {
@@ -324,8 +324,8 @@ impl Drop for Enough<'_> {
     }
 }
 
-/// The service is killed again and again while clients arrive. No client is ever told two partners,
-/// and in the end they are one path.
+/// The service is killed repeatedly while clients join. No socket may ever be given two different
+/// partners, and the clients must end up in one path.
 #[test]
 fn announced_links_survive_repeated_kills_of_the_service() {
     const COUNT: u16 = 40;
@@ -339,7 +339,7 @@ fn announced_links_survive_repeated_kills_of_the_service() {
         for member in members(COUNT) {
             let (server, heard, enough) = (&server, &heard, &enough);
             scope.spawn(move || insist(member, server, heard, enough));
-            // Every tenth arrival meets a service that is killed.
+            // Kill the service while every tenth client joins.
             if member.0 % 10 == 9 {
                 let so_far = usize::from(member.0);
                 eventually("some were told", || (tells() >= so_far).then_some(()));
@@ -370,8 +370,8 @@ fn announced_links_survive_repeated_kills_of_the_service() {
     assert_eq!(length, COUNT);
 }
 
-/// A living client speaks in time, and the service does not run then. What it says is heard when
-/// the service runs again, before the time for it is over.
+/// A live client sends its requests within the gather window, while the service is frozen. When the
+/// service resumes, it must read those requests before it lets the window expire.
 #[test]
 #[ignore = "long"]
 fn a_pause_of_the_service_does_not_count_as_silence_of_its_clients() {
@@ -395,7 +395,7 @@ fn a_pause_of_the_service_does_not_count_as_silence_of_its_clients() {
     assert_eq!(first.rest(), repaired(&c.tail()));
 }
 
-/// What is written below a name that is gone is lost to the next start, synced or not.
+/// The next start would not find data that is written to a renamed directory, even if it is synced.
 #[test]
 fn a_data_directory_that_is_moved_away_ends_the_instance() {
     for asks in [false, true] {

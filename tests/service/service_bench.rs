@@ -26,7 +26,7 @@ use protocol::{
 use tokio::task::LocalSet;
 
 #[test]
-fn an_honest_server_is_found_right() {
+fn the_load_generator_accepts_a_correct_server() {
     for outcome in links_and_repairs(None) {
         assert_eq!(outcome.wrongs, Wrongs::default());
         assert!(outcome.per_second > 0.0 && outcome.p99_ms >= outcome.p50_ms);
@@ -34,14 +34,14 @@ fn an_honest_server_is_found_right() {
 }
 
 #[test]
-fn a_server_that_swaps_sockets_is_found_wrong() {
+fn the_load_generator_detects_swapped_sockets() {
     for outcome in links_and_repairs(Some(Defect::Swap)) {
         assert!(found(&outcome.wrongs, Wrong::Bytes), "{}", outcome.wrongs);
     }
 }
 
 #[test]
-fn a_server_that_drops_answers_is_found_wrong() {
+fn the_load_generator_detects_dropped_responses() {
     for outcome in links_and_repairs(Some(Defect::Drop)) {
         assert!(outcome.wrongs.total() > 0);
     }
@@ -52,7 +52,7 @@ fn a_link_message_must_match_byte_for_byte() {
     let head = r#"{"msg":"CONNECT","part":"head","ip":"10.1.2.3:2000"}"#;
     assert_eq!(read_link(head.as_bytes()), Some((Head, 0x01_02_03)));
     for wrong in [
-        r#"{"msg":"CONNECT","part":"head","ip":"10.1.2.3:1000"}"#, // heads are told tails
+        r#"{"msg":"CONNECT","part":"head","ip":"10.1.2.3:1000"}"#, // a head's partner is a tail
         r#"{"msg":"CONNECT","part":"head","ip":"11.1.2.3:2000"}"#,
         r#"{"msg":"CONNECT","part":"head","ip":"10.1.2.3:02000"}"#,
         r#"{"msg":"CONNECT","part":"head", "ip":"10.1.2.3:2000"}"#,
@@ -90,7 +90,7 @@ fn the_newest_client_must_stay_connected() {
     assert!(found(&ledger.judge(), Wrong::ClosedEarly));
 }
 
-/// Three clients that were `told` this must be found `wrong`.
+/// Asserts that the ledger detects `wrong` after three clients have received the links in `told`.
 fn assert_found(wrong: Wrong, told: &[(usize, Part, usize)]) {
     let wrongs = ledger_of(3, told).judge();
     assert!(found(&wrongs, wrong), "{wrong:?} is not in: {wrongs}");
@@ -100,10 +100,10 @@ fn found(wrongs: &Wrongs, wrong: Wrong) -> bool {
     wrongs.to_string().contains(&wrong.to_string())
 }
 
-/// What the generator finds of a null server with `defect`.
+/// Runs the link and repair workloads against a stub server that has the bug `defect`.
 fn links_and_repairs(defect: Option<Defect>) -> [Outcome; 2] {
     let patience = match defect {
-        None => Duration::from_secs(30), // never spent by an honest server
+        None => Duration::from_secs(30), // a correct server never reaches this timeout
         Some(_) => Duration::from_millis(300),
     };
     let plan = Plan { clients: 8, rate: None, extent: Extent::Count(300), patience };
@@ -117,7 +117,7 @@ fn links_and_repairs(defect: Option<Defect>) -> [Outcome; 2] {
     })
 }
 
-/// A ledger of `clients` clients after they were `told`; one that was told its head is closed.
+/// Returns a ledger with the links in `told`. A client is closed once its head has a partner.
 fn ledger_of(clients: usize, told: &[(usize, Part, usize)]) -> Ledger {
     let now = emnetchain::clock::now();
     let mut ledger = Ledger::default();

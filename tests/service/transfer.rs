@@ -66,7 +66,7 @@ impl Scene {
         Terminal::spawn(&mut command)
     }
 
-    /// Starts a command line through a shell script, which finds it in `"$@"`.
+    /// Starts a command line through a shell script, which receives the command as `"$@"`.
     fn start_in_shell(&self, script: &str, line: &str) -> Terminal {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", script, "sh", PROGRAM]);
@@ -97,7 +97,7 @@ impl Scene {
         receiver
     }
 
-    /// Joins with a node that sends the messages of `proto-docs/protocol/transfer.md` by itself.
+    /// Joins with a node from which a test sends raw messages of `proto-docs/protocol/transfer.md`.
     fn peer(&self) -> BlockingNode {
         let node = Chain::builder(&self.url()).join_blocking().unwrap();
         assert!(node.linked(PATIENCE));
@@ -264,7 +264,7 @@ fn a_symbolic_link_that_appears_during_a_transfer_is_not_followed() {
 }
 
 #[test]
-fn a_dead_sender_leaves_only_a_draft() {
+fn a_dead_sender_leaves_only_a_partial_file() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("in --once --timeout 3s"), scene.peer());
     peer.broadcast(offer(0, "half", 2 << 16)).unwrap();
@@ -311,7 +311,7 @@ fn a_receiver_that_answers_after_all_others_have_confirmed_is_served() {
     let (mut early, late) = (scene.peer(), scene.peer());
     let (id, start, _) = next_message(&mut early);
     let report = |state: &[u8]| [&start[..], b"\x03\x01r", state].concat();
-    // A long transfer, as the sender sees it.
+    // Let five offers pass, so that the sender sees a long transfer.
     early.send_to(id, report(b"\0\0\0\0")).unwrap();
     (0..5).for_each(|_| assert_eq!(next_message(&mut early).2[0], offer));
     early.send_to(id, report(b"\x01")).unwrap();
@@ -354,7 +354,7 @@ fn a_receiver_that_was_killed_and_runs_again_counts_once() {
     let killed = scene.receiver("in --once");
     let sender = scene.start("send abc --receivers 2 --timeout 5min");
     killed.expect("receiving abc");
-    // By the second offer from now, it has reported.
+    // After two more offers, the receiver has certainly reported to the sender.
     let mut witness = scene.peer();
     (0..2).for_each(|_| _ = next_message(&mut witness));
     drop(killed);
@@ -366,7 +366,7 @@ fn a_receiver_that_was_killed_and_runs_again_counts_once() {
 }
 
 #[test]
-fn what_has_arrived_is_not_sent_again() {
+fn a_resumed_transfer_skips_the_blocks_that_have_arrived() {
     let scene = Scene::new();
     let receiver = scene.receiver("in --timeout 5min");
     // The sender is interrupted.
@@ -388,7 +388,7 @@ fn what_has_arrived_is_not_sent_again() {
 
 #[test]
 #[ignore = "needs root, unshare, nsenter"]
-fn a_draft_on_a_small_disk_is_reused_or_gives_way() {
+fn a_partial_file_on_a_small_disk_is_resumed_or_deleted_to_free_space() {
     require(&["unshare", "nsenter"]);
     let (scene, disk) = (Scene::new(), Mount::new("mount -t tmpfs -o size=1m tmpfs \"$0\""));
     let receiver = scene.start_on(&disk, &format!("receive {}", disk.data().display()));
@@ -406,7 +406,7 @@ fn a_draft_on_a_small_disk_is_reused_or_gives_way() {
 }
 
 #[test]
-fn a_link_in_the_place_of_a_draft_is_not_written_through() {
+fn a_symlink_or_hard_link_at_the_path_of_a_partial_file_is_not_written_through() {
     let scene = Scene::new();
     let _receivers = ["soft", "hard"].map(|dir| scene.receiver(dir));
     let draft = |dir| scene.path(&format!("{dir}/.emnetchain-{}.part", &ABC_DIGEST[..32]));
@@ -438,7 +438,7 @@ fn files_arrive_whatever_their_names() {
     for (name, _) in names {
         fs::write(scene.path("all").join(OsStr::from_bytes(name)), name).unwrap();
     }
-    // A single file is offered in another way than a list.
+    // Send single files and then the directory, because the two use different kinds of offer.
     let script = r#"for it in all/.env all/W* all/caf*; do "$@" "$it" || exit; done; "$@" all"#;
     scene.start_in_shell(script, "send --name=sender").exits(0, &[]);
     for (name, saved) in names {
@@ -475,7 +475,7 @@ fn files_folders_and_streams_arrive_in_one_session() {
 }
 
 #[test]
-fn a_link_or_a_taken_name_costs_only_the_files_concerned() {
+fn a_symlink_or_a_name_conflict_fails_only_the_affected_files() {
     let scene = Scene::new();
     for dir in ["dir/linked", "in/dir", "outside"] {
         fs::create_dir_all(scene.path(dir)).unwrap();
@@ -495,13 +495,13 @@ fn a_link_or_a_taken_name_costs_only_the_files_concerned() {
 }
 
 #[test]
-fn a_list_that_breaks_the_rules_stays_in_the_directory() {
+fn an_invalid_file_list_writes_nothing_outside_the_target_directory() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("outer/in"), scene.peer());
     let empty = |entry: &[u8]| [entry, b"\x01\0", digest(&SHA256, b"").as_ref()].concat();
     let upwards = [b"\0\x02..\0".to_vec(), empty(b"\x01\x04../a"), empty(b"\0\x08.profile")];
     let deep = Vec::from_iter((0..34).flat_map(|depth| [depth, 1, b'd', 0]));
-    // The last has more files than its offer says.
+    // The last list has more files than its offer declares.
     for (transfer, (list, files)) in
         (0..).zip([(upwards.concat(), 2), (deep, 0), (empty(b"\0\x01a"), 0)])
     {
@@ -560,14 +560,14 @@ fn a_receiver_shows_the_key_of_its_sender_and_can_be_limited_to_it() {
 }
 
 #[test]
-fn a_limited_receiver_takes_no_block_from_a_stranger() {
+fn a_receiver_limited_to_one_key_ignores_blocks_from_other_senders() {
     let scene = Scene::new();
     let trusted = Chain::builder(&scene.url()).join_blocking().unwrap();
     let receiver = scene.receiver(&format!("in --from {}", trusted.sender().key()));
     let stranger = scene.peer();
     trusted.broadcast(true_offer(0, "abc", b"abc")).unwrap();
     receiver.expect("receiving abc");
-    // Without a limit, the same offer would make it a second source of this file.
+    // Without `--from`, the same offer would make the stranger a second source of this file.
     for message in [true_offer(0, "abc", b"abc"), block(0, 0, b"xyz")] {
         stranger.broadcast(message).unwrap();
     }

@@ -1,5 +1,5 @@
-//! What a person at a terminal is told of chains: `chain list`, `chain show` and `explain`, asked
-//! of any instance, and the ids by which a request is found again in the logs.
+//! The output of `chain list`, `chain show` and `explain` at any instance, and the request ids with
+//! which an operator finds a request in the logs.
 
 use std::process::{Command, Output};
 
@@ -18,7 +18,7 @@ fn run(service: &Service, words: &[&str]) -> Output {
     command.finish()
 }
 
-/// `EMNetChain WORDS`, asked of this instance.
+/// Runs `EMNetChain WORDS` against this instance, expects success, and returns the output.
 #[track_caller]
 fn ask(service: &Service, words: &[&str]) -> String {
     let output = run(service, words);
@@ -31,7 +31,7 @@ fn read(service: &Service, words: &[&str]) -> Value {
     serde_json::from_str(&ask(service, &[words, &["--json"]].concat())).unwrap()
 }
 
-/// The rows of a table below its head, each as its words.
+/// Returns the rows of the table whose header starts with `head`, each split into words.
 fn rows<'a>(page: &'a str, head: &str) -> Vec<Vec<&'a str>> {
     let lines = page.lines().skip_while(|line| !line.starts_with(head)).skip(1);
     lines
@@ -122,7 +122,7 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
     });
 }
 
-/// Two of protocol 2, of which one is away, and a legacy one behind them.
+/// The chain has two protocol 2 clients, the second disconnected, followed by a plain JSON client.
 #[test]
 fn views_show_the_details_of_protocol_2_clients() {
     let dir = TempDir::new().unwrap();
@@ -140,7 +140,7 @@ fn views_show_the_details_of_protocol_2_clients() {
         (client, words[2]["link"].as_u64().unwrap())
     };
     let _first = sign_in(0, "ada");
-    // A name that would clear the screen and turn its line around, and is as long as it may be.
+    // This name has the maximum length. Printed raw, it would clear the screen and reverse text.
     let long = "x".repeat(22);
     let (second, link) = sign_in(1, &format!("\u{1b}[2J\u{202e}<b>{long}"));
     let mut third = Client::say(service.chain(), members[2].connect());
@@ -316,7 +316,7 @@ fn the_id_of_a_request_leads_to_its_lines_in_the_log() {
 }
 
 #[test]
-fn metrics_name_no_chain_while_that_is_switched_off() {
+fn metrics_omit_chain_names_while_metrics_chain_names_is_off() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("emnetchain.toml");
     std::fs::write(&file, "metrics_chain_names = \"off\"\n").unwrap();

@@ -1,4 +1,4 @@
-//! Every credential against every route and room call. The manual must show the resulting table.
+//! Tries every credential on every route and room call. The manual must show the resulting table.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -9,7 +9,7 @@ use crate::support::{PATIENCE, proofs::write_token};
 
 const ADMIN: &str = "the-admin-token";
 
-/// Returns whether a token opens the routes for blue, those for red, and all other guarded ones.
+/// Returns whether a token may use the routes of room blue, of room red, and other guarded routes.
 fn routes_of(service: &Service, description: &Value, token: &str) -> [&'static str; 3] {
     let mut verdicts = [(); 3].map(|()| BTreeSet::new());
     for (path, methods) in description["paths"].as_object().unwrap() {
@@ -43,8 +43,8 @@ fn routes_of(service: &Service, description: &Value, token: &str) -> [&'static s
     })
 }
 
-/// Returns whether a node may remove a member, close, remove a moderator, open what the back end
-/// has closed, and write the state; `None` if it cannot join.
+/// Returns whether a node may remove a member, close the room, remove a moderator, reopen a room
+/// that the back end has closed, and write the state. Returns `None` if the node cannot join.
 fn calls_of(service: &Service, room: u32, claims: &Value, is_host: bool) -> Option<[bool; 5]> {
     let chain = format!("room{room}");
     let enter = |number: u32, mut claims: Value| {

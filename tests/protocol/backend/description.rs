@@ -1,4 +1,4 @@
-//! The watch in the OpenAPI description, against the events that an instance sends.
+//! Compares the OpenAPI description of `/api/v1/watch` with the events that an instance sends.
 
 use std::collections::{BTreeMap, BTreeSet};
 

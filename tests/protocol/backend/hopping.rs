@@ -1,4 +1,4 @@
-//! A reader that hops between three instances rebuilds exactly what they hold.
+//! A reader of the watch stream that switches between three instances rebuilds their rooms exactly.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::support::{
 
 const CHAINS: [&str; 3] = ["blue", "default", "red"];
 
-/// The rooms as `/api/v1/room` shows them, from events alone; `None` if one does not follow.
+/// Rebuilds the rooms of `/api/v1/room` from events. Returns `None` if an event is inconsistent.
 fn rebuild<'a>(events: impl Iterator<Item = &'a Value>) -> Option<BTreeMap<&'static str, Value>> {
     let blank = json!({"members": [], "host": null, "epoch": null, "version": 0, "closed": false});
     let mut rooms = BTreeMap::from(CHAINS.map(|chain| (chain, blank.clone())));
@@ -47,13 +47,13 @@ fn truth(service: &Service) -> Option<BTreeMap<&'static str, Value>> {
 #[derive(Default)]
 struct Reader {
     last_id: String,
-    /// Since the last reset.
+    /// The events since the last reset.
     events: Vec<Value>,
     resets: Vec<Value>,
 }
 
 impl Reader {
-    /// Reads a list, and then up to `count` changes. Returns whether it has read all there is.
+    /// Reads the initial list, or up to `count` changes. Returns whether the reader has caught up.
     fn visit(&mut self, service: &Service, mut count: usize) -> bool {
         let open = || Some(watch(service, "*", &self.last_id)).filter(|it| it.status == 200);
         let mut stream = eventually("it serves", open);
@@ -83,7 +83,7 @@ impl Reader {
         false
     }
 
-    /// Takes each event from another instance, until it has what they have. Returns the resets.
+    /// Catches up, switching instance after each event. Returns the reasons of the stream's resets.
     fn settle(&mut self, services: &[&Service]) -> Vec<Value> {
         let mut turns = services.iter().cycle();
         eventually("the reader has what the registry has", || {
@@ -102,7 +102,7 @@ struct Churn {
 }
 
 impl Churn {
-    /// Refusals are part of it: rooms are closed, and players have lost their instance.
+    /// Makes random changes. Some may fail, because a room is closed or an instance was killed.
     fn run(&mut self, services: &[&Service], steps: usize) {
         for _ in 0..steps {
             let (service, chain) = (self.chance.pick(services), self.chance.pick(&CHAINS));
@@ -182,7 +182,7 @@ fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() 
     churn.run(&running(&cluster), 15);
     assert!(reader.settle(&running(&cluster)).iter().all(|why| why == "expired"));
 
-    // Each read is an entry, and a backup lets the log drop all but the last of them.
+    // Force a snapshot: each read adds a log entry, and a backup lets the log purge old entries.
     let behind = cluster.followers()[0];
     cluster.kill(behind);
     churn.run(&running(&cluster), 15);

@@ -11,7 +11,7 @@ use crate::support::{
     slow::{Syncs, make_library},
 };
 
-/// Starts an instance whose syncs take this long.
+/// Starts an instance on which each disk sync takes `sync_time`.
 fn start_slow(sync_time: Duration) -> (Service, TempDir) {
     let dir = TempDir::new().unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
@@ -63,7 +63,7 @@ fn an_orderly_stop_answers_the_changes_that_are_under_way() {
 
 #[test]
 #[ignore = "long"]
-fn a_busy_connection_is_closed_after_an_answer_that_says_so() {
+fn a_busy_connection_is_closed_after_its_lifetime_with_notice_in_the_last_response() {
     let (service, _dir) = start_slow(Duration::from_millis(300));
     let began = clock::now();
     let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
@@ -115,7 +115,7 @@ fn a_slow_reader_gets_a_list_of_14000_members_and_a_stalled_reader_is_dropped() 
             break;
         }
         listed += u32::from(event["event"] == "joined");
-        // The short form is slow for 70 s, which is more than twice the timeout.
+        // Outside the soak test, read slowly for only 70 s, which is over twice the timeout.
         if count < 3500 || crate::support::is_soak() {
             thread::sleep(Duration::from_millis(20));
         }

@@ -36,7 +36,7 @@ fn the_retry_of_a_hosts_change_succeeds_and_undoes_nothing_that_the_back_end_did
 }
 
 #[test]
-fn every_write_gets_a_true_answer_while_the_leadership_is_handed_around() {
+fn every_write_gets_a_definite_and_correct_response_during_leadership_transfers() {
     let dir = TempDir::new().unwrap();
     let cluster = Cluster::start(&["--access-keys-file", &keys_file(dir.path())]);
     let (is_over, written) = (AtomicBool::new(false), AtomicUsize::new(0));
@@ -51,7 +51,7 @@ fn every_write_gets_a_true_answer_while_the_leadership_is_handed_around() {
                     version = answer["version"].take();
                     written.fetch_add(1, Relaxed);
                 }
-                // If this had taken effect, the next write would be a conflict.
+                // If the refused write had taken effect, the next write would be a conflict.
                 (503, _) => {}
                 other => panic!("{other:?}"),
             }
@@ -76,7 +76,7 @@ fn a_replacement_is_announced_like_a_removal_and_displaces_no_ban() {
     let mut host = join(&service, 1, "game", "host").unwrap();
     let claims = json!({"chain": "game", "sub": "ada", "emnet": {"exclusive": true}});
     let seat = |number| Player::join(service.chain(), number, claims.clone());
-    // These fill the room's list of removals.
+    // These 128 bans fill the room's list of removals.
     for number in 100..228 {
         let cheat = join(&service, number, "game", &format!("cheat{number}")).unwrap();
         let removal = json!({"name": "game", "member": cheat.id, "ban_seconds": 600});
@@ -94,7 +94,7 @@ fn a_replacement_is_announced_like_a_removal_and_displaces_no_ban() {
     let room = call(&service, "?chain=game", &Value::Null).1;
     assert_eq!(room["bans"].as_array().unwrap().len(), 128);
 
-    // The ban of the older id hits its user.
+    // Banning the replaced member's id bans its user, and so removes the newer node too.
     let ban = json!({"chain": "game", "member": older.id, "seconds": 60});
     assert_eq!(call(&service, "/ban", &ban).0, 200);
     assert_eq!(newer.hear("ERROR").unwrap()["code"], "REMOVED");

@@ -1,5 +1,5 @@
-//! What the example back end stores and prints. `tests/network/hosting/backend` runs it through
-//! outages, behind the proxy of `deploy/back-end-proxy.md`.
+//! Checks what the example back end stores and prints. `tests/network/hosting/backend` runs the
+//! example through outages, behind the proxy of `deploy/back-end-proxy.md`.
 
 use std::{fs, process::Command};
 

@@ -74,7 +74,7 @@ fn a_bad_request_says_why_and_changes_nothing() {
 }
 
 #[test]
-fn other_keys_and_a_failed_reload_show_in_the_metrics() {
+fn changed_access_keys_and_a_failed_reload_show_in_the_metrics() {
     let (service, dir) = start(&[]);
     let checksum = || service.metric("emnetchain_access_checksum");
     let before = eventually("it is exported", || Some(checksum()).filter(|it| *it > 0.0));

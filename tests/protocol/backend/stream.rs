@@ -1,9 +1,9 @@
-//! The watch at one instance.
+//! The event stream of `/api/v1/watch`, read from a single instance.
 
 use super::*;
 
 #[test]
-fn the_list_comes_first_and_then_each_change_as_text() {
+fn a_stream_sends_the_member_list_and_then_each_change_with_its_text_intact() {
     let (service, _dir) = start(&[]);
     let hostile = "\n\nid: 1\r\u{2028}\u{85}\u{1b}\"";
     let claims = json!({"chain": "blue", "sub": "\"}, data: x", "name": hostile});
@@ -49,7 +49,7 @@ fn heartbeats_advance_the_id_and_a_stream_ends_with_its_key_or_instance() {
 }
 
 #[test]
-fn streams_have_a_limit_and_leave_room_for_probes() {
+fn streams_are_limited_so_that_health_checks_still_get_a_connection() {
     let dir = TempDir::new().unwrap();
     let flags = ["--access-keys-file", &keys_file(dir.path())];
     let service = Service::start_with_files_max(&dir.path().join("data"), 128, &flags);

@@ -76,7 +76,7 @@ fn grants_change_when_a_member_reconnects_with_a_valid_token() {
 }
 
 #[test]
-fn a_secret_that_is_not_text_is_named_by_the_check_and_the_log() {
+fn config_check_and_the_log_report_a_secret_that_is_not_utf8() {
     const CAUSE: &str = "not UTF-8 text";
     let (service, dir) = start(&[]);
     let file = keys_file(dir.path());

@@ -1,4 +1,4 @@
-//! A panic in a node's task is reported as a crash. Only a debug build has a way to cause it.
+//! A panic in a node's task is reported as a crash. Only a debug build can inject the panic.
 #![cfg(debug_assertions)]
 
 use emnetchain::client::{

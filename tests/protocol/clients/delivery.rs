@@ -1,4 +1,4 @@
-//! Piped lines arrive or are reported, and a node ends in the way that was asked for.
+//! Piped lines are delivered or reported as undelivered, and nodes leave or detach as requested.
 
 use std::{io::Read as _, time::Duration};
 
@@ -7,7 +7,7 @@ use emnetchain::client::{Chain, CloseMode, Event, FlushError, NodeOptions, SendF
 use super::*;
 use crate::support::PATIENCE;
 
-/// Starts a neighbour: the service keeps no place for a node that never had one.
+/// Starts a neighbour, because the service forgets a disconnected node that never had a neighbour.
 fn first_node(service: &Service) -> Node {
     let node = Node::command(&service.chain().to_string(), &[]);
     node.hears("knows this node");
@@ -109,7 +109,7 @@ async fn detach_keeps_the_identity_and_leave_forgets_it() {
 }
 
 #[test]
-fn a_secret_file_keeps_the_identity_over_a_signal_and_a_clock_that_went_back() {
+fn a_secret_file_keeps_the_identity_after_sigterm_and_a_backward_clock_jump() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let _neighbour = first_node(&service);

@@ -8,7 +8,7 @@ use std::{
 use super::*;
 
 #[test]
-fn the_log_tells_a_failed_link_from_a_working_one_and_has_no_secret() {
+fn the_log_reports_failed_and_working_links_and_omits_the_secret() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let (url, log, secret) =
@@ -44,7 +44,7 @@ fn the_log_tells_a_failed_link_from_a_working_one_and_has_no_secret() {
 }
 
 #[test]
-fn lasting_trouble_with_the_service_is_a_warning() {
+fn a_node_logs_a_warning_when_the_service_stays_unreachable() {
     // Bound but not listening, so that connections are refused and no other test takes the port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();

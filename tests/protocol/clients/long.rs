@@ -1,4 +1,4 @@
-//! Old nodes, as real processes: a clock that runs slow, and rooms that have had many visitors.
+//! Long-running nodes as real processes, with a slow clock or in a room that has had many visitors.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ async fn a_newcomer_gets_the_broadcast_of_a_member_whose_clock_has_lost_12_s() {
 
 #[tokio::test]
 #[ignore = "long"]
-async fn a_sleeper_is_told_of_a_missed_visitor_after_520_others() {
+async fn a_paused_node_reports_a_missed_message_after_520_earlier_visitors() {
     let stage = Stage::new();
     let [_witness, sleeper] = [(); 2].map(|()| start_resident(Command::new(PROGRAM), &stage.url));
     have_visitors(&stage.url, 520).await;
@@ -71,10 +71,10 @@ async fn a_sleeper_is_told_of_a_missed_visitor_after_520_others() {
     sleeper.hears("* missed");
 }
 
-/// Two residents are measured in the same minutes, so that a busy machine slows both.
+/// The two long-running nodes are measured concurrently, so that a busy machine slows both equally.
 #[tokio::test]
 #[ignore = "long"]
-async fn the_cost_of_a_visit_is_compared_after_200_and_5000_visitors() {
+async fn cpu_time_per_visit_and_memory_stay_flat_over_5000_visitors() {
     let stage = Stage::new();
     let [young_url, old_url] = ["young", "old"].map(|room| format!("{}/{room}", stage.url));
     let old = start_resident(Command::new(PROGRAM), &old_url);
@@ -86,7 +86,7 @@ async fn the_cost_of_a_visit_is_compared_after_200_and_5000_visitors() {
     let young = start_resident(Command::new(PROGRAM), &young_url);
     let visit_both = async |count| {
         join_all([&young_url, &old_url].map(|url| have_visitors(url, count))).await;
-        // Each visitor's messages have then left the history.
+        // Wait until the visitors' messages have expired from the message history.
         sleep(Duration::from_secs(45)).await;
         [&young, &old].map(|node| cpu_time(node.child.id()))
     };

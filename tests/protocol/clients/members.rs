@@ -7,7 +7,7 @@ use emnetchain::client::{
 use super::*;
 use crate::support::PATIENCE;
 
-/// A node that watches, and what its events have told it.
+/// A node that watches the member list, and the state that it has built from its events.
 struct Watcher {
     node: BlockingNode,
     members: Vec<(MemberId, String)>,
@@ -22,14 +22,14 @@ impl Watcher {
         Self { node, members: Vec::new(), hosts: Vec::new(), departures: 0, failures: Vec::new() }
     }
 
-    /// Joins, and waits until it is a member.
+    /// Joins, and waits until the node is a member.
     fn member(url: &str, name: &str) -> Self {
         let mut watcher = Self::join(url, name);
         watcher.until(|it| !it.hosts.is_empty());
         watcher
     }
 
-    /// Reads events until the condition holds. Each must fit the earlier ones.
+    /// Reads events until the condition holds, and checks each event against the earlier events.
     fn until(&mut self, holds: impl Fn(&Self) -> bool) {
         while !holds(self) {
             let event = self.node.next_timeout(PATIENCE);
@@ -50,7 +50,7 @@ impl Watcher {
         }
     }
 
-    /// Waits for this list and its host, which the queries must confirm.
+    /// Waits until the events show these members and their host, and checks that the queries agree.
     fn sees(&mut self, names: &[&str]) -> Host {
         self.until(|it| {
             it.members.iter().map(|(_, name)| name).eq(names)
@@ -66,7 +66,7 @@ fn names_of(node: &BlockingNode) -> Vec<String> {
     node.members().unwrap().into_iter().map(|member| member.name).collect()
 }
 
-/// A member in a process of its own.
+/// Starts a member as a separate process.
 fn process(url: &str, name: &str) -> Node {
     let node = Node::command(url, &["--name", name]);
     node.hears("knows this node");
@@ -112,7 +112,7 @@ fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
     let mut a = process(&url(1), "a");
     let mut b = Watcher::member(&url(2), "b");
     let mut c = Watcher::member(&url(3), "c");
-    // This one does not watch, and its first call waits for the join.
+    // Node `d` does not watch the member list. Its first query waits until it has joined.
     let d = Chain::builder(&url(1)).name("d").data("blue").join_blocking().unwrap();
     let own = d.members().unwrap().pop().unwrap();
     assert_eq!((Some(own.id), &own.name[..], &own.data[..]), (d.id(), "d", "blue"));
@@ -129,7 +129,7 @@ fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
     eventually("it reads the same", || (d.host() == Ok(third)).then_some(()));
     assert_eq!(names_of(&d), ["c", "d"]);
 
-    // The epoch outlives the chain.
+    // Epochs keep rising even after all members have left the chain.
     assert_eq!(std::mem::take(&mut c.hosts), [first, second, third]);
     let sender = d.sender().clone();
     [d, c.node].into_iter().for_each(|node| node.leave().unwrap());
@@ -201,7 +201,7 @@ fn a_program_and_the_command_line_learn_why_a_member_has_gone() {
 }
 
 #[test]
-fn a_list_that_is_switched_off_is_an_error_and_an_event() {
+fn a_disabled_member_list_fails_both_queries_and_watches() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--member-list", "off"]);
     let url = service.chain().to_string();

@@ -161,7 +161,7 @@ async fn only_its_addressee_gets_a_message() {
 }
 
 #[tokio::test]
-async fn the_largest_message_arrives_and_holds_up_no_unreliable_one() {
+async fn the_largest_message_arrives_and_does_not_block_unreliable_messages() {
     let stage = Stage::new();
     let [sender, mut receiver] = stage.chain().await;
     let refused = sender.broadcast(vec![0; RELIABLE_BYTES_MAX + 1]).await;
@@ -187,7 +187,7 @@ async fn the_largest_message_arrives_and_holds_up_no_unreliable_one() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_alone_never_blocks_and_says_so() {
+async fn a_lone_node_never_blocks_and_reports_its_undelivered_messages_on_leave() {
     let stage = Stage::new();
     let node = stage.join().await;
     for _ in 0..300 {
@@ -203,7 +203,7 @@ async fn a_tip_that_leaves_stalls_nobody() {
     let traffic = async {
         for number in 0..100 {
             first.broadcast([number]).await.unwrap();
-            // A stall would last until the timeout of a repair, which is 15 s.
+            // A stall would last until the repair times out after 15 s, so 10 s detects it.
             assert_eq!(timeout(Duration::from_secs(10), first.flush()).await, Ok(Ok(())));
             assert_eq!(receive(&mut second).await.1, [number]);
         }
@@ -259,7 +259,7 @@ async fn two_nodes_that_send_before_they_read_are_told_what_they_missed() {
     }
 }
 
-/// Stops the middle one of three nodes while the first sends, and returns the other two.
+/// Pauses the second of three nodes while the first node sends. Returns the second and third nodes.
 async fn pause_under_traffic(
     pause: Duration,
     send: impl AsyncFn(&client::Node, MemberId),
@@ -301,7 +301,7 @@ async fn a_paused_node_catches_up() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "long"]
-async fn a_message_for_a_blocked_node_reaches_no_other() {
+async fn a_message_for_a_paused_node_reaches_only_that_node() {
     let nodes = pause_under_traffic(Duration::from_secs(3), async |sender, id| {
         sender.send_to(id, "private").await.unwrap();
     });
@@ -309,7 +309,7 @@ async fn a_message_for_a_blocked_node_reaches_no_other() {
 }
 
 #[tokio::test]
-async fn a_chain_handle_forwards_and_gets_what_fits_it() {
+async fn a_chain_handle_forwards_all_messages_and_reports_the_messages_it_missed() {
     let stage = Stage::new();
     let mut first = stage.join().await;
     let mut older = Chain::join(&stage.url).await.unwrap();
@@ -317,7 +317,7 @@ async fn a_chain_handle_forwards_and_gets_what_fits_it() {
     let mut last = stage.join().await;
     wait_for_link(&last, Part::Tail).await;
 
-    // It does not read, and stalls nobody.
+    // The `Chain` handle does not read its events, which must not stall the other nodes.
     for number in 0..2000_u16 {
         first.broadcast(number.to_be_bytes()).await.unwrap();
     }
@@ -336,7 +336,7 @@ async fn a_chain_handle_forwards_and_gets_what_fits_it() {
 }
 
 #[tokio::test]
-async fn flush_says_that_an_older_neighbour_confirms_nothing_beyond() {
+async fn flush_returns_unconfirmed_when_a_plain_json_node_forwards_the_message() {
     let stage = Stage::new();
     let first = stage.join().await;
     let older = Chain::join(&format!("emnet+seed://{}", stage.url)).await.unwrap();
@@ -347,7 +347,7 @@ async fn flush_says_that_an_older_neighbour_confirms_nothing_beyond() {
     assert_eq!(first.flush().await, Err(DeliveryError::Unconfirmed));
     assert_eq!(receive(&mut last).await, (None, b"before".to_vec()));
 
-    // The history now offers the last node that message again.
+    // Once the plain JSON node has left, catching up must not deliver "before" a second time.
     older.leave().await;
     while !last.link(Part::Tail).is_some_and(|link| link.is_encrypted) {
         timeout(PATIENCE, last.next()).await.unwrap();

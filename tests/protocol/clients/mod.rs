@@ -1,5 +1,5 @@
-//! Programs that are nodes of a chain: the command, the Rust and the Python client, and the
-//! programs of their pages, as neighbours of each other and with a real service.
+//! Runs `EMNetChain node`, the Rust and Python clients and the manual's example programs as
+//! neighbours in one chain, against a real service.
 
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
@@ -64,14 +64,14 @@ mod greet {
     }
 }
 
-/// Runs a Python program whose nodes join with a token and an authority, the last two arguments.
+/// Runs a Python program whose nodes use the last two arguments as their token and CA certificate.
 const WITH_PROOFS: &str = "
 import emnetchain, functools, runpy, sys
 _, program, *sys.argv[1:], token, ca = sys.argv
 emnetchain.join = functools.partial(emnetchain.join, token=token, ca=ca or None)
 runpy.run_path(program, run_name='__main__')";
 
-/// The client that plays some of the nodes of a scenario.
+/// The client library that runs some of the nodes in a scenario.
 #[derive(Clone, Copy)]
 enum Language {
     Python,
@@ -116,7 +116,7 @@ in_both_languages!(
     a_service_that_proves_nothing_is_told_with_the_way_out
 );
 
-/// A program with lines to type and to read.
+/// A node's process. The test writes to its standard input and collects its output lines.
 struct Node {
     child: ChildGuard,
     stdin: ChildStdin,
@@ -137,7 +137,6 @@ impl Node {
         Self { child: ChildGuard(child), stdin, lines }
     }
 
-    /// `EMNetChain node`.
     fn command(url: &str, words: &[&str]) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
         command.args(["node", url]).args(words);
@@ -149,7 +148,7 @@ impl Node {
         Self::command(url, &["--stdin", "--details", "--name", name])
     }
 
-    /// A Python program of the pages.
+    /// Starts a Python example program from the manual.
     fn python(url: &str, program: &str, name: &str) -> Self {
         let mut command = python();
         command.args(["-X", "dev", "-W", "error"]).arg(format!("{PAGES}/examples/{program}"));
@@ -157,7 +156,7 @@ impl Node {
         Self::start(command)
     }
 
-    /// The chat of the pages, with a token and an authority to trust.
+    /// Starts the manual's Python chat with a shared token and a CA certificate to trust.
     fn proven(url: &str, name: &str, [token, ca]: [&str; 2]) -> Self {
         let mut command = python();
         command.args(["-X", "dev", "-W", "error", "-c", WITH_PROOFS]);
@@ -169,7 +168,7 @@ impl Node {
         writeln!(self.stdin, "{line}").expect("it reads");
     }
 
-    /// Waits for a line that has this in it, and returns it.
+    /// Waits for an output line that contains `part`, and returns the line.
     fn hears(&self, part: &str) -> String {
         eventually(&format!("a node hears {part:?}"), || {
             self.lines.lock().unwrap().iter().find(|line| line.contains(part)).cloned()
@@ -180,7 +179,7 @@ impl Node {
         signal(&self.child, name);
     }
 
-    /// Has it leave, as Ctrl-C does.
+    /// Makes the node leave gracefully, as Ctrl-C does.
     fn leave(&mut self) {
         self.signal("TERM");
         let ended = eventually("it leaves", || self.child.try_wait().unwrap());
@@ -207,7 +206,7 @@ fn all_hear<const N: usize>(nodes: [&Node; N], line: &str) {
     }
 }
 
-/// An instance that keeps its addresses over restarts, and the URL for its clients.
+/// Starts an instance at the given addresses, so that clients can find it again after a restart.
 fn instance(dir: &Path, [chain, dis]: [&str; 2]) -> Service {
     Service::try_start_at([chain, dis, "127.0.0.1:0"], &[], dir, Vec::new())
         .unwrap_or_else(|(status, log)| panic!("it ended with {status}:\n{log}"))
@@ -259,7 +258,7 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
     ada.types("all here?");
     all_hear([&bob, &eve, &dan], "ada: all here?");
 
-    // Nothing else than the links can carry this.
+    // With the service killed, only the links between the nodes can carry the next message.
     service.kill();
     dan.types("the service is gone");
     all_hear([&ada, &bob, &eve], "dan: the service is gone");
@@ -276,7 +275,7 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
     drop(service);
 }
 
-/// A client of `emnet+seed` knows nothing of protocol 2.
+/// Nodes with an `emnet+seed` URL use the plain JSON protocol, and the other nodes use protocol 2.
 fn nodes_of_both_protocols_are_one_chain(language: Language) {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -296,7 +295,7 @@ fn nodes_of_both_protocols_are_one_chain(language: Language) {
 
     ada.types("all here?");
     all_hear([&bob, &eve, &dan, &fay], "ada: all here?");
-    // One of each protocol is lost between neighbours of the other one.
+    // Kill one node of each protocol. Each has a plain JSON neighbour and a protocol 2 neighbour.
     eve.kill();
     fay.types("eve is gone");
     all_hear([&ada, &bob, &dan], "fay: eve is gone");
@@ -326,7 +325,7 @@ fn a_chat_says_who_joins_and_leaves_instead_of_its_links() {
 }
 
 #[test]
-fn a_chat_prints_its_links_to_neighbours_that_no_list_names() {
+fn a_chat_prints_its_links_to_neighbours_that_are_not_in_a_member_list() {
     for (member_list, scheme) in [("on", "emnet+seed"), ("off", "emnet")] {
         let dir = TempDir::new().unwrap();
         let service = Service::start(dir.path(), &["--member-list", member_list]);
@@ -355,12 +354,12 @@ fn a_chat_in_json_has_member_events_only_on_request() {
 }
 
 #[test]
-fn a_node_that_leaves_is_not_waited_for() {
+fn neighbours_relink_without_a_timeout_when_a_node_leaves() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let servers = format!("{}?dis={}", service.chain(), service.repair());
     let [url, legacy] = ["emnet", "emnet+seed"].map(|scheme| format!("{scheme}://{servers}"));
-    // Each leaves neighbours of both protocols behind.
+    // The leaving node has one neighbour of each protocol.
     for leaving in [&url, &legacy] {
         let first = Node::command(&url, &["--name", "first"]);
         first.hears("knows this node");
@@ -403,7 +402,7 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language:
     let mut dan = language.chat(&urls[0], "dan");
     dan.hears("tail");
 
-    // Only a tip whose session is with another instance hears of the newcomer.
+    // The tip (dan) learns of the newcomer only if its session has moved to another instance.
     cluster.kill(1);
     let eve = Node::chat_with_links(&urls[1], "eve");
     eve.hears("tail linked with dan");
@@ -451,7 +450,7 @@ fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
     assert_eq!(code, 0, "{said}");
     let port = service.chain().port();
     let url = format!("emnets://localhost:{port}/blue");
-    // As an editor on Windows saves it.
+    // Save the certificate as a Windows editor would: with a byte order mark and CRLF line endings.
     let pem = std::fs::read_to_string(&certificate).unwrap().replace('\n', "\r\n");
     let certificate = format!("{certificate}.txt");
     std::fs::write(&certificate, format!("\u{feff}{pem}")).unwrap();
@@ -562,12 +561,12 @@ fn hello_rs(url: &str) -> Command {
     example(url, "hello_rs_greets_and_fails_when_refused")
 }
 
-/// Runs a Rust example: this executable again, in which that test finds a URL as its argument.
+/// Returns a command that reruns `test`, which runs a Rust example if its first argument is a URL.
 fn example(url: &str, test: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let (_crate, module) = module_path!().split_once("::").unwrap();
     let test = format!("{module}::{test}");
-    // For the harness, the URL is the name of a test that it does not have.
+    // The test harness treats the URL as a name filter that matches no test.
     command.args([url, &test, "--exact", "--nocapture"]);
     command
 }
@@ -644,7 +643,7 @@ fn urls_are_parsed_as_the_shared_vectors_say() {
     }
 }
 
-/// What a program takes in that is a node and no service.
+/// Limits the dependencies of a program that enables only the `client` feature.
 #[test]
 fn the_client_alone_needs_few_packages() {
     let mut command = Command::new(env!("CARGO"));

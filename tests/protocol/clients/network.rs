@@ -11,7 +11,7 @@ use crate::support::{
     net::{Access, Net, SERVICE_NAME},
 };
 
-/// Starts a network whose name leads to one instance at site 1. Its STUN port is only in HELLO.
+/// Starts a network with one instance at site 1. Clients learn its STUN port only from HELLO.
 fn hosted(dir: &Path) -> (Net, Service) {
     hosted_with(dir, &[])
 }
@@ -50,7 +50,7 @@ fn block(net: &Net, site: u8, packets: &str) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn the_address_family_is_the_one_that_works() {
+fn a_node_picks_the_address_family_that_works() {
     let dir = TempDir::new().unwrap();
     let (mut net, _service) = hosted(dir.path());
     net.add(2, Access::Ipv6Only);
@@ -109,7 +109,7 @@ fn a_loopback_node_links_within_its_host_and_beyond() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_replaced_node_that_has_lost_the_service_is_no_longer_heard() {
+fn messages_of_a_replaced_node_are_dropped_even_if_it_cannot_reach_the_service() {
     let dir = TempDir::new().unwrap();
     let keys = ["--access-keys-file", &keys_file(dir.path())];
     let (mut net, _service) = hosted_with(&dir.path().join("data"), &keys);
@@ -121,11 +121,11 @@ fn a_replaced_node_that_has_lost_the_service_is_no_longer_heard() {
         let id = eventually("it has joined", || node.id());
         (node, id)
     };
-    // With a member between them, their link is not the chain's, so no repair closes it.
+    // Put a member between the host and ada, so that no chain repair closes their member link.
     let [(mut host, to), _between, (older, _)] =
         [(2, "host"), (3, "bob"), (4, "ada")].map(|(site, user)| join(site, user));
     let mut is_heard = |sender: &BlockingNode, text: &str| {
-        // A node without any link may refuse the message, which is then not heard either.
+        // A node without any link may refuse to send, which also counts as not received.
         let _ = sender.sender().send_unreliable_to(to, text);
         let mut events = std::iter::from_fn(|| host.next_timeout(Duration::from_millis(100)));
         events.any(|it| matches!(it, NodeEvent::Message { bytes, .. } if bytes == text.as_bytes()))

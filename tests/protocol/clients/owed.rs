@@ -1,4 +1,4 @@
-//! Who is owed a message, on real sockets: the rules of the manual in the smallest chains.
+//! Checks the manual's rules on which members must receive a message, in small real chains.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ async fn a_node_that_only_sends_need_not_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "long"]
-async fn one_of_two_pauses_and_misses_nothing() {
+async fn a_paused_node_misses_nothing_in_a_room_of_two() {
     let stage = Stage::new();
     let sender = stage.join().await;
     let (sleeper, _) = process_behind(&stage, &sender).await;

@@ -1,4 +1,4 @@
-//! Each recipient's own queue, through a program's handles and on real sockets.
+//! Tests the sender's separate queue for each recipient, through the public API on real sockets.
 
 use std::{pin::pin, time::Duration};
 
@@ -62,7 +62,7 @@ async fn a_full_queue_blocks_only_the_calls_for_its_recipient() {
 }
 
 #[tokio::test]
-async fn a_message_that_waited_for_room_does_not_reach_a_restarted_recipient() {
+async fn a_message_that_waited_for_queue_space_does_not_reach_a_restarted_recipient() {
     let (stage, dir) = (Stage::new(), TempDir::new().unwrap());
     let secret = dir.path().join("secret");
     let [_third, sender] = stage.chain().await;
@@ -72,7 +72,7 @@ async fn a_message_that_waited_for_room_does_not_reach_a_restarted_recipient() {
     let mut old = pin!(sender.send_to(to, "old"));
     assert_eq!(old.as_mut().now_or_never(), None);
     slow.close(CloseMode::Detach, Duration::ZERO);
-    // A new process may get the messages of the second before its start.
+    // A restarted node may receive messages from up to a second before its start, so wait longer.
     sleep(Duration::from_secs(3)).await;
 
     let mut restarted = stage.join_with(|it| it.secret_file(&secret)).await;

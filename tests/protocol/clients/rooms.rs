@@ -14,7 +14,7 @@ use super::{
 };
 use crate::support::{Client, PATIENCE};
 
-/// Reads events until `find` takes one.
+/// Reads events until `find` returns a value.
 pub(super) async fn find<T>(
     node: &mut client::Node,
     mut find: impl FnMut(NodeEvent) -> Option<T>,
@@ -35,7 +35,7 @@ pub(super) async fn refusal_of(builder: ChainBuilder) -> Arc<Trouble> {
     refusal(&mut builder.join().await.unwrap()).await
 }
 
-/// Returns the state that a newcomer has at its first `Host`.
+/// Returns the room state that a newcomer receives before its first `Host` event.
 async fn first_state(node: &mut client::Node) -> Vec<u8> {
     let mut state = None;
     find(node, |event| {
@@ -51,7 +51,7 @@ fn watching(builder: ChainBuilder) -> ChainBuilder {
     builder.watch_room(true)
 }
 
-/// Joins by protocol 2 itself, as a program that may ignore what it is told.
+/// Joins with raw protocol 2 messages, bypassing the checks of the client library.
 fn raw_member(service: &Service, port: u16) -> Client {
     let (head, tail) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
     let connect = json!({
@@ -114,7 +114,7 @@ async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
     });
     stage.start_again();
     let (data, state) = changes.await.unwrap();
-    // A slow restart may outlast the calls. The data is set all the same.
+    // The calls may time out during a slow restart, but the member data must still be set.
     assert!(matches!(data, Ok(()) | Err(RoomError::Unconfirmed)), "{data:?}");
     find(&mut other, |event| {
         assert!(!matches!(event, NodeEvent::Left(_) | NodeEvent::Down { .. }), "{event:?}");
@@ -159,7 +159,7 @@ async fn room_events_are_opt_in_and_older_watchers_get_the_initial_member_data()
 }
 
 #[tokio::test]
-async fn a_removed_member_is_told_why_and_its_secret_stays_out() {
+async fn a_removed_member_learns_the_reason_and_cannot_rejoin_with_its_secret() {
     let (stage, dir) = (Stage::new(), TempDir::new().unwrap());
     let secret = dir.path().join("secret");
     let mut host = stage.join_with(watching).await;
@@ -214,7 +214,7 @@ async fn a_closed_room_refuses_newcomers_until_it_is_opened() {
 }
 
 #[tokio::test]
-async fn with_room_state_off_the_rest_works() {
+async fn member_data_works_while_room_state_is_disabled() {
     let stage = Stage::with(&["--room-state", "off"]);
     let host = stage.join_with(watching).await;
     let epoch = host.host().await.unwrap().epoch;
@@ -224,7 +224,7 @@ async fn with_room_state_off_the_rest_works() {
 }
 
 #[test]
-fn the_service_refuses_what_is_too_large_or_too_fast_and_keeps_the_session() {
+fn oversized_or_too_frequent_changes_are_refused_and_the_session_stays_open() {
     let stage = Stage::new();
     let mut client = raw_member(&stage.service, 40_000);
     let part = json!({

@@ -80,7 +80,7 @@ async fn members_see_user_names_and_a_ban_covers_every_node_of_a_user() {
 }
 
 #[tokio::test]
-async fn a_stranger_is_told_why_and_writes_nothing_to_the_log() {
+async fn an_invalid_token_is_refused_with_the_reason_and_adds_no_raft_log_entry() {
     let guarded = Guarded::new(&[]);
     let service = &guarded.stage.service;
     let old = guarded.token(&["default", "ada"]);
@@ -119,7 +119,7 @@ async fn a_member_outlasts_the_rotation_of_its_key_and_a_restart() {
     let members = node.members().await.unwrap();
     assert_eq!((node.host().await, members[0].user.as_deref()), (Ok(before), Some("ada")));
 
-    // Invalid keys leave those in force.
+    // Reloading an invalid key file keeps the previous keys in force.
     fs::write(&guarded.keys, "short").unwrap();
     guarded.stage.service.signal("HUP");
     guarded.stage.service.expect_log("line 1: a secret must have at least 32");
@@ -146,7 +146,7 @@ async fn a_node_that_the_service_has_forgotten_waits_for_a_new_token() {
 }
 
 #[tokio::test]
-async fn a_token_limits_the_size_and_the_token_of_a_chain_still_admits() {
+async fn an_access_token_limits_the_room_size_and_a_shared_token_still_admits() {
     let guarded = Guarded::new(&[]);
     let token = guarded.token(&["default", "ada", "--size", "1"]);
     let _first = guarded.join(&token).await;

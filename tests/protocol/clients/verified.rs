@@ -34,7 +34,7 @@ async fn next_message(node: &mut client::Node) -> (Identity, Vec<u8>) {
     }
 }
 
-/// Expects this verified message, after any repetitions of unreliable ones, which begin with `u`.
+/// Expects this verified message. Skips repeats of unreliable messages, which begin with `u`.
 async fn expect(node: &mut client::Node, sender: Identity, expected: &[u8]) {
     loop {
         let (from, bytes) = next_message(node).await;
@@ -87,7 +87,7 @@ async fn wait_for_path(node: &client::Node, to: &client::Node, path: MemberPath)
     timeout(PATIENCE, reached).await.unwrap_or_else(|_| panic!("the path is never {path}"));
 }
 
-/// Has each node send one reliable message of each kind to each other.
+/// Makes each node send a reliable broadcast, and an addressed message to every other node.
 async fn converse(nodes: &mut [client::Node]) {
     for from in 0..nodes.len() {
         let (sender, handle) = (identity(&nodes[from]), nodes[from].sender());
@@ -179,7 +179,7 @@ async fn members_list_each_key_and_a_secret_file_keeps_it() {
         let listed = Vec::from_iter(members.iter().map(|member| (Some(member.id), member.key)));
         assert_eq!(listed, [identity(&first), identity(&node)]);
         keys.push(node.key());
-        // The key outlasts both ways to end.
+        // The key must survive both `detach` and `leave`.
         let ended = if keys.len() == 1 { node.detach().await } else { node.leave().await };
         assert_eq!(ended, Ok(()));
     }
@@ -210,7 +210,7 @@ async fn both_kinds_of_message_keep_their_order_while_a_link_comes_up() {
     let stage = Stage::new();
     let [mut first, _b, _c] = stage.chain().await;
     let to = first.id().unwrap();
-    // It sends from its start, when it can have no link to the first node.
+    // The sender starts at once, before it can have a direct link to the first node.
     let sender = client::Node::builder(&stage.url).join().await.unwrap();
     assert_eq!(sender.path_to(to), MemberPath::Chain);
     let message = |number: usize| format!("{number:0$}", [1, 900, 20_000][number % 7 % 3]);
@@ -260,7 +260,7 @@ async fn a_last_broadcast_is_verified_while_the_service_is_down() {
 }
 
 #[tokio::test]
-async fn members_that_have_talked_go_on_while_the_service_is_down() {
+async fn members_that_have_exchanged_messages_can_continue_while_the_service_is_down() {
     for has_direct_links in [true, false] {
         let mut stage = Stage::new();
         let mut nodes: [_; 3] =
@@ -309,7 +309,7 @@ async fn the_one_file_client_is_unverified_and_a_strict_node_gets_nothing_from_i
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs python3"]
-async fn a_strict_chain_admits_current_nodes_only() {
+async fn a_strict_chain_refuses_the_one_file_client_and_admits_nodes_with_keys() {
     require(&["python3"]);
     let stage = Stage::new();
     let (code, said) = run(&stage.service, &["chain", "create", "default", "--strict", "yes"]);

@@ -1,4 +1,4 @@
-//! All nodes of the run, which are one chain, half of them in Python.
+//! Starts and controls all nodes of the test. They form one chain, and half of them run in Python.
 
 use std::{
     collections::BTreeMap,
@@ -17,13 +17,13 @@ use super::{
 };
 use crate::support::{eventually, process::ChildGuard, python::python};
 
-/// Nodes that join at one time, and Python nodes in one process. The victims have processes of
-/// their own, to be killed with them.
+/// How many nodes join at once, and how many Python nodes share a process. A Python node that will
+/// be killed gets a separate process.
 const TOGETHER: usize = 10;
 
 const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/nodes/nodes.py");
 
-/// A process with nodes.
+/// A Python process that runs one or more nodes.
 #[derive(Debug)]
 struct Process {
     _child: ChildGuard,
@@ -45,21 +45,21 @@ impl Process {
     }
 }
 
-/// The nodes that live, by number. The first and the last are never killed.
+/// The running nodes, by number. The first and the last node are never killed.
 #[derive(Debug)]
 pub(crate) struct Crowd {
     ledger: Arc<Ledger>,
     own: BTreeMap<usize, Own>,
-    /// By their first number.
+    /// The Python processes, by the number of their first node.
     processes: BTreeMap<usize, Process>,
-    /// Those that can be killed alone.
+    /// The nodes that the test will kill. Each has its own thread or process.
     victims: Vec<usize>,
     living: usize,
     tokens: usize,
 }
 
 impl Crowd {
-    /// A chain of nodes; half of the `victims` are in Python.
+    /// Builds a chain of `count` nodes, `victims` of which will be killed (half of them in Python).
     pub(crate) fn join(urls: &[String], count: usize, victims: usize) -> Self {
         let ledger = Arc::new(Ledger::default());
         let (own, processes) = (BTreeMap::new(), BTreeMap::new());
@@ -76,7 +76,7 @@ impl Crowd {
             }
             crowd.wait_until_whole();
         }
-        // The speakers are the first numbers, and live on.
+        // Take the victims from the highest numbers, because the lowest numbers broadcast.
         let alone = pythons.split_off(pythons.len().saturating_sub(victims / 2));
         for numbers in alone.chunks(1).chain(pythons.chunks(TOGETHER)) {
             let process = Process::start(&url(numbers[0]), numbers, &crowd.ledger);
@@ -96,7 +96,7 @@ impl Crowd {
         self.living += 1;
     }
 
-    /// Waits until all that live are one chain.
+    /// Waits until the running nodes form one chain.
     pub(crate) fn wait_until_whole(&self) {
         let sides = 2 * (self.living - 1);
         eventually(&format!("{} nodes are one chain", self.living), || {
@@ -109,7 +109,7 @@ impl Crowd {
         self.ledger.book()
     }
 
-    /// Gives an order to all.
+    /// Sends a command to every node.
     pub(crate) fn tell(&mut self, order: &str) {
         self.own.values().for_each(|node| node.tell(order));
         for process in self.processes.values_mut() {
@@ -117,7 +117,7 @@ impl Crowd {
         }
     }
 
-    /// Has a token go to the last node and back; returns the time it took.
+    /// Sends a token to the last node and back, and returns the round-trip time.
     pub(crate) fn pass_token(&mut self) -> Duration {
         self.tokens += 1;
         let (token, since) = (format!("T {}", self.tokens), clock::now());
@@ -126,7 +126,7 @@ impl Crowd {
         eventually("a token comes home", home) - since
     }
 
-    /// Waits until each message has arrived at all that it was for.
+    /// Stops the traffic, waits until every message is delivered, and returns the number sent.
     pub(crate) fn wait_for_messages(&mut self) -> u64 {
         self.tell("hush");
         eventually("all messages have arrived", || {
@@ -152,7 +152,6 @@ impl Crowd {
         self.book().up.retain(|(up, _)| *up != number);
     }
 
-    /// Those that are to be killed.
     pub(crate) fn victims(&self) -> Vec<usize> {
         self.victims.clone()
     }

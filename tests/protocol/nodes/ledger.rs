@@ -8,27 +8,27 @@ use std::{
 
 use emnetchain::clock;
 
-/// What all nodes have told, line by line.
+/// Collects the lines that the nodes report.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger(Mutex<Book>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Book {
-    /// The sides that have a neighbour.
+    /// The node number and side (head or tail) of every socket that has a link.
     pub(crate) up: BTreeSet<(usize, String)>,
-    /// The time at which the last one got it.
+    /// When the most recent link came up.
     pub(crate) linked_at: Option<Instant>,
-    /// Each neighbour that was lost.
+    /// One report for each time that a node lost a neighbour.
     pub(crate) losses: Vec<String>,
-    /// Errors that an application saw, and messages that came twice or too late.
+    /// Errors that an application saw, and messages that arrived twice or out of order.
     pub(crate) faults: Vec<String>,
-    /// Messages that did not come before a later one.
+    /// Reports of skipped sequence numbers.
     pub(crate) gaps: Vec<String>,
-    /// Nodes that the service serves now.
+    /// The nodes that are connected to the service.
     pub(crate) served: BTreeSet<usize>,
-    /// Messages sent to the neighbour and to all, and heard from each.
+    /// Each node's message counts: unicasts and broadcasts sent, unicasts and broadcasts received.
     pub(crate) sums: BTreeMap<usize, [u64; 4]>,
-    /// Tokens that have come home.
+    /// When each token returned to the first node.
     pub(crate) home: BTreeMap<String, Instant>,
 }
 
@@ -37,7 +37,7 @@ impl Ledger {
         self.0.lock().unwrap()
     }
 
-    /// Takes a line of a node: what happened, its number, and more.
+    /// Records a node's report, which has the form `EVENT NODE DETAILS`.
     pub(crate) fn hear(&self, line: &str) {
         let mut words = line.splitn(3, ' ');
         let (what, number) = (words.next().unwrap(), words.next().unwrap().parse().unwrap());

@@ -1,12 +1,12 @@
-//! Nodes of the client kit, half of them in Python, while the instances of the service are killed,
-//! restarted and gone, and then while nodes are killed: no link between two living nodes may break,
-//! no application may see an error, and each message arrives once and in order.
+//! Runs a chain of Rust and Python nodes while instances are killed, restarted and all down, and
+//! then while nodes are killed. No link between two running nodes may break, no application may see
+//! an error, and each message must arrive once and in order.
 //!
-//! `EMNETCHAIN_NODES=200 cargo test --test protocol nodes:: -- --ignored --nocapture` is the long
-//! run, with this number of nodes; it takes a quarter of an hour and prints its figures. Give it
-//! the machine: a node that gets no processor for a second counts as dead. `EMNETCHAIN_TEST_SEED`
-//! repeats the choices of a run, and not the timing. `EMNETCHAIN_NODES_NAME` has the nodes look for
-//! the service under this name, which must stand for 127.0.0.1, .2 and .3, as in `/etc/hosts`.
+//! `EMNETCHAIN_NODES=200 cargo test --test protocol nodes:: -- --ignored --nocapture` runs 200
+//! nodes for 15 minutes and prints measurements. Use an idle machine, because a node that gets no
+//! CPU for a second counts as dead. `EMNETCHAIN_TEST_SEED` repeats a run's random choices, but not
+//! its timing. `EMNETCHAIN_NODES_NAME` makes the nodes find the service by that host name, which
+//! must resolve to 127.0.0.1, .2 and .3, for example through `/etc/hosts`.
 
 #![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 
@@ -22,17 +22,17 @@ use crowd::Crowd;
 
 use crate::support::{self, TestRng, cluster::Cluster, eventually, free_address};
 
-/// Between two kills of an instance.
+/// The interval between two kills of an instance.
 const INSTANCE_EVERY: Duration = Duration::from_secs(2);
 
-/// The measures of a run.
+/// The size and timing of a test run.
 struct Plan {
     nodes: usize,
-    /// Instances that are killed, one after another.
+    /// How many times an instance is killed.
     kills: u32,
-    /// The time without any instance.
+    /// How long all instances are down together.
     gone: Duration,
-    /// Nodes that are killed, and the time between two of them.
+    /// How many nodes are killed, one every `victim_every`.
     victims: usize,
     victim_every: Duration,
 }
@@ -53,11 +53,11 @@ impl Plan {
     }
 }
 
-/// Three instances, each with an address that clients find again.
+/// Three instances that keep their addresses across restarts.
 struct Site {
     cluster: Cluster,
     chains: [String; 3],
-    /// One name for all of them, in the place of their addresses.
+    /// A host name that resolves to all instances. If set, clients use it instead of the addresses.
     name: Option<String>,
 }
 
@@ -112,8 +112,8 @@ impl Site {
     }
 }
 
-/// Kills one node after another; returns the times until its neighbours were linked with each
-/// other, and until a token had gone round.
+/// Kills the victims one by one. Returns, for each kill, the time until the victim's neighbours
+/// were linked, and the round-trip time of a token.
 fn kill_nodes(crowd: &mut Crowd, every: Duration, chance: &mut TestRng) -> [Vec<Duration>; 2] {
     let [mut closed, mut round] = [Vec::new(), Vec::new()];
     for victim in chance.shuffled(&crowd.victims()) {
@@ -127,7 +127,6 @@ fn kill_nodes(crowd: &mut Crowd, every: Duration, chance: &mut TestRng) -> [Vec<
     [closed, round]
 }
 
-/// The median and the 95th of 100.
 fn percentiles(mut times: Vec<Duration>) -> String {
     times.sort();
     let [median, most] = [50, 95].map(|of| times[(times.len() - 1) * of / 100]);
@@ -136,7 +135,7 @@ fn percentiles(mut times: Vec<Duration>) -> String {
 
 #[test]
 #[ignore = "needs python3"]
-fn links_outlive_the_service_and_close_over_dead_nodes() {
+fn links_survive_service_outages_and_are_repaired_around_killed_nodes() {
     support::privileged::require(&["python3"]);
     let plan = Plan::of_this_run();
     let mut chance = TestRng::new();
@@ -185,7 +184,7 @@ fn links_outlive_the_service_and_close_over_dead_nodes() {
         book.gaps.len(),
         book.faults.len(),
     );
-    // Both neighbours of each dead node, and no other.
+    // Only the two neighbours of each killed node may report a lost link.
     assert_eq!(book.losses.len(), 2 * plan.victims, "{:#?}", book.losses);
     assert!(book.faults.is_empty(), "{:#?}", book.faults);
 }

@@ -1,4 +1,4 @@
-//! Nodes of the Rust client in this process. `nodes.py` has the same ones in Python.
+//! Rust nodes that run inside the test process. `nodes.py` has the same logic in Python.
 
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
@@ -7,13 +7,13 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::ledger::Ledger;
 
-/// Between two messages of a node.
+/// The interval at which a node sends messages.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// The first nodes speak to the whole chain.
+/// The nodes up to this number also send broadcasts.
 const SPEAKERS: usize = 4;
 
-/// The place of a node, by which it knows where a token turns.
+/// A node's position in the chain, which decides whether it forwards, returns or keeps a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     First,
@@ -21,7 +21,7 @@ pub(crate) enum Place {
     Last,
 }
 
-/// A node with a thread and a runtime of its own, so that it can end as `kill -9` ends a process.
+/// A node with its own thread and runtime, so that it can be stopped as abruptly as by `kill -9`.
 #[derive(Debug)]
 pub(crate) struct Own {
     orders: mpsc::UnboundedSender<String>,
@@ -39,7 +39,7 @@ impl Own {
             runtime.block_on(async {
                 tokio::select! {
                     () = node.live(&url, heard) => {}
-                    // The sender is gone, and all of the node goes with the runtime.
+                    // `Own` was dropped. Shutting down the runtime ends all of the node's tasks.
                     _ = end => {}
                 }
             });
@@ -57,9 +57,9 @@ struct Node {
     number: usize,
     place: Place,
     ledger: Arc<Ledger>,
-    /// The last number of each stream.
+    /// The last sequence number received, by message kind and sender.
     last: BTreeMap<String, u64>,
-    /// Messages sent to the neighbour and to all, and heard from each.
+    /// The counts of unicasts and broadcasts sent, and of unicasts and broadcasts received.
     counts: [u64; 4],
 }
 

@@ -25,7 +25,7 @@ fn join(service: &Service, chain: &str, number: u16) -> Talker {
     talker
 }
 
-/// Returns a chain of two, whose first client has this number, and the number of their link.
+/// Joins clients `number` and `number + 1`. Returns both clients and the number of their link.
 fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
     let mut first = join(service, chain, number);
     first.hear_none("tail", "first");
@@ -37,7 +37,7 @@ fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
     (first, second, link)
 }
 
-/// The first client reports the second, which is linked again only when it answers its probe.
+/// Reports the second client as lost, and checks that it is relinked after it answers its probe.
 fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16) {
     first.lose("head", link);
     first.hear_none("head", "lost");
@@ -76,7 +76,7 @@ fn an_upgrade_enables_probes_for_open_sessions_and_dropping_chains() {
     assert!(code == 69 && refusal.contains("cluster upgrade"), "{refusal}");
 
     done(&service, &["upgrade"]);
-    // Sessions learn of new rules a moment later, and a PING then announces the client.
+    // Sessions see the new rules after a delay. A PING then registers the client's capability.
     eventually("HELLO confirms what only the new rules offer", || {
         let ping = json!({"msg": "PING", "v": 2, "caps": ["ice"]});
         Client::say(service.chain(), format!("{ping}\n")).object().contains("\"ice\"").then_some(())

@@ -20,7 +20,7 @@ fn advertised(service: &Service, list: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn instances_advertise_each_other_and_follow_a_move() {
+fn instances_advertise_each_other_also_after_a_port_change() {
     let mut cluster = Cluster::start(&[]);
     for restarted in [false, true] {
         if restarted {
@@ -33,7 +33,7 @@ fn instances_advertise_each_other_and_follow_a_move() {
             eventually("all instances are advertised", || is_complete().then_some(()));
         }
     }
-    // They share an IP, so at least two have fallen back to a free port.
+    // The instances share an IP address, so at least two have fallen back to a free UDP port.
     let reflectors = advertised(cluster.at(1), "udp");
     assert_eq!(reflectors.len(), 3);
     for reflector in reflectors {
@@ -82,6 +82,6 @@ fn an_instance_that_cannot_start_refuses_clients_until_it_can() {
     cluster.wait_ready();
     // Kept open: a client without a neighbour is forgotten as soon as it disconnects.
     let _newcomer = Talker::join(cluster.at(1), Member(3));
-    // Its request is behind the refused ones, which must have left no trace.
+    // Only the newcomer counts: the two earlier, refused requests must have registered no client.
     cluster.at(1).expect_metric("emnetchain_clients", 1.0);
 }

@@ -45,7 +45,7 @@ impl Visitor {
         self.reply["node"].clone()
     }
 
-    /// Returns the next message that is not about its neighbours.
+    /// Returns the next message that is not about this client's neighbours.
     fn hear(&mut self) -> Value {
         let is_update =
             |it: &Value| ["CONNECT", "NONE", "SUSPECT"].iter().any(|msg| it["msg"] == *msg);
@@ -65,7 +65,7 @@ impl Visitor {
         self.talker.say(&json!({"msg": "SIGNAL", "node": node, "data": data}));
     }
 
-    /// Asserts that nothing is to be heard, and that all its requests have been handled.
+    /// Asserts that no message is pending, and that all earlier requests have been handled.
     #[track_caller]
     fn ping(&mut self) {
         assert_eq!(self.ask(&json!({"msg": "PING"}))["msg"], "PONG");
@@ -122,7 +122,7 @@ fn keys_are_looked_up_and_rebound_and_outlast_a_restart() {
     let _rolled_back = Visitor::keyless(&service, "blue", 2, 3);
     assert_eq!(a.key_of(&b.id())["why"], "keyless");
 
-    // New sockets within a session.
+    // A second CONNECT on the same session gets a certificate too.
     a.talker.say(&connect("blue", 1, 3, &["ice", "id"]));
     let welcome = a.ask(&TestKeys::new(1, true).identify("blue", &format!("{:022}", 1), 3));
     TestKeys::new(1, true).assert_certified(&welcome, issuer, "blue");
@@ -160,7 +160,7 @@ fn a_client_joins_only_with_the_proof_for_its_own_connect() {
 }
 
 #[test]
-fn only_members_of_one_chain_that_take_direct_links_are_connected() {
+fn signals_and_grants_need_two_members_of_one_chain_that_allow_direct_links() {
     let (service, _dir) = service(&[]);
     let (mut a, mut b) = (Visitor::join(&service, "blue", 1), Visitor::join(&service, "blue", 2));
     let mut private = Visitor::with(&service, "blue", 3, 1, &TestKeys::new(3, false));
@@ -183,7 +183,7 @@ fn only_members_of_one_chain_that_take_direct_links_are_connected() {
     let end = |user: &Value| user.as_str().unwrap().split_once(':').unwrap().1.to_owned();
     assert_eq!((&ours["id"], end(&ours["user"])), (&theirs["id"], end(&theirs["peeruser"])));
     assert_ne!(end(&ours["user"]), end(&theirs["user"]));
-    // More than a session may have for its neighbours, whose grants they do not take.
+    // Grants for member links do not count against the lower limit on grants for chain links.
     assert!((0..100).all(|_| a.ask(&relay(b.id()))["user"].is_string()));
     assert!(a.ask(&json!({"msg": "RELAY", "part": "head", "link": 1}))["user"].is_string());
 }
@@ -196,7 +196,7 @@ fn a_host_signals_a_hundred_members_at_once_but_cannot_flood_one() {
         (1..=100).map(|number| Visitor::join(&service, "blue", number)).collect();
     let data = "x".repeat(400);
     (0..4).for_each(|_| members.iter().for_each(|member| host.signal(&member.id(), &data)));
-    // At ten messages a second, this would outlast the test's patience.
+    // If the limit of ten messages a second applied to these signals, this PING would time out.
     host.ping();
     for member in &mut members {
         assert!((0..4).all(|_| member.hear()["node"] == host.id()));
@@ -218,13 +218,13 @@ fn a_host_signals_a_hundred_members_at_once_but_cannot_flood_one() {
 }
 
 #[test]
-fn signals_of_members_do_not_end_the_session_of_one_that_does_not_read() {
+fn signals_to_a_member_that_does_not_read_are_dropped_and_its_session_stays_open() {
     let (service, _dir) = service(&["--write-deadline", "1s"]);
     let mut sleeper = Visitor::join(&service, "blue", 0);
     let mut senders: Vec<_> =
         (1..=20).map(|number| Visitor::join(&service, "blue", number)).collect();
     let outcome = |name: &str| format!(r#"emnetchain_member_signals_total{{outcome="{name}"}}"#);
-    // Two a second from each, for four seconds after their bursts.
+    // Wait until each sender has had its burst of 16 signals accepted, and 8 more at two a second.
     eventually("its buffers stay full", || {
         senders.iter_mut().for_each(|it| it.signal(&sleeper.id(), &"x".repeat(1536)));
         let accepted = service.metric(&outcome("accepted"));

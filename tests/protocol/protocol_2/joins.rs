@@ -1,6 +1,6 @@
-//! Clients of both protocols that join at any of three instances, while these are killed one after
-//! the other. `EMNETCHAIN_JOINS=10000 cargo test --test protocol joins:: -- --nocapture` has that
-//! many join.
+//! Clients of both protocols join at any of three instances, while the instances are killed in
+//! turn. For more joins, run `EMNETCHAIN_JOINS=10000 cargo test --test protocol joins:: --
+//! --nocapture`.
 
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
 
@@ -30,29 +30,28 @@ use crate::support::{
     site::{Door, Lost, Place},
 };
 
-/// Joins in a test of every day.
+/// The default number of joins.
 const JOINS: usize = 300;
 
-/// An instance is killed as often as this.
 const KILL_EVERY: Duration = Duration::from_secs(2);
 
-/// Instances that are killed at least, however quick the clients are.
+/// The minimum number of kills, even if the clients finish sooner.
 const KILLS_MIN: usize = 3;
 
-/// Clients that join at one time, in each chain. The newest one waits for the next.
+/// How many clients join each chain concurrently. The newest client waits for the next to join.
 const WORKERS: usize = 6;
 
-/// Clients that come back at one time when all is over.
+/// How many clients reconnect concurrently in the final check.
 const COMING_BACK: usize = 12;
 
-/// How long a connection may take, and a word before a client tries another instance: more than an
-/// election takes.
+/// The connect timeout and the read timeout, after which a client tries another instance. The read
+/// timeout is longer than an election.
 const PATIENCE: (Duration, Duration) = (Duration::from_millis(300), Duration::from_millis(1500));
 
-/// The pause before a client tries again.
+/// The delay before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The instances that run. Clients go to any of them.
+/// The running instances. Each connection goes to a random instance.
 #[derive(Debug)]
 struct Instances {
     places: Mutex<BTreeMap<usize, Place>>,
@@ -107,7 +106,7 @@ impl Door for Instances {
     }
 }
 
-/// Has all others give up when one panics.
+/// Makes the other threads stop when the thread that holds this guard panics.
 struct Alarm<'a>(&'a Instances);
 
 impl Drop for Alarm<'_> {
@@ -118,7 +117,7 @@ impl Drop for Alarm<'_> {
     }
 }
 
-/// One chain, and what its clients were told.
+/// One chain, and the responses that its clients have received.
 struct Chain<'a> {
     name: &'static str,
     door: &'a Instances,
@@ -126,7 +125,7 @@ struct Chain<'a> {
     links: Mutex<Links>,
     /// The clients that speak protocol 2, with their last `seq`.
     talkers: Mutex<BTreeMap<Member, u64>>,
-    /// Clients that are about to join.
+    /// The number of worker threads that are still joining clients.
     active: AtomicUsize,
 }
 
@@ -140,8 +139,8 @@ impl<'a> Chain<'a> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A client joins by protocol 2, and comes back until it knows its neighbours; the last one
-    /// has none behind it.
+    /// Joins by protocol 2, and retries until the client knows both neighbours. The last client
+    /// waits only for its older neighbour.
     fn join(&self, member: Member, is_last: bool) {
         self.history.announce(member);
         while self.talk(member, is_last).is_err() {}
@@ -150,8 +149,8 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Says CONNECT at any instance, and listens until it knows what it wants to. Returns whether
-    /// the client was known.
+    /// Sends CONNECT to a random instance, and reads until the client knows its neighbours. Returns
+    /// whether the service already knew the client.
     fn talk(&self, member: Member, is_last: bool) -> Result<bool, Lost> {
         let place = self.door.find();
         let lost = |why: &dyn Display| self.door.lost(place, &format!("{member:?}: {why}"));
@@ -202,7 +201,7 @@ impl<'a> Chain<'a> {
         Err(lost(&"closed"))
     }
 
-    /// Has clients join one after the other, until it is enough.
+    /// Joins clients one after the other, until `enough` is set.
     fn work(
         &self,
         crowd: &Crowd<'_>,
@@ -212,7 +211,7 @@ impl<'a> Chain<'a> {
     ) {
         let _alarm = Alarm(self.door);
         while !enough.load(Ordering::SeqCst) {
-            // Legacy clients are in the chain without a name.
+            // Plain JSON clients can join only the unnamed chain.
             if self.name.is_empty() && chance.percent(50) {
                 crowd.join();
             } else {
@@ -223,7 +222,7 @@ impl<'a> Chain<'a> {
         self.active.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// All come back, at any instance, and are told the same; they are one path.
+    /// Checks that all clients get the same neighbours on reconnecting, and form one path.
     fn assert_all_is_as_told(&self, crowd: &Crowd<'_>) {
         let members = self.history.settled();
         let come_back = |member: Member| {
@@ -251,12 +250,12 @@ fn wanted() -> usize {
 
 #[test]
 #[ignore = "long"]
-fn joins_while_instances_are_killed() {
+fn joins_form_one_consistent_chain_while_instances_are_killed() {
     let mut chance = TestRng::new();
     let mut cluster = Cluster::start(&UNHURRIED);
     let door = Instances::new(&cluster, chance.fork());
     let histories = [History::default(), History::default()];
-    // It deals out the sockets of all, and has the legacy clients.
+    // The crowd assigns the socket addresses of all clients, and runs the plain JSON clients.
     let crowd = Crowd::new(&door, &histories[0]);
     let chains = [Chain::new("", &door, &histories[0]), Chain::new("blue", &door, &histories[1])];
     let (joined, enough) = (AtomicUsize::new(0), AtomicBool::new(false));
@@ -284,7 +283,7 @@ fn joins_while_instances_are_killed() {
         }
         enough.store(true, Ordering::SeqCst);
         for chain in &chains {
-            // Only the newest client still waits, for one more to come.
+            // Only the newest client is still waiting, because it has no successor yet.
             eventually("all others are told", || {
                 (chain.active.load(Ordering::SeqCst) <= 1).then_some(())
             });

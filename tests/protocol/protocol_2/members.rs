@@ -76,7 +76,7 @@ impl Page {
 fn a_page_is_bounded_in_bytes_and_the_pages_hold_every_member_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
-    // Each byte takes six in JSON, so that 50 members need two pages.
+    // JSON escapes each of these bytes as six characters, so 50 members need two pages.
     let data = "\u{1}".repeat(256);
     let mut all: Vec<_> = (0..50).map(|it| Reader::join(&service, it, "blue", &data)).collect();
     let first = all[49].ask(json!({}));
@@ -89,14 +89,14 @@ fn a_page_is_bounded_in_bytes_and_the_pages_hold_every_member_in_order() {
 }
 
 #[test]
-fn a_subscriber_that_pages_under_churn_ends_with_the_list() {
+fn a_subscriber_that_pages_under_churn_ends_up_with_the_correct_list() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut others: Vec<_> = (1..=9).map(|it| Reader::join(&service, it, "blue", "")).collect();
     let mut reader = Reader::join(&service, 0, "blue", "");
     let mut page = reader.ask(json!({"watch": true, "limit": 2}));
     let mut list = BTreeMap::new();
-    // Members go before and behind the cursor, and others come.
+    // Members leave on both sides of the paging cursor, and newcomers join.
     let mut churn = [(0, 20), (6, 21), (1, 22), (7, 23)].into_iter();
     loop {
         for entry in &page.entries {
@@ -134,7 +134,7 @@ fn a_subscriber_that_falls_behind_is_told_and_starts_over() {
     let service = Service::start(dir.path(), &[]);
     let mut reader = Reader::join(&service, 0, "blue", "");
     let stalled = reader.ask(json!({"watch": true, "limit": 0}));
-    // Each CONNECT with other data ends a membership: 19 for each of 15 clients.
+    // A CONNECT with different data ends a membership, so 15 clients cause 19 departures each.
     let restart = |number| {
         let mut other = Reader::join(&service, number, "blue", "");
         for seq in 2..=20 {
@@ -180,20 +180,20 @@ fn only_the_clients_of_a_chain_read_its_list() {
     assert_eq!(red.ask(json!({"chain": "blue", "watch": true})).nodes(), [&red.node]);
     assert_eq!(blue.ask(json!({"watch": true})).nodes(), [&blue.node]);
 
-    // The next page of each is about its own chain.
+    // Each subscriber is notified only of changes in its own chain.
     let second = Reader::join(&service, 2, "blue", "");
     assert_eq!(blue.page().nodes(), [&second.node]);
     let third = Reader::join(&service, 3, "red", "");
     assert_eq!(red.page().nodes(), [&third.node]);
 
-    // A session that goes on as a client of another chain loses its subscription.
+    // A session loses its subscription when it joins another chain.
     blue.say(&connect(4, "green", ""));
     blue.next_of(&["WELCOME"]);
     second.leave();
     let page = blue.page();
     assert_eq!((page.entries.len(), &page.end["why"]), (0, &json!("not_joined")));
 
-    // A request right behind a CONNECT that is refused learns nothing.
+    // A MEMBERS request that is pipelined behind a refused CONNECT reveals nothing.
     let token = dir.path().join("token");
     write_token(&token, "open-sesame");
     rule(&service, &["chain", "create", "red", "--token-file", token.to_str().unwrap()]);

@@ -1,5 +1,5 @@
-//! Clients of protocol 2 with plain sockets, against three instances as real processes: a client is
-//! its secret, at whichever instance it is.
+//! Protocol 2 over plain sockets, against three instances that run as real processes. Every
+//! instance identifies a client by its secret.
 
 mod churn;
 mod defaults;
@@ -34,7 +34,7 @@ use crate::support::{
     reconnect, repaired, told,
 };
 
-/// A client that keeps its secret over its connections.
+/// A protocol 2 client that keeps its secret across connections.
 struct Talker {
     secret: String,
     seq: u64,
@@ -42,7 +42,7 @@ struct Talker {
 }
 
 impl Talker {
-    /// Joins, and hears that it is in the chain.
+    /// Joins, and reads HELLO and WELCOME.
     fn join(service: &Service, member: Member) -> Self {
         let secret = format!("{:022}", member.0);
         let mut talker = Self { secret, seq: 0, client: Client::connect(service.chain()) };
@@ -52,7 +52,7 @@ impl Talker {
         talker
     }
 
-    /// Says CONNECT, with the sockets of a member.
+    /// Sends CONNECT with the socket addresses of `member`.
     fn connect(&mut self, member: Member) {
         self.seq += 1;
         let (head, tail) = (member.head(), member.tail());
@@ -62,7 +62,7 @@ impl Talker {
         }));
     }
 
-    /// Comes back at an instance; returns the connection of before.
+    /// Resumes the session at `service`, and returns the previous connection.
     fn go_to(&mut self, service: &Service, member: Member) -> Client {
         let before = std::mem::replace(&mut self.client, Client::connect(service.chain()));
         self.connect(member);
@@ -86,14 +86,14 @@ impl Talker {
         object
     }
 
-    /// Hears that a socket has this partner; returns the number of the link.
+    /// Expects the message that gives socket `part` the partner `ip`. Returns the link number.
     fn hear_partner(&mut self, part: &str, ip: &str) -> u64 {
         let object = self.hear("CONNECT");
         assert_eq!((&object["part"], &object["ip"]), (&json!(part), &json!(ip)));
         object["link"].as_u64().unwrap()
     }
 
-    /// Hears that a socket has no partner, and why.
+    /// Expects NONE for socket `part` with the reason `why`. Returns the link number.
     fn hear_none(&mut self, part: &str, why: &str) -> u64 {
         let object = self.hear("NONE");
         assert_eq!((&object["part"], &object["why"]), (&json!(part), &json!(why)));
@@ -105,14 +105,14 @@ impl Talker {
     }
 }
 
-/// The last word of an instance on a connection.
+/// Reads until the instance closes the connection, and returns the code of its final ERROR.
 fn error_of(mut client: Client) -> String {
     let error: Value = serde_json::from_str(&client.rest()).unwrap();
     assert_eq!(error["msg"], "ERROR");
     error["code"].as_str().unwrap().to_owned()
 }
 
-/// The first two of a chain, each at an instance of its own, and the number of their link.
+/// Joins two clients at different instances. Returns both clients and the number of their link.
 fn first_and_second(cluster: &Cluster) -> (Talker, Talker, u64) {
     let [a, b] = [0, 1].map(Member);
     let mut first = Talker::join(cluster.at(1), a);
@@ -131,13 +131,13 @@ fn every_instance_recognises_a_client_by_its_secret() {
     let [a, b, c, d] = [0, 1, 2, 3].map(Member);
     let (mut first, mut second, link) = first_and_second(&cluster);
 
-    // It comes back elsewhere, and is told the same.
+    // The second client resumes at another instance, and gets the same link.
     let before = second.go_to(cluster.at(3), b);
     assert_eq!(second.hear_partner("tail", &a.head()), link);
     second.hear_none("head", "tip");
     assert_eq!(error_of(before), "TAKEN_OVER");
 
-    // It moves to other sockets: its neighbour is told.
+    // The second client changes its socket addresses, and its neighbour is notified.
     let before = second.go_to(cluster.at(1), c);
     let moved = second.hear_partner("tail", &a.head());
     second.hear_none("head", "tip");
@@ -150,7 +150,7 @@ fn every_instance_recognises_a_client_by_its_secret() {
         explained.contains("protocol 2. It is connected to instance 1").then_some(())
     });
 
-    // A legacy client behind it, at another instance, and one of each behind that.
+    // A plain JSON client joins at another instance, followed by a protocol 2 client.
     let mut legacy = Client::say(cluster.at(2).chain(), b.connect());
     assert_eq!(legacy.object(), told("tail", &c.head()));
     second.hear_partner("head", &b.tail());
@@ -159,7 +159,7 @@ fn every_instance_recognises_a_client_by_its_secret() {
     last.hear_none("head", "tip");
     assert_eq!(legacy.rest(), told("head", &d.tail()));
 
-    // One that leaves gives an id, and its legacy neighbour asks with it.
+    // The leaving client gets a repair id, with which its plain JSON neighbour requests a repair.
     second.say(&json!({"msg": "LEAVE"}));
     let id = second.hear("BYE")["id"].as_str().unwrap().to_owned();
     first.hear_none("head", "lost");
@@ -179,7 +179,7 @@ fn a_client_resumes_elsewhere_after_its_instance_is_killed() {
     assert_eq!(second.hear_partner("tail", &a.head()), link);
     second.hear_none("head", "tip");
 
-    // A client that dies with its connection is a hint, and a report cuts it off.
+    // A lost connection only makes the client a suspect. Its neighbours' reports then cut it off.
     let mut third = Talker::join(cluster.at(1), c);
     let of_third = third.hear_partner("tail", &b.head());
     third.hear_none("head", "tip");
@@ -190,7 +190,7 @@ fn a_client_resumes_elsewhere_after_its_instance_is_killed() {
     first.lose("head", link);
     first.hear_none("head", "lost");
     third.lose("tail", of_third);
-    // It has only just resumed, so it may be excused for the grace (rule 29).
+    // The dead client had just resumed, so the repair may wait for the resume grace (rule 29).
     let mut update = third.hear_any();
     if update["msg"] == "NONE" {
         update = third.hear("CONNECT");
@@ -214,12 +214,12 @@ fn an_instance_that_stops_sends_its_clients_elsewhere() {
     assert_eq!(second.hear_partner("tail", &a.head()), link);
     second.hear_none("head", "tip");
     assert_eq!(error_of(before), "TAKEN_OVER");
-    // No client is left, so it need not wait for its deadline.
+    // The instance has no clients left, so it exits before its shutdown deadline.
     let ended = leaving.wait_within(PATIENCE).expect("it ends");
     assert_eq!(ended.code(), Some(0), "{}", leaving.log());
 }
 
-/// Without a majority there is no place in a chain to give out, and the client can go elsewhere.
+/// Without a quorum an instance cannot store a join, so it tells the client to try elsewhere.
 #[test]
 fn a_client_gets_not_ready_without_a_quorum() {
     let mut cluster = Cluster::start(&[]);
@@ -234,7 +234,7 @@ fn a_client_gets_not_ready_without_a_quorum() {
     assert_eq!(error_of(talker.client), "NOT_READY");
 }
 
-/// Has an instance carry out a command on chains, and returns what it says.
+/// Runs an operator command that must succeed, and returns its output.
 fn rule(service: &Service, words: &[&str]) -> String {
     let (code, said) = run(service, words);
     assert_eq!(code, 0, "{words:?}: {said}");
@@ -242,7 +242,7 @@ fn rule(service: &Service, words: &[&str]) -> String {
 }
 
 #[test]
-fn an_operator_says_which_clients_a_chain_takes() {
+fn a_join_policy_enforces_its_token_and_size_limit_at_every_instance() {
     let cluster = Cluster::start(&["--chains", "listed"]);
     let token = cluster.data_dir(1).join("token");
     write_token(&token, "open-sesame");
@@ -282,7 +282,7 @@ fn an_operator_says_which_clients_a_chain_takes() {
     assert!(answer.contains("BAD_TOKEN"), "{answer}");
 }
 
-/// Returns what trusts a certificate.
+/// Returns a TLS client configuration that trusts only this certificate.
 fn trust(certificate: &Path) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificate).unwrap()).unwrap();
@@ -307,7 +307,7 @@ fn ask_with_tls(
 }
 
 #[test]
-fn a_certificate_for_clients_is_read_again() {
+fn sighup_reloads_the_tls_certificate_of_the_client_port() {
     let dir = tempfile::tempdir().unwrap();
     let [certificate, key] = make_certificate(dir.path());
     let old = trust(&certificate);
@@ -320,7 +320,7 @@ fn a_certificate_for_clients_is_read_again() {
     let expiry = || service.metric("emnetchain_client_certificate_expiry_timestamp_seconds");
     eventually("the expiry is exported", || (expiry() > 0.0).then_some(()));
 
-    // A key that others can read is refused, and what was read before stays.
+    // A key file that other users can read is refused, and the previous certificate stays in use.
     make_certificate(dir.path());
     let new = trust(&certificate);
     fs::set_permissions(&key, Permissions::from_mode(0o644)).unwrap();

@@ -22,7 +22,7 @@ fn first_client(service: &Service) -> Talker {
     first
 }
 
-/// Returns it with the number of its link to the first.
+/// Joins the second client. Returns the client and the number of its link to the first client.
 fn second_client(service: &Service) -> (Talker, Value) {
     let mut second = ice_client(service, 2, 1);
     let link = second.hear("CONNECT")["link"].clone();
@@ -34,7 +34,7 @@ fn signal(part: &str, link: &Value, data: &str) -> Value {
     json!({"msg": "SIGNAL", "part": part, "link": link, "data": data})
 }
 
-/// Returns a signal as it arrives. Both clients have placeholders, and connect over loopback.
+/// Returns a signal as it is received. Both clients have placeholder addresses and use loopback.
 fn forwarded(part: &str, link: &Value, data: &str) -> Value {
     let mut signal = signal(part, link, data);
     signal["near"] = json!("private");
@@ -61,7 +61,7 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
     let mut moved = ice_client(cluster.at(3), 2, 2);
     assert_eq!(moved.hear("CONNECT"), introduction);
     moved.hear_none("head", "tip");
-    // Its instance holds this until it knows of the move, and so does not misroute the answer.
+    // Instance 1 holds this signal until it learns of the move, or it would misroute the answer.
     moved.say(&signal("tail", link, "offer"));
     assert_eq!(first.hear("SIGNAL"), forwarded("head", link, "offer"));
     first.say(&json!({"msg": "PATH", "part": "head", "link": link, "relayed": true}));
@@ -72,7 +72,7 @@ fn signals_cross_instances_and_follow_a_session_that_moves() {
 }
 
 #[test]
-fn a_sender_cannot_say_where_the_service_sees_it() {
+fn a_sender_cannot_forge_the_near_field_of_a_signal() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut first = first_client(&service);
@@ -105,8 +105,8 @@ fn signals_do_not_reach_the_disk() {
     assert!(!is_stored(dir.path(), "a credential"));
 }
 
-/// The frozen instance finds the signal and the entry with the introduction waiting when it wakes.
-/// The entry needs a sync and the leader's word that it is committed, so it is always the slower.
+/// When the frozen follower resumes, the signal and the log entry that links the clients are both
+/// waiting. The entry needs a disk sync and the leader's commit, so the signal is ready first.
 #[test]
 fn a_signal_does_not_overtake_its_introduction_at_a_lagging_instance() {
     let cluster = Cluster::start(&[]);
@@ -121,7 +121,7 @@ fn a_signal_does_not_overtake_its_introduction_at_a_lagging_instance() {
     second.hear("PONG");
     follower.signal("CONT");
     assert_eq!(&first.hear("CONNECT")["link"], link);
-    // It may have expired, if the machine is slow.
+    // Resend the signal, because the first copy may have expired on a slow machine.
     second.say(&signal("tail", link, "early"));
     assert_eq!(first.hear("SIGNAL"), forwarded("head", link, "early"));
 }

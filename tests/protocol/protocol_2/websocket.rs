@@ -94,7 +94,7 @@ fn a_page_is_introduced_like_any_client_however_its_frames_are_cut() {
 }
 
 #[test]
-fn a_foreign_origin_is_not_heard_and_is_told_the_setting() {
+fn an_unlisted_origin_is_refused_with_the_name_of_the_setting() {
     let (service, _dir) = start(&[]);
     let mut page = open(&service, &[("origin", "https://game.example")]);
     page.send(Message::text(Member(1).connect())).unwrap();
@@ -111,7 +111,7 @@ fn a_foreign_origin_is_not_heard_and_is_told_the_setting() {
 }
 
 #[test]
-fn a_listed_proxy_names_its_clients_and_another_is_refused() {
+fn x_forwarded_for_is_accepted_only_from_a_listed_proxy() {
     let forwarded = [("x-forwarded-for", "10.0.0.1, 192.0.2.7")];
     let (service, _dir) = start(&[]);
     assert!(closed(&mut open(&service, &forwarded)).contains("127.0.0.1; add it to --web-proxies"));
@@ -138,7 +138,7 @@ fn bad_frames_and_handshakes_are_refused_and_hurt_no_other_client() {
     let mut honest = open(&service, &[]);
     let mut endless = Client::say(service.chain(), "GET / HTTP/1.1\r\nhost: a\r\n");
 
-    // Only the header of a frame of 16 KiB and one byte.
+    // Send only the header of a frame that is one byte over the limit of 16 KiB.
     let mut page = open(&service, &[]);
     page.get_mut().write_all(&[0x82, 0xfe, 0x40, 0x01, 0, 0, 0, 0]).unwrap();
     assert!(closed(&mut page).starts_with("1009 "));
@@ -161,7 +161,7 @@ fn bad_frames_and_handshakes_are_refused_and_hurt_no_other_client() {
     assert!(answer.starts_with("HTTP/1.1 426 "), "{answer}");
     expect_rejected(&service, "http", 1.0);
 
-    // The deadline for a first message is a minute, which this would not wait for.
+    // The unfinished handshake must time out well before the one-minute first-message deadline.
     endless.expect_end();
     expect_rejected(&service, "overdue", 1.0);
     assert_eq!(hello(&mut honest)["msg"], "HELLO");
@@ -188,7 +188,7 @@ fn the_doctor_checks_a_pages_url_and_origin() {
 }
 
 #[test]
-fn an_answer_in_the_middle_of_a_frame_or_a_message_loses_none_of_it() {
+fn a_partly_received_frame_or_message_survives_a_response_to_an_earlier_request() {
     let (service, _dir) = start(&[]);
     let frame = |kind, text: &[u8]| [&[kind, 0x80 | text.len() as u8, 0, 0, 0, 0], text].concat();
     let ping = b"{\"msg\":\"PING\"}\n";

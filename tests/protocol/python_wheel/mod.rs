@@ -1,5 +1,5 @@
-//! Runs the `unittest` files of this directory, which test the wheel. They mostly wait, so each is
-//! a test of its own.
+//! Runs the `unittest` files of this directory, which test the wheel. The files spend most of their
+//! time waiting, so each is a separate test and they run in parallel.
 //!
 //! To run some of them by hand, set `EMNETCHAIN_BINARY=target/debug/EMNetChain` and run
 //! `$(proto-docs/clients/native/build) -B tests/protocol/python_wheel/run.py test_node.Leaving`.
@@ -51,7 +51,7 @@ fn senders_are_verified_and_strangers_do_no_harm() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
-fn a_host_runs_its_room() {
+fn a_host_manages_its_room() {
     run("test_room");
 }
 
@@ -87,6 +87,6 @@ fn the_recipes_of_the_manual_work() {
 
 #[test]
 #[ignore = "needs python3, maturin, nm"]
-fn the_wheel_leaves_its_process_alone() {
+fn the_wheel_does_not_interfere_with_the_process_that_imports_it() {
     run("test_guest");
 }

@@ -1,6 +1,6 @@
-//! Plays the service's part of a transcript, and has a program play that of one client. The program
-//! chooses its own sockets, secret and ids; from then on these stand for those of the transcript.
-//! Of the other clients it knows what the service says, and sockets that never answer.
+//! Tests a client program against a transcript, by acting as the service. The program chooses its
+//! own sockets, secret and ids, which then replace the values in the transcript. The other clients
+//! exist only in the service's messages, and as sockets that never respond.
 
 use std::{collections::BTreeMap, net::SocketAddr, thread, time::Duration};
 
@@ -18,20 +18,20 @@ use crate::support::{PATIENCE, SILENCE};
 /// How long a client may take to send its new partner something.
 const GREETING_MAX: Duration = Duration::from_secs(10);
 
-/// How long a client that was refused is watched. If it may come back, then later than that.
+/// How long a refused client is observed. It must not retry within this time.
 const AWAY: Duration = Duration::from_secs(3);
 
-/// Between two looks at the sockets.
+/// The interval at which the sockets are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// Between two numbers that the service gives out: one that a client makes up is none of them.
+/// The step between the numbers that the service assigns, so that an off-by-one error is detected.
 const NUMBERS_APART: u64 = 7;
 
-/// Why a legacy client differs, and what is for it.
+/// The error for a plain JSON client, which names the transcripts that such a client can pass.
 const LEGACY: &str = "it does not ask for protocol 2 by \"v\":2; legacy clients play \
                       CONFORMANCE_ONLY=chain_,repair_,restart_";
 
-/// Plays a transcript, with a program in the part of these connections. Says where it differs.
+/// Runs a transcript in which `command` makes the connections in `part`. Fails at a mismatch.
 pub(crate) fn play(script: &Script, part: &[String], command: &str) -> Result<(), String> {
     let stage = Stage::new();
     let program = start_program(command, &stage.addresses());
@@ -53,26 +53,26 @@ pub(crate) fn play(script: &Script, part: &[String], command: &str) -> Result<()
 struct Play {
     stage: Stage,
     program: Terminal,
-    /// The connections of this part.
+    /// The transcript's connections that the program must make, by name.
     roles: BTreeMap<String, Role>,
-    /// Numbers that the service gives out, by their names.
+    /// The numbers that the service has assigned, by their names in the transcript.
     numbers: BTreeMap<String, u64>,
-    /// The client's sockets and secret, by those of the transcript.
+    /// Maps the sockets and the secret in the transcript to the values that the client chose.
     stand_ins: BTreeMap<String, String>,
-    /// The last `seq`.
+    /// The `seq` that the client sent most recently.
     seq: Option<u64>,
-    /// Why the last message was not the one that is waited for.
+    /// Why the most recent message did not match the expected message.
     nearly: Option<String>,
-    /// Whether the last word was an error.
+    /// Whether the service's last message was an ERROR.
     is_refused: bool,
-    /// Whether it was stopped, and is gone.
+    /// Whether the program has exited or disconnected after SIGTERM.
     has_left: bool,
 }
 
 /// One connection of the transcript.
 struct Role {
     server: Server,
-    /// Its place among the calls, once the client has said something over it.
+    /// The index in `Stage::calls`, once the client has sent a matching message on the connection.
     call: Option<usize>,
     /// The first message, which names the client's sockets.
     first: Words,
@@ -109,7 +109,7 @@ impl Play {
                 let expected = self.spell(bytes);
                 return self.hear(name, &expected);
             }
-            // Numbers rise in the order of the transcript, whichever client is told.
+            // Expand messages to other clients too, so that numbers rise in transcript order.
             Step::Hear { name, bytes } => {
                 let text = self.spell(bytes);
                 return if is_ours(name) { self.say(name, &text) } else { Ok(()) };
@@ -125,7 +125,7 @@ impl Play {
                 self.stage.calls.clear();
                 self.roles.clear();
             }
-            // Those of other clients, and what a part does not have.
+            // Skip the steps of other clients, and the steps that a client's part cannot contain.
             Step::Exit { .. }
             | Step::HalfClose { .. }
             | Step::HearEnd { .. }
@@ -138,14 +138,14 @@ impl Play {
         Ok(())
     }
 
-    /// Returns a connection over which the client still listens.
+    /// Returns the named connection, or an error if the client has closed it.
     fn call(&mut self, name: &str) -> Result<&mut Call, String> {
         let at = self.roles.get(name).and_then(|role| role.call);
         let call = at.and_then(|at| self.stage.calls.get_mut(at)).filter(|call| !call.is_over);
         call.ok_or_else(|| "the client has closed this connection, and hears no more".to_owned())
     }
 
-    /// Returns a text of the transcript, with numbers for its names.
+    /// Returns a text from the transcript, with each name replaced by its number.
     fn spell(&mut self, pieces: &[Piece]) -> String {
         let mut text = String::new();
         for piece in pieces {
@@ -160,7 +160,7 @@ impl Play {
         text
     }
 
-    /// Takes in all that comes until `look` finds something, or the time is over.
+    /// Polls the sockets until `look` returns a value, or `time` has passed.
     fn look_for<T>(
         &mut self,
         time: Duration,
@@ -177,7 +177,7 @@ impl Play {
         }
     }
 
-    /// Says something to the client. A partner in it must hear from the socket that is meant.
+    /// Sends `text` to the client, and checks that the right socket contacts each partner it names.
     fn say(&mut self, name: &str, text: &str) -> Result<(), String> {
         let mut said = text.to_owned();
         let mut partners = Vec::new();
@@ -187,7 +187,7 @@ impl Play {
             if let Some(ip) = words.get("ip").and_then(Value::as_str) {
                 let address = self.stage.neighbour(ip);
                 said = said.replace(&format!("\"{ip}\""), &format!("\"{address}\""));
-                // An answer to RECONNECT is about the socket in it.
+                // A response to RECONNECT has no `part`. It concerns the request's socket, `ip`.
                 let part = words.get("part").and_then(Value::as_str).unwrap_or("ip");
                 let own = self.roles[name].first[part].as_str().unwrap_or_default();
                 partners.push((ip.to_owned(), own.to_owned()));
@@ -205,7 +205,7 @@ impl Play {
         Ok(())
     }
 
-    /// Waits until the client says this.
+    /// Waits until the client sends the `expected` message.
     fn hear(&mut self, name: &str, expected: &str) -> Result<(), String> {
         let wanted: Words = serde_json::from_str(expected).map_err(|error| error.to_string())?;
         let is_last = wanted["msg"] == "LEAVE";
@@ -218,7 +218,7 @@ impl Play {
                 return Some(outcome);
             }
             let status = play.program.exited();
-            // A program that is stopped need not give up its place.
+            // A program may exit on SIGTERM without sending LEAVE.
             play.has_left = is_last && (status.is_some() || play.call(name).is_err());
             if play.has_left {
                 return Some(Ok(()));
@@ -230,8 +230,8 @@ impl Play {
         outcome.map_err(|why| format!("expected {}: {why}", expected.trim()))
     }
 
-    /// Looks for a message among those that came, and takes it. One without a place here is a
-    /// difference.
+    /// Finds and removes the `wanted` message among the received messages. Returns a mismatch if
+    /// the client has sent a message that is not allowed at this point.
     fn find(&mut self, name: &str, wanted: &Words) -> Option<Result<(), String>> {
         let role = &self.roles[name];
         let taken: Vec<_> = self.roles.values().filter_map(|role| role.call).collect();
@@ -261,7 +261,7 @@ impl Play {
         None
     }
 
-    /// Says why a message is not the one that is waited for.
+    /// Compares a received message with the expected message, and describes the first difference.
     fn compare(&self, wanted: &Words, said: &Words) -> Result<(), String> {
         if !wanted["v"].is_null() && said["v"].is_null() {
             return Err(LEGACY.to_owned());
@@ -271,7 +271,7 @@ impl Play {
             let is_right = match key.as_str() {
                 "head" | "ip" | "tail" => self.stands_for(value, given, is_socket),
                 "id" => given.is_string(),
-                "name" | "key" | "data" => true, // the client's own matter
+                "name" | "key" | "data" => true, // the client may choose any value
                 "secret" => self.stands_for(value, given, is_secret),
                 "seq" => given.as_u64() > self.seq,
                 _ => given == value,
@@ -283,7 +283,7 @@ impl Play {
         Ok(())
     }
 
-    /// Returns whether a text of the client takes the place of one in the transcript.
+    /// Returns whether the client's value `given` may replace the transcript's value `wanted`.
     fn stands_for(&self, wanted: &Value, given: &Value, has_form: fn(&str) -> bool) -> bool {
         let (Some(wanted), Some(given)) = (wanted.as_str(), given.as_str()) else { return false };
         match self.stand_ins.get(wanted) {
@@ -292,7 +292,7 @@ impl Play {
         }
     }
 
-    /// Learns what stands for what, from a message that is right.
+    /// Records the sockets and the secret that the client used in a matching message.
     fn learn(&mut self, name: &str, call: usize, wanted: &Words, said: Words) {
         for key in ["head", "ip", "secret", "tail"] {
             if let (Some(wanted), Some(given)) = (wanted[key].as_str(), said[key].as_str()) {
@@ -307,9 +307,9 @@ impl Play {
         }
     }
 
-    /// Returns whether a client may say this where the transcript does not have it: its neighbours
-    /// never answer, so it may report each of them, and it may offer keys before it knows whether
-    /// the service takes them.
+    /// Returns whether a client may send this message although the transcript lacks it. Its
+    /// neighbours never respond, so it may report them as lost. It may also send its keys before it
+    /// knows whether the service supports them.
     fn may_say(&self, said: &Words) -> bool {
         match said["msg"].as_str() {
             Some("IDENTIFY") => self.seq.is_some(),
@@ -325,7 +325,7 @@ fn is_secret(text: &str) -> bool {
     (22..=64).contains(&text.len()) && text.bytes().all(is_sign)
 }
 
-/// The client is on this machine, so its sockets are.
+/// The client runs on this machine, so its sockets must have loopback addresses.
 fn is_socket(text: &str) -> bool {
     text.parse::<SocketAddr>().is_ok_and(|socket| socket.ip().is_loopback() && socket.port() > 0)
 }

@@ -1,6 +1,6 @@
-//! Replays `proto-docs/transcripts/*.txt`, byte for byte, against the real service, and has the
-//! project's own clients play their parts in them. `proto-docs/protocol/conformance.md` tells how
-//! the same transcripts judge servers and clients of other makes.
+//! Replays `proto-docs/transcripts/*.txt`, byte for byte, against the real service and against the
+//! project's own clients. `proto-docs/protocol/conformance.md` explains how to test third-party
+//! servers and clients with the same transcripts.
 
 mod client_under_test;
 mod other_servers;
@@ -28,13 +28,13 @@ use transcript::{Script, Server};
 
 use crate::support::{Service, privileged::require, python::PAGES};
 
-/// Transcripts replayed at one time; most of their time they listen to silence.
+/// How many transcripts run concurrently. They spend most of their time waiting.
 const AT_ONE_TIME: usize = 8;
 
 /// The URL of the service, for the project's own clients.
 const URL: &str = "'emnet://{chain}?dis={repair}&udp={udp}'";
 
-/// The command of a program whose client is in this folder.
+/// Returns the shell command that runs `hello.py` with the Python client in `folder`.
 fn python(folder: &str) -> String {
     format!("PYTHONPATH='{folder}' python3 -B '{PAGES}/examples/hello.py' {URL}")
 }
@@ -82,16 +82,16 @@ fn assert_conforms(client: &str) {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
 
-/// Tells a caller that asks about another program how it goes. The test harness would keep what
-/// `eprintln` says.
+/// Prints progress if a `CONFORMANCE_` variable is set. It writes to stderr directly, because the
+/// test harness would capture `eprintln`.
 fn tell(line: &str) {
     if env::vars_os().any(|(name, _)| name.to_string_lossy().starts_with("CONFORMANCE_")) {
-        // A reader that closed it does not want more.
+        // Ignore errors, because the reader may have closed the pipe.
         let _ = writeln!(io::stderr(), "{line}");
     }
 }
 
-/// A replay that finds no fault proves something only if there are faults that it finds.
+/// A passing replay is meaningful only if the replay can detect mismatches.
 #[test]
 fn a_replay_detects_each_mismatch_with_the_transcript() {
     const ASK: &str = "open a emnet\na > {}\na half-close\n";
@@ -136,9 +136,9 @@ fn a_malformed_transcript_is_rejected() {
     }
 }
 
-/// The project's own service, as one of another make.
+/// Runs the project's own service the way that `CONFORMANCE_SERVER` runs a third-party server.
 #[test]
-fn a_program_is_started_for_each_transcript() {
+fn an_external_server_command_is_started_afresh_for_each_transcript() {
     let command = concat!(
         "'",
         env!("CARGO_BIN_EXE_EMNetChain"),
@@ -152,7 +152,6 @@ fn a_program_is_started_for_each_transcript() {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
 
-/// A copy of the Python client with one mistake in it is found out by the transcript that has it.
 #[test]
 #[ignore = "needs python3"]
 fn transcripts_detect_planted_bugs_in_the_python_client() {
@@ -186,7 +185,7 @@ fn transcripts_detect_planted_bugs_in_the_python_client() {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
 
-/// Every transcript by name, in their order.
+/// Returns every transcript, by file name.
 fn all_scripts() -> BTreeMap<String, Script> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("proto-docs/transcripts");
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
@@ -201,7 +200,7 @@ fn all_scripts() -> BTreeMap<String, Script> {
         .collect()
 }
 
-/// Those that `CONFORMANCE_ONLY` chooses by parts of their names.
+/// Returns the transcripts whose names match `CONFORMANCE_ONLY`, or all transcripts if it is unset.
 fn chosen_scripts() -> Vec<(String, Script)> {
     let only = env::var("CONFORMANCE_ONLY").unwrap_or_default();
     let is_chosen = |name: &str| only.is_empty() || only.split(',').any(|it| name.contains(it));
@@ -210,7 +209,7 @@ fn chosen_scripts() -> Vec<(String, Script)> {
     scripts
 }
 
-/// Does each, several at one time, and returns what was not so.
+/// Runs `judge` on all items concurrently, and returns the sorted errors.
 fn all_at_once<T: Sync>(
     items: &[T],
     judge: impl Fn(&T) -> Result<(), String> + Sync,

@@ -1,4 +1,4 @@
-//! Servers of other makes, which hold the same transcripts: `proto-docs/protocol/conformance.md`.
+//! Replays the transcripts against third-party servers (`proto-docs/protocol/conformance.md`).
 
 use std::{
     env,
@@ -19,7 +19,7 @@ use super::{
 use crate::support::process::Terminal;
 use crate::support::{SILENCE, eventually, free_address};
 
-/// A server, its name in a command, and the variable with its address.
+/// Each server, its placeholder in a command, and the environment variable that holds its address.
 const SERVERS: [(Server, &str, &str); 4] = [
     (Server::Chain, "chain", "CONFORMANCE_CHAIN_ADDR"),
     (Server::Repair, "repair", "CONFORMANCE_DIS_ADDR"),
@@ -27,21 +27,21 @@ const SERVERS: [(Server, &str, &str); 4] = [
     (Server::Udp, "udp", "CONFORMANCE_UDP_ADDR"),
 ];
 
-/// The longest that a server is waited for between listening and serving.
+/// How long to wait for a server that is listening to start serving.
 const STARTING_MAX: Duration = Duration::from_secs(10);
 
 /// Servers of any implementation.
 pub(crate) struct Elsewhere {
     addresses: Vec<(Server, &'static str, SocketAddr)>,
-    /// The command that starts them, if the caller has not.
+    /// The command that starts the servers, or `None` if the user has started them.
     command: Option<String>,
     running: Option<Terminal>,
-    /// Data of the running ones.
+    /// The data directory of the running servers.
     data: TempDir,
 }
 
 impl Elsewhere {
-    /// Those that this command starts, or that run at the caller's addresses; `None` without both.
+    /// Uses the servers of `command` or of the address variables. Returns `None` if neither is set.
     pub(crate) fn new(command: Option<String>) -> Option<Self> {
         let address = |(server, name, variable): (Server, &'static str, &str)| {
             let given = env::var(variable).ok().map(|text| {
@@ -60,7 +60,7 @@ impl Elsewhere {
         (!addresses.is_empty()).then_some(Self { addresses, command, running: None, data })
     }
 
-    /// Replays one after the other, and returns what was not so.
+    /// Replays the transcripts one after the other, and returns the mismatches.
     pub(crate) fn replay_all(mut self, scripts: &[(String, Script)]) -> Vec<String> {
         let (held, left_out): (Vec<_>, Vec<_>) =
             scripts.iter().partition(|(_, script)| self.why_not(script).is_none());
@@ -85,7 +85,7 @@ impl Elsewhere {
         faults
     }
 
-    /// Why a transcript says nothing about these servers.
+    /// Returns the reason why a transcript cannot run against these servers, if there is one.
     fn why_not(&self, script: &Script) -> Option<&'static str> {
         let is_known = |server: &Server| self.addresses.iter().any(|(known, ..)| known == server);
         if !script.flags.is_empty() {
@@ -99,7 +99,7 @@ impl Elsewhere {
         }
     }
 
-    /// Has servers that know no client.
+    /// Restarts the servers with an empty data directory.
     fn begin(&mut self) {
         self.running = None;
         self.data = TempDir::new().unwrap();
@@ -128,8 +128,8 @@ impl Elsewhere {
     }
 }
 
-/// Waits until a server that listens also serves: it lets go a client that says goodbye. One that
-/// does not is taken as it is.
+/// Waits until a listening server closes a half-closed connection, which shows that it is serving.
+/// Not every server does that, so the caller ignores a timeout.
 fn await_service(address: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     stream.shutdown(Shutdown::Write)?;
@@ -143,7 +143,7 @@ impl Host for Elsewhere {
         known.expect("others are left out").2
     }
 
-    /// Other servers have no figures to look at. What is waited for takes them microseconds.
+    /// Third-party servers have no metrics to poll. A sleep suffices, as changes take microseconds.
     fn wait(&self, _: &str, _: u32) {
         thread::sleep(SILENCE);
     }

@@ -1,4 +1,4 @@
-//! Replays a transcript against servers, wherever they are.
+//! Replays a transcript against the project's service or against third-party servers.
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +12,16 @@ use socket2::SockRef;
 use super::transcript::{Piece, Script, Server, Step};
 use crate::support::{PATIENCE, SILENCE};
 
-/// Where the servers are, and what else can be done with them.
+/// The servers under test: their addresses, and the operations that a transcript needs.
 pub(crate) trait Host {
-    /// The address of a server.
     fn address(&self, server: Server) -> SocketAddr;
-    /// Waits until a figure has this value.
+    /// Waits until the metric `figure` has this value.
     fn wait(&self, figure: &str, value: u32);
-    /// Ends the process as kill -9 does, and starts it over the same data.
+    /// Kills the process as `kill -9` does, and restarts it with the same data directory.
     fn restart(&mut self);
 }
 
-/// Plays the clients' part, and says what was not so, with its line.
+/// Acts as all clients of a transcript. Returns the first mismatch with its line number.
 pub(crate) fn replay(script: &Script, host: &mut impl Host) -> Result<(), String> {
     let mut clients = Clients::default();
     for (number, step) in &script.steps {
@@ -31,7 +30,7 @@ pub(crate) fn replay(script: &Script, host: &mut impl Host) -> Result<(), String
     clients.expect_nothing_more().map_err(|why| format!("at the end: {why}"))
 }
 
-/// The clients' side of all that is open, and what names stand for.
+/// The clients' open connections, and the values of the transcript's names.
 #[derive(Default)]
 struct Clients {
     open: BTreeMap<String, Connection>,
@@ -56,7 +55,7 @@ impl Clients {
                 for name in names {
                     let connection = self.get(name)?;
                     connection.expect_silence(wait).map_err(|why| format!("{name}: {why}"))?;
-                    wait = AT_ONCE; // they were silent while the first was listened to
+                    wait = AT_ONCE; // the first wait covered all connections
                 }
             }
             Step::HalfClose { name } => self.get(name)?.half_close()?,
@@ -119,7 +118,7 @@ impl Clients {
         Ok(bytes)
     }
 
-    /// All that was said has been heard, and each that closed was expected to.
+    /// Checks that no connection has unread data, or was closed unexpectedly.
     fn expect_nothing_more(&mut self) -> Result<(), String> {
         for (name, connection) in &mut self.open {
             let looked = if connection.ended { Ok(()) } else { connection.expect_silence(AT_ONCE) };
@@ -129,15 +128,15 @@ impl Clients {
     }
 }
 
-/// No wait at all, as far as sockets can do that.
+/// A near-zero read timeout, because sockets reject a timeout of zero.
 const AT_ONCE: Duration = Duration::from_millis(1);
 
 /// A connection or a UDP socket.
 struct Connection {
     stream: Stream,
-    /// What has come and was not asked for yet.
+    /// Received bytes that the transcript has not consumed yet.
     unheard: Vec<u8>,
-    /// The server's FIN was heard.
+    /// Whether the server's FIN has been received.
     ended: bool,
 }
 
@@ -154,7 +153,7 @@ impl Connection {
         }
     }
 
-    /// Exactly this comes next; of a datagram, nothing else.
+    /// Expects exactly these bytes next. A datagram must contain no further bytes.
     fn hear(
         &mut self,
         pieces: &[Piece],
@@ -265,7 +264,7 @@ impl Connection {
         }
     }
 
-    /// Waits for the rest of something that has begun.
+    /// Waits for more bytes of a partly received message.
     fn receive_more(&mut self) -> Result<(), String> {
         match &self.stream {
             Stream::Udp(_) => {
@@ -304,7 +303,7 @@ impl Connection {
 
 const CLOSED: &str = "the connection was closed";
 
-/// Port and address as STUN's XOR-MAPPED-ADDRESS has them (IPv4).
+/// Encodes an IPv4 address and port as in STUN's XOR-MAPPED-ADDRESS.
 fn xor(seen: SocketAddr) -> Vec<u8> {
     let cookie = 0x2112_a442_u32.to_be_bytes();
     let ip = match seen.ip() {

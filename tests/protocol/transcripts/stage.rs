@@ -1,5 +1,5 @@
-//! The world of a client under test: two servers, a reflector and neighbours, all of them sockets
-//! without a mind. [`super::part`] says what they say.
+//! The sockets that a client under test connects to: two servers, a reflector and its neighbours.
+//! [`super::client_under_test`] decides what the servers send.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use crate::support::process::Terminal;
 /// A message of the client.
 pub(crate) type Words = Value;
 
-/// The original reads no more at one time.
+/// The original implementation reads at most this many bytes of a request.
 const FIRST_BYTES_MAX: usize = 1000;
 
 /// All sockets that the client may speak with.
@@ -25,7 +25,7 @@ pub(crate) struct Stage {
     reflector: UdpSocket,
     /// Sockets that listen and never answer, by their addresses in the transcript.
     neighbours: BTreeMap<String, UdpSocket>,
-    /// The neighbours that heard a datagram, and the sockets from which it came.
+    /// Each neighbour that has received a datagram, paired with the datagram's source address.
     greeted: BTreeSet<(String, String)>,
     /// The client's connections.
     pub(crate) calls: Vec<Call>,
@@ -38,11 +38,11 @@ pub(crate) struct Call {
     unread: Vec<u8>,
     /// Messages that the transcript has not asked for yet.
     pub(crate) words: Vec<Words>,
-    /// Whether any message came.
+    /// Whether any message has arrived.
     has_begun: bool,
-    /// Whether it speaks protocol 2, by which a client that closes its side is gone.
+    /// Whether HELLO was sent. In protocol 2, a client that half-closes has ended its session.
     pub(crate) is_greeted: bool,
-    /// Whether the client has ended it.
+    /// Whether the client has closed the connection.
     pub(crate) is_over: bool,
 }
 
@@ -62,24 +62,24 @@ impl Stage {
         }
     }
 
-    /// Where the client finds the service, by the names in its command.
+    /// Returns the service's addresses, by their placeholders in the client's command.
     pub(crate) fn addresses(&self) -> [(&'static str, SocketAddr); 3] {
         let [chain, repair] = self.listeners.each_ref().map(|(_, it)| it.local_addr().unwrap());
         [("chain", chain), ("repair", repair), ("udp", self.reflector.local_addr().unwrap())]
     }
 
-    /// The address of the neighbour that has this one in the transcript.
+    /// Returns the real address of the neighbour whose address in the transcript is `name`.
     pub(crate) fn neighbour(&mut self, name: &str) -> String {
         let neighbour = self.neighbours.entry(name.to_owned()).or_insert_with(datagrams);
         neighbour.local_addr().unwrap().to_string()
     }
 
-    /// Whether a neighbour has heard something from this socket.
+    /// Returns whether a neighbour has received a datagram from this socket.
     pub(crate) fn is_greeted(&self, neighbour: &str, from: &str) -> bool {
         self.greeted.contains(&(neighbour.to_owned(), from.to_owned()))
     }
 
-    /// Takes in all that has come.
+    /// Accepts new connections and reads all pending data, without blocking.
     pub(crate) fn listen(&mut self) -> Result<(), String> {
         for (server, listener) in &self.listeners {
             while let Ok((stream, _)) = listener.accept() {
@@ -127,7 +127,7 @@ impl Call {
         let mut buffer = [0; 4096];
         loop {
             match self.stream.read(&mut buffer) {
-                // A legacy client may close its sending side, and listen.
+                // A plain JSON client may half-close the connection and keep reading.
                 Ok(0) => {
                     self.is_over |= self.is_greeted;
                     return Ok(());
@@ -177,7 +177,7 @@ impl Call {
         Ok(())
     }
 
-    /// Answers what a client may say at any time.
+    /// Responds to ID, PING and STATUS, which a client may send at any time.
     fn answer_questions(&mut self) {
         let answer = |words: &Words| match words["msg"].as_str()? {
             "ID" => Some("{\"msg\":\"ID\",\"id\":\"1234\"}\n"),
@@ -194,19 +194,19 @@ impl Call {
         }
     }
 
-    /// Says something, if the client still listens.
+    /// Sends `text`. A failed write marks the connection as closed by the client.
     pub(crate) fn say(&mut self, text: &str) {
         self.is_over |= self.stream.write_all(text.as_bytes()).is_err();
     }
 
-    /// Closes the connection in order.
+    /// Closes the connection gracefully, with a FIN.
     pub(crate) fn close(&self) {
-        // It may be gone already.
+        // The client may have closed the connection already.
         let _ = self.stream.shutdown(Shutdown::Write);
     }
 }
 
-/// Whether the original understands a first message.
+/// Checks that the original implementation could parse this first message.
 fn suits_an_original(said: &[u8]) -> Result<(), String> {
     let text = said.escape_ascii();
     if said.len() > FIRST_BYTES_MAX {

@@ -1,13 +1,13 @@
-//! The line format of `proto-docs/transcripts/README.md`: text into steps.
+//! Parses the line format of `proto-docs/transcripts/README.md` into steps.
 
-/// One transcript, read.
+/// A parsed transcript.
 #[derive(Debug)]
 pub(crate) struct Script {
-    /// What the service is started with, on top of its addresses.
+    /// The flags that the service is started with, in addition to its addresses.
     pub flags: Vec<String>,
-    /// Connections that one client can play: what they say follows from what they hear.
+    /// Groups of connection names. A client under test can make all connections of one group.
     pub parts: Vec<Vec<String>>,
-    /// What happens, each with the number of its line.
+    /// The steps, each with its line number.
     pub steps: Vec<(usize, Step)>,
 }
 
@@ -18,25 +18,25 @@ pub(crate) enum Step {
     Open { name: String, server: Server },
     /// `NAME > BYTES`: one write, or one datagram.
     Send { name: String, bytes: Vec<Piece> },
-    /// `NAME < BYTES`: exactly these come next; a datagram has no others.
+    /// `NAME < BYTES`: exactly these bytes arrive next. A datagram must contain no further bytes.
     Hear { name: String, bytes: Vec<Piece> },
-    /// `NAME < FIN`: the server closes, and nothing came before.
+    /// `NAME < FIN`: the server closes the connection without sending more data.
     HearEnd { name: String },
-    /// `NAME … silence`: nothing comes for a while, and all of them stay open.
+    /// `NAME … silence`: the named connections receive nothing for a while, and stay open.
     Silence { names: Vec<String> },
-    /// `NAME half-close`: a FIN, and it goes on listening.
+    /// `NAME half-close`: the client sends a FIN and keeps reading.
     HalfClose { name: String },
-    /// `NAME exit`: closed as the system does for a process that ends.
+    /// `NAME exit`: the client closes the socket, as the kernel does when a process exits.
     Exit { name: String },
     /// `NAME reset`
     Reset { name: String },
     /// `wait FIGURE VALUE`: until `emnetchain_FIGURE` has this value.
     Wait { figure: String, value: u32 },
-    /// `restart`: kill -9, and start over the same data.
+    /// `restart`: kills the service with SIGKILL, and restarts it with the same data directory.
     Restart,
 }
 
-/// The server that is spoken to.
+/// The server that a connection goes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Server {
     Chain,
@@ -45,12 +45,12 @@ pub(crate) enum Server {
     Udp,
 }
 
-/// A part of what is sent or heard.
+/// A part of the bytes that a step sends or expects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// These bytes.
+    /// Literal bytes.
     Bytes(Vec<u8>),
-    /// What this name stands for; where it is heard first, the digits there.
+    /// A variable. Its first occurrence in a response captures the digits at that position.
     Name(String),
 }
 
@@ -83,7 +83,7 @@ impl Script {
         }
     }
 
-    /// Whether a connection begins with a message, and ends by the server's hand.
+    /// Returns whether the connection starts with `open` and is never closed by the client.
     fn can_play(&self, name: &str) -> bool {
         let mut its = self.steps.iter().filter(|(_, step)| step.name() == Some(name));
         let ends = |step: &Step| {
@@ -93,7 +93,7 @@ impl Script {
         opens && !its.any(|(_, step)| ends(step))
     }
 
-    /// Which servers it speaks to.
+    /// Returns the servers that the transcript connects to.
     pub(crate) fn servers(&self) -> Vec<Server> {
         let mut servers: Vec<Server> =
             self.steps.iter().filter_map(|(_, step)| step.server()).collect();
@@ -102,7 +102,6 @@ impl Script {
         servers
     }
 
-    /// Whether the servers end by kill -9 in it.
     pub(crate) fn restarts(&self) -> bool {
         self.steps.iter().any(|(_, step)| *step == Step::Restart)
     }
@@ -113,7 +112,7 @@ impl Step {
         if let Self::Open { server, .. } = self { Some(*server) } else { None }
     }
 
-    /// The one connection that it is about, if it is one.
+    /// Returns the step's connection, if the step concerns a single connection.
     fn name(&self) -> Option<&str> {
         match self {
             Self::Exit { name }
@@ -166,14 +165,14 @@ fn step(line: &str) -> Result<Step, String> {
     }
 }
 
-/// `NAME > REST`, if the line has this form; the rest may be empty.
+/// Splits a line of the form `NAME SIGN REST` into the name and the rest, which may be empty.
 fn spoken(line: &str, sign: char) -> Option<(String, &str)> {
     let (name, rest) = line.split_once(' ')?;
     let rest = rest.strip_prefix(sign)?;
     Some((name.to_owned(), rest.strip_prefix(' ').unwrap_or(rest)))
 }
 
-/// Text with escapes.
+/// Parses text with backslash escapes into literal bytes and variables.
 fn pieces(text: &str) -> Result<Vec<Piece>, String> {
     let mut pieces = Vec::new();
     let mut bytes = Vec::new();
@@ -224,7 +223,7 @@ fn push<'a>(bytes: &mut Vec<u8>, more: &[u8], rest: &'a str) -> &'a str {
     rest
 }
 
-/// Pairs of hexadecimal digits; spaces between them do not count.
+/// Decodes pairs of hexadecimal digits, ignoring spaces.
 fn hex(text: &str) -> Result<Vec<u8>, String> {
     let digits: Vec<u32> = text
         .chars()

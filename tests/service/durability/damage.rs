@@ -1,6 +1,6 @@
-//! Files that were cut, zeroed, flipped, lost or mixed up: at the next start either every client is
-//! told what they were told before, or the process ends with exit code 78 and one line that says
-//! what is wrong where and what can be done. It never serves less, and it never says nothing.
+//! Truncates, zeroes, corrupts, deletes and swaps data files. At the next start, the service must
+//! either give every client its earlier responses, or exit with code 78 and one line that names the
+//! file, the problem and a remedy. It must never serve incomplete data or fail silently.
 
 use std::{
     collections::BTreeMap,
@@ -21,13 +21,13 @@ use super::{
 };
 use crate::support::{Finish as _, Service, TestRng, eventually};
 
-/// The longest that a start over damaged data may take until it serves or says that it does not.
+/// The time within which a service with damaged data must either serve or exit.
 const DECISION: Duration = Duration::from_secs(20);
 
-/// How many clients ask again after a start over damaged data.
+/// How many clients repeat their request after a start with damaged data.
 const SAMPLE: usize = 12;
 
-/// A data directory that was killed in the middle of its work, and what its clients know.
+/// The data directory of a killed service, and the responses that its clients received.
 struct Base {
     dir: TempDir,
     history: History,
@@ -42,7 +42,7 @@ enum Harm {
     FlipBit,
     ZeroPage,
     Delete,
-    /// In its place lies the same file of another cluster.
+    /// The file is replaced by the file of the same name from another cluster.
     Swap,
 }
 
@@ -56,14 +56,14 @@ const HARMS: [Harm; 7] = [
     Harm::Swap,
 ];
 
-/// What came of a damage.
+/// How the service reacted to the damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    /// It serves, and has nothing to say about it.
+    /// The service runs, and logged no damage.
     Unseen,
-    /// It serves, and said what it had to heal.
+    /// The service runs, and logged the damage that it repaired.
     Healed,
-    /// It does not serve, and said why.
+    /// The service exited, and logged the reason.
     Refused,
 }
 
@@ -89,7 +89,7 @@ fn damage_is_healed_or_refused_but_never_served() {
             *outcomes.entry(outcome).or_insert(0) += 1;
         }
     }
-    // The sources of the registry, several at once, and whole directories.
+    // Delete or swap whole directories, including the image and the snapshot together.
     for several in [&["registry", "snapshot"][..], &["raft"], &["registry"], &["snapshot"]] {
         for swap in [false, true] {
             let copy = copy_of(purged.path());
@@ -111,7 +111,7 @@ fn damage_is_healed_or_refused_but_never_served() {
     }
 }
 
-/// A directory with a chain that is killed at rest. A long one has a log that is about to be cut.
+/// Builds a chain and kills the idle service. With `long`, the log is long enough for a snapshot.
 fn populated(chance: &mut TestRng, long: bool) -> Base {
     let base = Base { dir: TempDir::new().unwrap(), history: History::default() };
     let mut service = start(base.dir.path());
@@ -119,7 +119,7 @@ fn populated(chance: &mut TestRng, long: bool) -> Base {
     let crowd = Crowd::new(&site, &base.history);
     let _tip = crowd.work_while(chance, || {
         if long {
-            // The clients lengthen it too, so what is missing is asked once a round.
+            // The clients add entries too, so recompute the missing count in each round.
             let missing = || {
                 let applied = service.metric("emnetchain_raft_applied_index") as u64;
                 SNAPSHOT_AFTER_ENTRIES.saturating_sub(applied) as usize
@@ -134,7 +134,7 @@ fn populated(chance: &mut TestRng, long: bool) -> Base {
     base
 }
 
-/// Kills the service when it writes a snapshot, or cuts the log behind it.
+/// Kills the service while it writes a snapshot or purges the log afterwards.
 fn kill_around_a_snapshot(base: &Base, chance: &mut TestRng) {
     for round in 0..4 {
         let copy = copy_of(base.dir.path());
@@ -149,7 +149,7 @@ fn kill_around_a_snapshot(base: &Base, chance: &mut TestRng) {
     }
 }
 
-/// A copy in which the log is purged behind a snapshot.
+/// Returns a copy of the directory in which a snapshot has replaced the start of the log.
 fn with_snapshot(base: &Base) -> TempDir {
     let copy = copy_of(base.dir.path());
     let mut service = start(copy.path());
@@ -157,13 +157,13 @@ fn with_snapshot(base: &Base) -> TempDir {
     eventually("there is a snapshot", || {
         files_below(&snapshots).iter().any(|file| ends_with(file, ".snap")).then_some(())
     });
-    // Behind the snapshot there is more than what it holds.
+    // Add log entries that the snapshot does not cover.
     lengthen_log(&service, 100);
     service.kill();
     copy
 }
 
-/// Waits until a directory holds something else than it does.
+/// Waits until the list of files in a directory changes.
 fn await_change(dir: &Path) {
     let before = files_below(dir);
     let deadline = clock::now() + crate::support::PATIENCE;
@@ -173,7 +173,7 @@ fn await_change(dir: &Path) {
     }
 }
 
-/// Checks and starts over a damaged directory, and asserts that neither says anything wrong.
+/// Runs `check` and then the service on a damaged directory, and verifies the output of both.
 fn judge(dir: &Path, history: &History, chance: &mut TestRng, what: &str) -> Outcome {
     let before = contents(dir);
     let (check, report) = check(dir);
@@ -207,7 +207,7 @@ fn judge(dir: &Path, history: &History, chance: &mut TestRng, what: &str) -> Out
     }
 }
 
-/// One line that names a file and a way out, and no panic.
+/// Asserts that the log is a single line that names a file and a remedy, and is not a panic.
 fn assert_refusal(log: &str, dir: &Path, what: &str) {
     let lines: Vec<&str> = log.lines().collect();
     let [line] = lines[..] else { panic!("{what}: one line was expected:\n{log}") };
@@ -263,7 +263,7 @@ fn damage(dir: &Path, file: &Path, harm: Harm, chance: &mut TestRng, other: &Pat
     bytes != before
 }
 
-/// The exit code of `check`, and all that it says.
+/// Runs `EMNetChain check`, and returns its exit code and all its output.
 pub(crate) fn check(dir: &Path) -> (i32, String) {
     let mut check = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let output = check.args(["check", "--data-dir"]).arg(dir).env_clear().finish();
@@ -287,7 +287,7 @@ fn files_below(dir: &Path) -> Vec<PathBuf> {
     contents(dir).into_keys().collect()
 }
 
-/// Every file below a directory and what it holds. Files may go while we look.
+/// Returns the contents of every file below a directory. Skips files that are deleted meanwhile.
 pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();
     let mut folders = vec![dir.to_owned()];
@@ -304,8 +304,8 @@ pub(crate) fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// What a refused start must leave as it was. The lock is no data; and the image is only a copy,
-/// into which sled writes even when it is only asked to read.
+/// Returns the files that a refused start must not change. That excludes the lock file, and the
+/// image, which is only a cache and which sled modifies even when it is only read.
 fn truth_of(contents: &BTreeMap<PathBuf, Vec<u8>>) -> BTreeMap<&PathBuf, &Vec<u8>> {
     let is_truth = |path: &Path| !path.ends_with("LOCK") && !path.starts_with("registry");
     contents.iter().filter(|(path, _)| is_truth(path)).collect()
@@ -321,7 +321,7 @@ fn copy_of(dir: &Path) -> TempDir {
     copy
 }
 
-/// Copies a directory, empty ones in it included.
+/// Copies a directory recursively, including empty subdirectories.
 pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -1,6 +1,6 @@
-//! Disks that are full, and directories that are another's or none at all: the process says in one
-//! line what is wrong with which file, ends with its exit code, and has told no client anything
-//! that it cannot keep.
+//! Full disks, and data directories that are in use, foreign or missing. The process must name the
+//! file and the problem in one line and exit with the right code. It must not have sent any
+//! response that it could not store.
 
 use std::{
     fs,
@@ -25,11 +25,11 @@ use super::{
 };
 use crate::support::{Service, TestRng, eventually};
 
-/// From the first failed write to the end of the process; a second on an idle machine.
+/// The time limit from the first failed write to the exit, which takes a second on an idle machine.
 pub(crate) const LEAVING: Duration = Duration::from_secs(5);
 
-/// A process whose files cannot grow beyond a number of 512-byte blocks, as on a full disk. The
-/// signal that comes with it is ignored, so that the write fails as it does there.
+/// A shell script that simulates a full disk by limiting files to `$0` blocks of 512 bytes. It
+/// ignores SIGXFSZ, so that a write fails with an error instead of killing the process.
 const SHORT_FILES: &str = r#"trap "" XFSZ; ulimit -f "$0"; exec "$@""#;
 
 #[test]
@@ -42,7 +42,7 @@ fn a_full_disk_stops_the_service_and_loses_no_acknowledged_data() {
         let full = ["sh", "-c", SHORT_FILES, &blocks];
         let limited = start_through(&full, dir.path()).expect("an empty directory fits");
         serve_until_it_fails(limited, dir.path(), &mut chance, |service| {
-            // Still full: it says so at once, and harms nothing.
+            // While the disk is still full, a restart fails at once and damages nothing.
             let (status, log) = start_through(&full, dir.path()).expect_err("it cannot write");
             assert_disk_failed(status, &log, dir.path());
             service.start_again()
@@ -50,8 +50,8 @@ fn a_full_disk_stops_the_service_and_loses_no_acknowledged_data() {
     }
 }
 
-/// Has clients served until the disk fails, then by another service, which `renew` starts; all of
-/// them must be told what they were told before.
+/// Serves clients until the disk fails, and continues with the service that `renew` starts. Checks
+/// that every earlier response still holds.
 pub(crate) fn serve_until_it_fails(
     mut service: Service,
     dir: &Path,
@@ -63,7 +63,7 @@ pub(crate) fn serve_until_it_fails(
     let mut renewed = None;
     let (_, _tip) = crowd.work_while(chance, || {
         site.may_fail();
-        // Bounded in answers: how long a disk takes to fill depends on the machine.
+        // Limit the number of responses, not the time, which depends on the machine's speed.
         let has_failed = || service.log().contains(" ERROR ");
         while !has_failed() {
             let next = history.count() + 100;
@@ -114,7 +114,7 @@ fn a_directory_in_use_is_refused() {
     let (code, said) = check(dir.path());
     assert_eq!(code, 78);
     assert_one_line(&said, dir.path(), "another process holds this data directory");
-    service.wait_ready(); // the first one goes on
+    service.wait_ready(); // the first process is unaffected
 }
 
 /// A child process shares its parent's descriptors, and so their locks, until it calls `exec`.

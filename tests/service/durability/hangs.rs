@@ -1,5 +1,5 @@
-//! A sole instance whose disk does not answer. On a file system that is frozen each write waits in
-//! the kernel, with no error and no end, until it is thawed; and one file may hang alone.
+//! A single instance whose disk hangs. On a frozen file system, every write blocks in the kernel
+//! without an error until the file system is thawed. The last test blocks only the snapshot file.
 
 use std::{
     net::TcpStream,
@@ -26,14 +26,14 @@ use crate::support::{
 
 const TOOLS: [&str; 4] = ["unshare", "nsenter", "mkfs.ext4", "fsfreeze"];
 
-/// Within what time an instance says that its disk hangs, though no client asks for anything.
+/// The time within which an instance must report a hanging disk, even without client requests.
 const SAID_WITHIN: Duration = Duration::from_secs(10);
 
-/// After how long it ends, and how much later that may be seen.
+/// An instance exits after its disk has hung for 30 s. The other 10 s are a margin for the test.
 const ENDS_WITHIN: Duration = Duration::from_secs(30 + 10);
 
-/// Waits until an instance is not ready for the right reason. A request that waits for that write
-/// may be told first.
+/// Waits until `/readyz` reports a pending write of the Raft log. It may first give another reason,
+/// such as a request that waits for that write.
 fn says_that_it_hangs(service: &Service, frozen: Instant) {
     let why = eventually("it says that its log hangs", || {
         let (code, why) = service.get("/readyz");
@@ -81,7 +81,7 @@ fn a_frozen_disk_that_thaws_in_time_loses_nothing() {
 
 #[test]
 #[ignore = "needs root, mkfs.ext4"]
-fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
+fn an_idle_instance_on_a_frozen_disk_reports_not_ready_and_exits() {
     require(&TOOLS);
     let image = TempDir::new().unwrap();
     let mount = Mount::ext4(&image.path().join("image"));
@@ -105,7 +105,7 @@ fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
     eprintln!("gone after {:?}", clock::now() - began);
     assert!(TcpStream::connect(service.chain()).is_err(), "no client finds a dead instance");
     assert_eq!(newcomer.rest(), "", "a client that waits is sent away untold");
-    // No process with a thread that waits there can end before.
+    // A process cannot exit while one of its threads is blocked on the frozen file system.
     drop(frozen);
     assert_eq!(service.wait().code(), Some(74), "{}", service.log());
     assert!(service.log().contains("the disk has not answered for 30 s"), "{}", service.log());
@@ -121,14 +121,14 @@ fn an_idle_instance_on_a_frozen_disk_says_so_and_ends() {
     assert_eq!(tip.rest(), told("head", &members[3].tail()));
 }
 
-/// Clients that are told while the snapshot hangs.
+/// How many clients join while the snapshot hangs.
 const TOLD_MEANWHILE: u16 = 50;
 
 #[test]
 #[ignore = "needs cc"]
 fn a_snapshot_that_hangs_delays_no_client_and_is_written_later() {
     require(&["cc"]);
-    // A snapshot is due after many thousand entries, and in memory syncs take no time.
+    // Use tmpfs, where syncs are instant, because a snapshot needs many thousands of entries.
     let dir = TempDir::new_in("/dev/shm").unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
     syncs.take_of("/snapshot", FOR_EVER);

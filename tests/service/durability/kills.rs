@@ -13,10 +13,10 @@ use crate::support::{Service, TestRng, command, eventually};
 
 const KILLS: usize = 50;
 
-/// Answers between two kills at least, for a kill that hits nothing proves nothing.
+/// The minimum number of responses between two kills, so that each kill has new data to lose.
 const ANSWERS_MIN: usize = 20;
 
-/// How many that were told something lately are asked after each kill, and how many others.
+/// After each kill, at most this many recently answered clients repeat their request.
 const ASKED_AGAIN: usize = 40;
 
 #[test]
@@ -32,7 +32,7 @@ fn fifty_kills_under_load_lose_no_acknowledged_data() {
         for _ in 0..KILLS {
             let enough = history.count() + (ANSWERS_MIN + choices.below(80)) as u64;
             eventually("clients are answered", || (history.count() >= enough).then_some(()));
-            // Into the middle of something else than an answer.
+            // Add a random delay, so that the kill does not always come right after a response.
             thread::sleep(Duration::from_micros(choices.next() % 3000));
             site.mark_down();
             service.kill();
@@ -69,7 +69,7 @@ fn start_and_kill(data_dir: &std::path::Path, after: Duration) {
     child.wait().unwrap();
 }
 
-/// A kill damages nothing, so nothing may have been found damaged.
+/// Asserts that the log reports no error or damage, because a kill must not corrupt any file.
 fn assert_healthy(service: &Service) {
     let log = service.log();
     for sign in ["ERROR", "panicked", "is damaged", "is missing"] {

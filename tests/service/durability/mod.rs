@@ -1,8 +1,8 @@
-//! What was told is never lost: the real process is killed under load, its files are damaged, its
-//! disk is full or fails, and all that its clients were told before must still hold afterwards.
+//! Acknowledged data is never lost. The tests kill the real process under load, damage its files,
+//! and fill or break its disk. Every response that clients received must still hold afterwards.
 //!
-//! `EMNETCHAIN_TEST_SEED` repeats the choices of a run. What needs root (mounts, injected faults,
-//! hangs, a power cut) runs with `-- --ignored`.
+//! `EMNETCHAIN_TEST_SEED` repeats a run's random choices. The tests that need root (mounts,
+//! injected faults, hangs, power cuts) run with `-- --ignored`.
 
 #![allow(clippy::print_stderr, reason = "a test fails by panicking, and says why")]
 

@@ -1,5 +1,5 @@
-//! What only root can do to a disk: fill a real file system, make its calls fail, and cut its
-//! power. The file systems are mounted where no other process sees them.
+//! Disk faults that need root: a full file system, failing system calls, and power cuts. The file
+//! systems are mounted in a private namespace, so other processes do not see them.
 
 use std::{fs, path::Path, thread, time::Duration};
 
@@ -23,13 +23,12 @@ use crate::support::{
     told,
 };
 
-/// Power cuts that lose nothing.
 const POWER_CUTS: usize = 10;
 
 /// Power cuts within which a service that does not sync must lose something.
 const CANARY_CUTS: usize = 5;
 
-/// Syncs that do nothing.
+/// The C source of an `LD_PRELOAD` library that turns every sync into a no-op.
 const NO_SYNC: &str = "
 int fsync(int fd) { return 0; }
 int fdatasync(int fd) { return 0; }
@@ -52,7 +51,7 @@ fn a_full_file_system_stops_the_service_and_loses_no_acknowledged_data() {
     }
 }
 
-/// Each backup follows the change of the disk at once, before the metric of free space shows it.
+/// Each backup starts right after the disk is resized, before the free-space metric is updated.
 #[test]
 #[ignore = "needs root"]
 fn a_backup_without_enough_free_space_is_refused_and_the_service_serves_on() {
@@ -93,8 +92,8 @@ fn a_backup_without_enough_free_space_is_refused_and_the_service_serves_on() {
 fn a_failed_write_or_sync_stops_the_service_and_loses_no_acknowledged_data() {
     require(&["strace"]);
     let mut chance = TestRng::new();
-    // Not among them is sync_file_range: sled alone makes that call, on threads of its own, and may
-    // once in a while not pass the failure on. What counts is our fdatasync behind it.
+    // `sync_file_range` is left out: only sled calls it, on its own threads, and sled does not
+    // always report the failure. Durability depends only on our later `fdatasync`.
     let faults = [
         "fdatasync:error=EIO:when=150+",
         "fdatasync:error=EIO:when=300",
@@ -137,7 +136,7 @@ fn power_cuts_under_load_lose_no_acknowledged_data() {
             thread::sleep(Duration::from_micros(choices.next() % 3000));
             site.may_fail();
             mount.cut_power();
-            // It may have noticed, and then it must have said so; or it had nothing to write.
+            // The service exits with a disk error, or keeps running if it had nothing to write.
             match service.wait_within(Duration::from_secs(2)) {
                 Some(status) => assert_disk_failed(status, &service.log(), &mount.data()),
                 None => service.kill(),
@@ -155,7 +154,7 @@ fn power_cuts_under_load_lose_no_acknowledged_data() {
     assert_all_is_as_told(&service, &site, &history);
 }
 
-/// The test above would be worth nothing if a service that does not sync passed it.
+/// Validates the simulated power cut: a service that does not sync must lose data.
 #[test]
 #[ignore = "needs root, mkfs.ext4, python3, cc"]
 fn the_power_cut_test_detects_a_service_that_does_not_sync() {
@@ -175,7 +174,7 @@ fn the_power_cut_test_detects_a_service_that_does_not_sync() {
     assert!(lost.iter().any(|lost| *lost > 0), "the power cut cuts nothing: {lost:?}");
 }
 
-/// Links clients, cuts the power, and counts those that are not told the same again.
+/// Links clients, cuts the power, and returns how many links are missing after the restart.
 fn links_lost_by_a_power_cut(image: &Path, then: &[&str]) -> usize {
     let mount = Mount::ext4(image);
     let wrapper = mount.wrapper(then);

@@ -1,4 +1,4 @@
-//! Which sockets a client on loopback may announce, as seen from outside.
+//! Checks which socket addresses a client that connects over loopback may announce.
 
 use tempfile::TempDir;
 
@@ -6,7 +6,7 @@ use crate::support::{Client, Service, reconnect, repaired, told};
 
 const GOOD: &str = "127.0.0.1:1000";
 
-/// What no client may announce, and the reason that is counted.
+/// The addresses that no client may announce, each with its `reason` label in the metrics.
 const REFUSED: &[(&str, &str)] = &[
     ("127.0.0.1:0", "address_port"),
     ("8.8.8.8:0", "address_port"),
@@ -36,7 +36,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("256.0.0.1:1000", "not_a_socket"),
 ];
 
-/// What a client on loopback may announce under `auto`, told as it was spelled.
+/// Addresses that a loopback client may announce under the address policy `auto`.
 const ALLOWED: &[&str] = &[
     "127.0.0.2:1",
     "10.1.2.3:65535",
@@ -59,9 +59,8 @@ fn counted(service: &Service, reason: &str) -> f64 {
     service.metric(&format!("emnetchain_rejected_total{{reason=\"{reason}\"}}"))
 }
 
-/// Proves that each forbidden socket, as head, as tail or in a repair, is met with silence and its
-/// counter, that the connection may go on to make an allowed request, and that no client is told
-/// one.
+/// Tries each forbidden address as a head, as a tail and in a repair. The connection must stay
+/// usable for a valid request, and no other client may receive a forbidden address.
 #[test]
 fn forbidden_addresses_get_no_response_and_are_counted() {
     let dir = TempDir::new().unwrap();
@@ -96,8 +95,6 @@ fn forbidden_addresses_get_no_response_and_are_counted() {
     assert_eq!(next.object(), told("tail", GOOD));
 }
 
-/// Proves that a client on loopback may announce any host's socket, and that it is passed on as it
-/// was spelled.
 #[test]
 fn addresses_from_a_loopback_client_are_passed_on_verbatim() {
     let dir = TempDir::new().unwrap();
@@ -112,7 +109,6 @@ fn addresses_from_a_loopback_client_are_passed_on_verbatim() {
     }
 }
 
-/// Proves that under `source-ip` a client may announce the address it comes from and no other.
 #[test]
 fn under_source_ip_only_the_clients_own_address_is_allowed() {
     let dir = TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! Ten thousand connections that come and go in every way there is.
+//! Ten thousand clients send complete, partial or invalid requests, and disconnect in various ways.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, thread};
 
@@ -10,20 +10,20 @@ use super::{
 };
 use crate::support::{Client, Member, Service, TestRng, reconnect};
 
-/// Connections of the whole test.
+/// The total number of connections.
 const CLIENTS: u16 = 10_000;
 
-/// Those of them that come before memory is measured for the first time.
+/// How many of the connections warm up the service before its memory is first measured.
 const WARMING: u16 = 2_000;
 
-/// How many come and go at a time.
+/// How many clients run concurrently.
 const THREADS: u16 = 8;
 
-/// What resident memory may have grown by, in KiB: what allocators and the log keep.
+/// The allowed growth of resident memory in KiB, which covers the allocator's caches and the log.
 const GROWTH_KIB_MAX: u64 = 24 * 1024;
 
-/// Proves that clients that come and go, in the midst of messages, with and without requests, leave
-/// neither descriptors nor memory nor records behind, and hold up no other.
+/// The clients must leak no descriptors, memory or registry records, and must not block honest
+/// clients.
 #[test]
 #[ignore = "long"]
 fn churn_of_ten_thousand_clients_leaks_no_resources() {
@@ -31,8 +31,8 @@ fn churn_of_ten_thousand_clients_leaks_no_resources() {
     let seed = 0x5eed_0001;
     println!("seed {seed:#x}");
     let dir = TempDir::new().unwrap();
-    // A linked client is remembered for as long as it may come back, and one that exited as long as
-    // it may be a legal half-close: here both are short.
+    // Shorten the times for which the service keeps a linked client that may reconnect, and the
+    // request of an exited client that may only have half-closed.
     let times = ["--client-retention", "2s", "--retention", "1s", "--ask-max", "5s"];
     let service = Service::start(dir.path(), &times);
     let open_files = service.open_files();
@@ -82,7 +82,7 @@ fn churn(service: &Service, seed: u64, numbers: std::ops::Range<u16>) {
     });
 }
 
-/// One client: says part of something or all of it, to one of the servers, and goes somehow.
+/// Runs one client, which sends nothing, junk, or part or all of a request, and then disconnects.
 fn come_and_go(chain: SocketAddr, repair: SocketAddr, number: u16, mut chance: TestRng) {
     let (server, request) = match chance.below(2) {
         0 => (chain, Member(number).connect()),

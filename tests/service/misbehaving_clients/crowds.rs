@@ -1,4 +1,4 @@
-//! Crowds that hold connections and give nothing for them.
+//! Large numbers of clients that hold connections open, but send little or never read.
 
 use std::{
     collections::BTreeMap,
@@ -19,8 +19,7 @@ use crate::support::{Client, Member, Service, eventually, told};
 
 const CHAIN: &str = "emnetchain_connections{listener=\"chain\"}";
 
-/// Proves that connections which say nothing delay no client, cost little, and are not thrown out
-/// while there is room for them.
+/// Silent connections must also use little memory, and stay open while the limit is not reached.
 #[test]
 fn a_thousand_silent_connections_hold_up_no_client() {
     let _turn = crowd_turn();
@@ -42,10 +41,9 @@ fn a_thousand_silent_connections_hold_up_no_client() {
     honest.rounds(1);
 }
 
-/// Proves that of more silent connections than may be the oldest go, in their order, and that a
-/// client with a request in hand is not one of them, however old.
+/// A connection with a pending request is never evicted by this limit, however old it is.
 #[test]
-fn of_too_many_silent_connections_the_oldest_go_first() {
+fn the_oldest_silent_connections_are_closed_first_when_over_the_limit() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--silent-connections-max", "16"]);
     let mut honest = Honest::begin(&service);
@@ -56,7 +54,7 @@ fn of_too_many_silent_connections_the_oldest_go_first() {
     for stream in &mut silent[..32] {
         assert_eq!(stream.read(&mut [0]).unwrap(), 0, "closed in order, without a byte");
     }
-    // An honest client needs a place for a moment, and takes it from the oldest.
+    // An honest client is silent until its request arrives, so it evicts the oldest connection.
     honest.rounds(5);
     let gone = eventually("all that were closed are seen as such", || {
         let gone = ended(&silent);
@@ -67,8 +65,8 @@ fn of_too_many_silent_connections_the_oldest_go_first() {
     assert!(gone < 48, "honest clients need no place of their own for long");
 }
 
-/// Proves that a client without a complete request at the deadline is closed, not before and
-/// without a byte, and that a client which waits for its answer has no deadline.
+/// The connection must not be closed early, and gets no response. The deadline does not apply to a
+/// client that has sent its request and is waiting for a partner.
 #[test]
 fn a_client_without_a_request_by_the_deadline_is_closed() {
     const DEADLINE: Duration = Duration::from_millis(1500);
@@ -88,8 +86,8 @@ fn a_client_without_a_request_by_the_deadline_is_closed() {
     honest.rounds(1); // its tip has waited for longer than the deadline
 }
 
-/// Proves that a crowd which sends a byte now and then is ended by the deadline, and that a client
-/// no quicker than they, which finishes in time, is linked.
+/// Clients that keep sending single bytes are closed at the deadline. An equally slow client that
+/// completes its request in time is linked.
 #[test]
 fn a_slow_request_must_be_complete_by_the_deadline() {
     const DEADLINE: Duration = Duration::from_secs(5);
@@ -123,8 +121,8 @@ fn a_slow_request_must_be_complete_by_the_deadline() {
     service.expect_metric(CHAIN, 1.0);
 }
 
-/// A CONNECT, byte by byte, that is linked with the tip. Should this machine be too busy to drip
-/// it before the deadline, it is tried again.
+/// Sends a CONNECT byte by byte, and expects a link with the tip. Retries if the machine is too
+/// busy to send the whole request before the deadline.
 fn drip_in_time(service: &Service, tip: &mut Client, deadline: Duration, pace: Duration) {
     for attempt in 1..10 {
         let began = clock::now();
@@ -146,10 +144,10 @@ fn drip_in_time(service: &Service, tip: &mut Client, deadline: Duration, pace: D
     println!("this machine is too busy to drip a message in {deadline:?}");
 }
 
-/// Proves that clients which never read are linked like all others, keep no client waiting, are let
-/// go although they do not close, and that their answers are all correct: one path.
+/// Clients that never read must still be linked into one path. The service must close their
+/// connections after the last response, although the clients never close.
 #[test]
-fn a_thousand_clients_that_never_read_hold_up_no_other() {
+fn a_thousand_clients_that_never_read_block_no_other_client() {
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -170,7 +168,7 @@ fn a_thousand_clients_that_never_read_hold_up_no_other() {
     });
     cost.expect_kib(&service, "clients that never read", 16 * 1024);
 
-    // Each was told its neighbours, if it had only looked.
+    // Read the buffered responses, which must name each client's neighbours.
     let mut after = BTreeMap::new();
     let mut before = BTreeMap::new();
     for (member, stream) in &mut members {
@@ -200,7 +198,7 @@ fn a_thousand_clients_that_never_read_hold_up_no_other() {
     assert_eq!(path, members.len(), "one path from the first to the last");
 }
 
-/// The part and the address in an answer of the chain server.
+/// Returns the `part` and `ip` fields of a response of the chain server.
 fn read_link(text: &str) -> (String, String) {
     let rest = text.strip_prefix(r#"{"msg":"CONNECT","part":""#).expect(text);
     let (part, rest) = rest.split_once(r#"","ip":""#).expect(text);

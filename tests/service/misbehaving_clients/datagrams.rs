@@ -1,5 +1,5 @@
-//! Datagrams with forged senders, floods of them, and what an answer costs the host that it
-//! reaches.
+//! The UDP reflector under forged source addresses and floods, and the factor by which it amplifies
+//! traffic.
 
 use std::{
     net::{SocketAddr, UdpSocket},
@@ -23,7 +23,7 @@ fn socket() -> UdpSocket {
     socket
 }
 
-/// Sends a datagram until it is answered; any may be lost.
+/// Resends a datagram until it gets a response, because UDP may drop either packet.
 fn ask(socket: &UdpSocket, reflector: SocketAddr, datagram: &[u8]) -> Vec<u8> {
     socket.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
     eventually("it is answered", || {
@@ -52,9 +52,9 @@ fn stun(attribute: u16, value: &[u8]) -> Vec<u8> {
     request
 }
 
-/// Proves that two reflectors do not keep each other busy. A forged sender needs rights that a test
-/// lacks, so a relay stands between the two: each takes it for the other, as it would take the
-/// other if one datagram had been forged.
+/// A datagram with a forged source address must not start an endless exchange between two
+/// reflectors. Forging needs privileges, so the test has the same effect by forwarding each
+/// reflector's responses to the other reflector.
 #[test]
 fn two_reflectors_do_not_keep_each_other_busy() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
@@ -88,8 +88,8 @@ fn two_reflectors_do_not_keep_each_other_busy() {
     }
 }
 
-/// Proves that a flood of datagrams costs no memory, is answered within the limit on all answers,
-/// holds up no client of the other servers, and that an honest sender is answered afterwards.
+/// The responses must also stay within the global rate limit, TCP clients must be served during the
+/// flood, and an honest sender must get a response afterwards.
 #[test]
 fn a_flood_of_datagrams_costs_no_memory() {
     const FLOOD: usize = 100_000;
@@ -109,7 +109,7 @@ fn a_flood_of_datagrams_costs_no_memory() {
     let cost = Cost::begin(&service);
     honest.beside("a flood of datagrams", || {
         for datagram in junk.iter().cycle().take(FLOOD) {
-            // A full buffer anywhere is part of a flood.
+            // Ignore send errors, because a flood is expected to fill buffers.
             let _ = flooder.send_to(datagram, reflector);
         }
     });
@@ -126,8 +126,8 @@ fn a_flood_of_datagrams_costs_no_memory() {
     assert!(answered <= PER_SECOND * (elapsed + 0.1) + 1.0, "more than may be");
 }
 
-/// Proves that an answer is hardly worth asking for in another's name: as text never more bytes on
-/// the wire than a request of 21 bytes, as STUN never more than 24 beyond the request.
+/// The reflector must be useless for amplification attacks. A text response has at most 21 bytes,
+/// and a STUN response is at most 24 bytes larger than its request.
 #[test]
 fn an_answer_is_hardly_larger_than_its_request() {
     const LONGEST: usize = "255.255.255.255:65535".len();

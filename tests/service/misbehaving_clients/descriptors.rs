@@ -1,4 +1,4 @@
-//! When connections or descriptors run out.
+//! The service's behaviour when it reaches its limit on connections or file descriptors.
 
 use std::{net::TcpStream, path::Path, process::Command, thread, time::Duration};
 
@@ -10,12 +10,12 @@ use super::{
 };
 use crate::support::{Client, Finish as _, Member, Service, eventually, reconnect, repaired, told};
 
-/// What the process may open in these tests.
+/// The service's file descriptor limit in these tests.
 const FILES_MAX: usize = 64;
 
-/// Proves that without descriptors, of which an operator allowed to use more than there are, those
-/// that are connected are served and their links reach the disk, that the processor idles, and that
-/// newcomers are accepted again as soon as others go.
+/// `--connections-max` is above the descriptor limit here. When descriptors run out, connected
+/// clients must still be served and their links stored, and the service must not spin on the CPU.
+/// It must accept new connections as soon as descriptors are free again.
 #[test]
 fn connected_clients_are_served_when_descriptors_run_out() {
     let _turn = crowd_turn();
@@ -33,7 +33,7 @@ fn connected_clients_are_served_when_descriptors_run_out() {
     eventually("it is noticed", || service.log().contains("cannot accept").then_some(()));
 
     let cost = Cost::begin(&service);
-    thread::sleep(Duration::from_secs(2)); // what is measured is this time
+    thread::sleep(Duration::from_secs(2)); // the window in which CPU time is measured
     let cpu = cost.cpu(&service);
     println!("without descriptors, {cpu:?} of the processor in 2 s");
     assert!(cpu < Duration::from_secs(1), "{cpu:?} of the processor in 2 s");
@@ -56,17 +56,17 @@ fn connected_clients_are_served_when_descriptors_run_out() {
     println!("the chain server paused {paused} times");
     assert!((5.0..200.0).contains(&paused), "the pauses are neither missing nor a busy loop");
 
-    // Answers given without descriptors were on the disk: they are given again after kill -9.
+    // Links that were made while descriptors were exhausted must survive `kill -9`.
     let service = service.kill_and_restart();
     let mut again = Client::say(service.chain(), Member(3).connect());
     assert_eq!(again.object(), told("tail", &Member(2).head()));
     assert_eq!(again.object(), told("head", &Member(4).tail()));
 }
 
-/// Proves that clients and operators, however many, leave the disk the descriptors that it needs
-/// when no setting says how many connections there may be.
+/// With the default connection limit, no number of client and HTTP connections may use up the
+/// descriptors that storage needs.
 #[test]
-fn connections_leave_descriptors_to_the_disk_and_to_operators() {
+fn connections_leave_descriptors_for_storage_and_for_operators() {
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
     let service = Service::start_with_files_max(dir.path(), FILES_MAX, &[]);
@@ -89,10 +89,10 @@ fn connections_leave_descriptors_to_the_disk_and_to_operators() {
     drop(crowds);
 }
 
-/// Proves that all listeners of a member, the raft port among them, leave the disk what a backup
-/// needs, even if strangers take all the rest.
+/// Even if every port of a cluster member is flooded with connections, including the Raft port,
+/// enough descriptors must remain for a backup.
 #[test]
-fn strangers_at_every_port_of_a_member_leave_descriptors_to_the_disk() {
+fn a_connection_flood_on_every_port_leaves_descriptors_for_storage() {
     const FILES_MAX: usize = 256;
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
@@ -118,10 +118,10 @@ fn strangers_at_every_port_of_a_member_leave_descriptors_to_the_disk() {
     drop(crowd);
 }
 
-/// Proves that many listeners take their descriptors from the clients, and not from the disk. In a
-/// flood each of them holds one more, for the connection that waits for room.
+/// The listeners' descriptors must reduce the clients' share, not the reserve for storage. During a
+/// flood, each listener needs a second descriptor for the connection that waits for a slot.
 #[test]
-fn many_listeners_leave_descriptors_to_the_disk() {
+fn many_listeners_leave_descriptors_for_storage() {
     const LISTENERS: usize = 50;
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
@@ -131,7 +131,7 @@ fn many_listeners_leave_descriptors_to_the_disk() {
     let service = Service::try_start_at(addresses, &limited, dir.path(), Vec::new()).unwrap();
     let _crowd: Vec<_> = (0..200).map(|_| TcpStream::connect(service.chain()).unwrap()).collect();
     service.expect_metric("emnetchain_accepted_total{listener=\"chain\"}", 200.0);
-    // Operators and other instances may take 64.
+    // 64 descriptors are reserved for operators and other instances.
     let left = 256 - service.descriptors();
     assert!(left >= 64 + LISTENERS, "{left} descriptors are left");
 }
@@ -144,8 +144,8 @@ fn back_up(service: &Service, file: &Path) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Proves that the cap on all connections gives the place of the oldest silent one to a newcomer,
-/// and that of a client with a request to a later request only: none is turned away.
+/// At the limit, a new connection evicts the oldest silent connection. Only a newer request can
+/// evict a pending request, and no new connection is refused.
 #[test]
 fn the_connection_limit_evicts_silent_connections_before_the_oldest_request() {
     let dir = TempDir::new().unwrap();

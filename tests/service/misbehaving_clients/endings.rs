@@ -1,4 +1,4 @@
-//! Every way in which a client can go, in every state, and what the others are told then.
+//! Clients close, half-close or reset their connections in every state. Others must be unaffected.
 
 use tempfile::TempDir;
 
@@ -8,7 +8,7 @@ use crate::support::{Client, Member, Service, eventually, reconnect, repaired, t
 const ASKS: &str = "emnetchain_asks";
 const CLIENTS: &str = "emnetchain_clients";
 
-/// Runs `act`, and waits until it has brought a raft entry about that is applied.
+/// Runs `act`, and waits until the service has applied a new Raft entry.
 fn until_applied<T>(service: &Service, act: impl FnOnce() -> T) -> T {
     let applied = "emnetchain_raft_applied_index";
     let before = service.metric(applied);
@@ -17,9 +17,8 @@ fn until_applied<T>(service: &Service, act: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Proves that a client that goes before its request is complete leaves nothing behind.
 #[test]
-fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
+fn a_client_that_disconnects_in_the_middle_of_its_request_leaks_nothing() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let open_files = service.open_files();
@@ -43,15 +42,14 @@ fn a_client_that_goes_before_its_request_is_complete_leaves_nothing_behind() {
     service.expect_no_leak(&open_files);
 }
 
-/// Proves that a legal half-close after the request, by either side of a link or of a repair or by
-/// both, costs no client an answer.
+/// Either side of a link or of a repair, or both sides, may half-close after sending the request.
 #[test]
 fn a_half_closed_client_and_its_partner_both_get_their_answers() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut members = (1..).map(Member);
     let mut tip = (Member(0), waiting(&service, Member(0)));
-    // In the last round the earlier one is half-closed too, since the round before.
+    // In the last round both clients are half-closed, the tip since the previous round.
     for [early, late] in [[true, false], [false, true], [false, true]] {
         if early {
             until_applied(&service, || tip.1.half_close());
@@ -79,8 +77,7 @@ fn a_half_closed_client_and_its_partner_both_get_their_answers() {
     }
 }
 
-/// Proves that a client that resets while it waits is told to no other: its ask is withdrawn, the
-/// newcomer waits and is linked with the next one.
+/// The reset withdraws the client's request, so the next two clients are linked with each other.
 #[test]
 fn a_client_that_resets_while_waiting_is_not_announced_as_a_partner() {
     let dir = TempDir::new().unwrap();
@@ -91,8 +88,8 @@ fn a_client_that_resets_while_waiting_is_not_announced_as_a_partner() {
     next_two_are_linked(&service);
 }
 
-/// Proves the same of the tip of a chain: the newcomer waits, hears nothing of the tip's partner,
-/// is linked with the next one, and with the tip should it come back.
+/// A newcomer waits for the missing tip, and can meanwhile be linked with the next newcomer. It is
+/// linked with the tip when the tip reconnects.
 #[test]
 fn a_tip_that_resets_is_not_announced_as_a_partner_until_it_returns() {
     let dir = TempDir::new().unwrap();
@@ -113,8 +110,8 @@ fn a_tip_that_resets_is_not_announced_as_a_partner_until_it_returns() {
     assert_eq!(third.rest(), told("tail", &Member(2).head()));
 }
 
-/// Proves the same of a client whose process ended, which closes with a FIN as a half-closed client
-/// does: it is answered first, its kernel answers with a reset, and so no other hears of it.
+/// A process that exits sends a FIN, just like a half-closed client. So the service responds to
+/// that client first. The client's kernel replies with a reset, and no partner gets its address.
 #[test]
 fn a_client_that_exits_while_waiting_is_not_announced_as_a_partner() {
     let dir = TempDir::new().unwrap();
@@ -124,15 +121,15 @@ fn a_client_that_exits_while_waiting_is_not_announced_as_a_partner() {
     next_two_are_linked(&service);
 }
 
-/// Proves the same of some that exited one after the other, each as the tip. Each might have read
-/// its answer, so it is waited for.
+/// Several clients exit one after the other, each while it is the tip. The service keeps each
+/// request pending, because the client may only have half-closed.
 #[test]
 fn tips_that_exit_in_succession_are_not_announced_as_partners() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for number in 10..13 {
         let newcomer = Client::say(service.chain(), Member(number).connect());
-        // The newcomer finds the one before out by being offered to it, and is then alone.
+        // Offering the newcomer to the previous tip reveals that the tip has exited.
         eventually("it is the only one", || {
             let has_joined = service.get("/api/v1/chain").1.contains(&Member(number).head());
             let is_alone = service.metric(CLIENTS) == 1.0 && service.metric(ASKS) == 1.0;
@@ -143,7 +140,7 @@ fn tips_that_exit_in_succession_are_not_announced_as_partners() {
     next_two_are_linked(&service);
 }
 
-/// Members 2 and 3 come, and are linked with each other and with no client before them.
+/// Joins members 2 and 3, and checks that they are linked with each other and no earlier client.
 fn next_two_are_linked(service: &Service) {
     let mut second = Client::say(service.chain(), Member(2).connect());
     second.expect_silence();
@@ -153,9 +150,8 @@ fn next_two_are_linked(service: &Service) {
     third.expect_silence();
 }
 
-/// Proves that a waiter for a repair that is gone, by reset or by exit, poisons no id.
 #[test]
-fn a_waiter_that_is_gone_poisons_no_repair_id() {
+fn a_repair_id_is_reusable_after_its_waiting_client_resets_or_exits() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [dead, b, c] = ["10.0.0.1:1000", "10.0.0.2:1000", "10.0.0.3:1000"];
@@ -170,8 +166,8 @@ fn a_waiter_that_is_gone_poisons_no_repair_id() {
     }
 }
 
-/// Proves that what a client sends behind its request, at once or while it waits, destroys no
-/// answer: it reads them all, and then a clean end.
+/// The extra bytes arrive with the request or while the client waits. The client must receive all
+/// its responses, followed by a FIN and not a reset.
 #[test]
 fn a_client_gets_its_answers_despite_bytes_after_its_request() {
     let dir = TempDir::new().unwrap();
@@ -194,8 +190,6 @@ fn a_client_gets_its_answers_despite_bytes_after_its_request() {
     service.expect_metric(CLIENTS, 6.0);
 }
 
-/// Proves that a client which is told and does not close is let go all the same, and that one which
-/// resets instead of reading harms only itself.
 #[test]
 fn an_answered_client_that_resets_or_never_closes_harms_no_other_client() {
     let dir = TempDir::new().unwrap();

@@ -1,4 +1,4 @@
-//! Floods: clients that send, or have answers sent to them, without end.
+//! Clients that send endless data, or that request endless responses without reading them.
 
 use std::{
     io::{Read, Write},
@@ -16,17 +16,17 @@ use super::{
 };
 use crate::support::{Client, Member, PATIENCE, Service, eventually, told};
 
-/// What each flood would send if it were let.
+/// How many bytes a flood sends if the service never stops it.
 const FLOOD_BYTES: usize = 1 << 30;
 
-/// What of it may leave the client: what is read before the cut, and what buffers hold.
+/// How many bytes a flood may get to send: those read before the cut-off, plus the socket buffers.
 const SENT_BYTES_MAX: usize = 16 << 20;
 
-/// What resident memory may have grown by, in KiB.
+/// The allowed growth of resident memory, in KiB.
 const GROWTH_KIB_MAX: u64 = 8 * 1024;
 
-/// Sends `forever` again and again, until all is sent, the other side ends the connection, or takes
-/// nothing for a while. Returns how much was sent.
+/// Sends `begin`, and repeats `forever` until [`FLOOD_BYTES`] are sent, the connection ends or a
+/// write times out. Returns the number of bytes sent.
 fn flood(stream: &TcpStream, begin: &str, forever: &str) -> usize {
     let mut stream = stream;
     stream.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
@@ -45,8 +45,7 @@ fn flood(stream: &TcpStream, begin: &str, forever: &str) -> usize {
     sent
 }
 
-/// Proves that endless junk, outside and inside a message, of any kind, to any server, is cut off
-/// early, costs no memory and little of the processor.
+/// Every server must cut off junk early, inside or outside a message, using little memory and CPU.
 #[test]
 fn endless_junk_is_cut_off() {
     let dir = TempDir::new().unwrap();
@@ -79,7 +78,7 @@ fn endless_junk_is_cut_off() {
             }
         }
     };
-    flood_all(); // what memory is used at the first time may stay
+    flood_all(); // warm up, because the first round's allocations may be kept
     let cost = Cost::begin(&service);
     honest.beside("endless junk", flood_all);
     cost.expect_kib(&service, "endless junk", GROWTH_KIB_MAX);
@@ -88,8 +87,7 @@ fn endless_junk_is_cut_off() {
     assert!(cost.cpu(&service) < PATIENCE, "{:?} of the processor", cost.cpu(&service));
 }
 
-/// Proves that a waiting client which sends without end is no longer read at some point, so that it
-/// costs nothing more; that it is linked all the same; and that its reset is still noticed.
+/// The flooding client must still be linked, and the service must still notice its reset.
 #[test]
 fn the_service_stops_reading_an_endless_stream_after_a_request() {
     let dir = TempDir::new().unwrap();
@@ -124,8 +122,8 @@ fn the_service_stops_reading_an_endless_stream_after_a_request() {
     service.expect_metric("emnetchain_connections{listener=\"chain\"}", 1.0);
 }
 
-/// Proves that EMNet clients which ask without end and never read are cut off, with no more than a
-/// few answers kept for each, while another EMNet client is served.
+/// The service may buffer only a few responses for each such EMNet client, and must keep serving an
+/// EMNet client that does read.
 #[test]
 fn a_client_that_asks_without_end_and_never_reads_is_cut_off() {
     const CROWD: usize = 50;
@@ -159,7 +157,7 @@ fn a_client_that_asks_without_end_and_never_reads_is_cut_off() {
     service.expect_metric("emnetchain_rejected_total{reason=\"slow_reader\"}", CROWD as f64);
 }
 
-/// A connection whose own side takes very little before it is read.
+/// Connects with a small receive buffer, so that unread responses soon block the service's writes.
 fn connect_narrow(address: SocketAddr) -> TcpStream {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap();
     socket.set_recv_buffer_size(4096).unwrap();
@@ -168,7 +166,6 @@ fn connect_narrow(address: SocketAddr) -> TcpStream {
     socket.into()
 }
 
-/// Proves that a client which asks very much, and reads, is answered to the last request.
 #[test]
 fn all_pipelined_requests_are_answered_if_the_client_reads() {
     const REQUESTS: usize = 20_000;

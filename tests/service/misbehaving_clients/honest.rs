@@ -1,5 +1,5 @@
-//! Honest clients: a chain that grows by one, and a pair that repairs, again and again. Every byte
-//! that they are told is checked.
+//! Well-behaved clients that run alongside the misbehaving clients. Each round adds a client to a
+//! chain and repairs a pair, and checks every byte of the responses.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -11,10 +11,10 @@ use emnetchain::clock;
 
 use crate::support::{Client, Member, Service, eventually, reconnect, repaired, told};
 
-/// Honest members are numbered from here, awkward ones from 0.
+/// Honest clients are numbered from here, and misbehaving clients from 0.
 const FIRST_MEMBER: u16 = 20_000;
 
-/// Between two rounds, so that the awkward clients are what keeps the service busy.
+/// The pause between rounds, so that most of the load comes from the misbehaving clients.
 const PACE: Duration = Duration::from_millis(20);
 
 /// The honest clients of one service.
@@ -25,24 +25,23 @@ pub(super) struct Honest<'a> {
 }
 
 impl<'a> Honest<'a> {
-    /// A chain of one member, and pairs. No other may join that chain.
+    /// Starts a chain, so that each round has a join and a repair. No other client may join it.
     pub(super) fn begin(service: &'a Service) -> Self {
         let first = Member(FIRST_MEMBER);
         let tip = Some((first, waiting(service, first)));
         Self { service, tip, rounds: 0 }
     }
 
-    /// Pairs only: the chain belongs to the awkward ones.
+    /// Runs only repairs, for tests in which the misbehaving clients join the chain.
     pub(super) fn pairs(service: &'a Service) -> Self {
         Self { service, tip: None, rounds: 0 }
     }
 
-    /// Serves this number of rounds.
     pub(super) fn rounds(&mut self, count: u16) {
         (0..count).for_each(|_| self.round());
     }
 
-    /// Serves rounds for as long as `attack` takes, and at least one when all of it is in place.
+    /// Runs rounds while `attack` runs, and one more round after `attack` has returned.
     pub(super) fn beside<T>(&mut self, what: &str, attack: impl FnOnce() -> T) -> T {
         let over = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -71,7 +70,7 @@ impl<'a> Honest<'a> {
         }
     }
 
-    /// One newcomer is linked with the tip, one pair is repaired.
+    /// Links a newcomer with the tip, and repairs one pair.
     fn round(&mut self) {
         self.rounds += 1;
         if let Some((before, mut waiting)) = self.tip.take() {
@@ -91,7 +90,7 @@ impl<'a> Honest<'a> {
     }
 }
 
-/// Raised when dropped, so that a panic raises it too.
+/// Sets the flag on drop, so that a panic also stops the honest clients.
 struct Flag<'a>(&'a AtomicBool);
 
 impl Drop for Flag<'_> {
@@ -100,7 +99,7 @@ impl Drop for Flag<'_> {
     }
 }
 
-/// A member that is registered and waits for its next neighbour. The client at the tip is linked.
+/// Joins `member`, and returns its connection once the service has registered it.
 pub(super) fn waiting(service: &Service, member: Member) -> Client {
     let before = service.metric("emnetchain_clients");
     let client = Client::say(service.chain(), member.connect());
@@ -110,7 +109,7 @@ pub(super) fn waiting(service: &Service, member: Member) -> Client {
     client
 }
 
-/// Two members, of which the first one waits, are linked: everything they are told is checked.
+/// Checks that the waiting client `first` and the newcomer `second` get each other's addresses.
 pub(super) fn expect_linked(first: (Member, &mut Client), second: (Member, &mut Client)) {
     assert_eq!(first.1.object(), told("head", &second.0.tail()));
     first.1.expect_end();

@@ -1,4 +1,4 @@
-//! What the kernel knows of the service and of its connections.
+//! Helpers that ask the kernel about the service's resource usage and connections.
 
 use std::{
     fs,
@@ -18,8 +18,8 @@ pub(super) fn expect_read(server: SocketAddr) {
     let server = in_hex(server);
     eventually("the service reads what it was sent", || {
         let table = fs::read_to_string("/proc/net/tcp").unwrap();
-        // A line is `number: local remote state unsent:unread …`; of a listener, connections that
-        // are not accepted count as unread.
+        // A line is `number: local remote state unsent:unread …`. For a listener, `unread` counts
+        // the connections that have not been accepted yet.
         let all_read = table.lines().all(|line| {
             let mut words = line.split_whitespace().skip(1);
             words.next() != Some(&server) || words.nth(2).unwrap().ends_with(":00000000")
@@ -34,7 +34,7 @@ fn in_hex(socket: SocketAddr) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), socket.port())
 }
 
-/// Whether the other side has closed or reset the connection; what it said is left unread.
+/// Returns whether the service has closed or reset the connection. Consumes no data.
 pub(super) fn has_ended(stream: &TcpStream) -> bool {
     stream.set_nonblocking(true).unwrap();
     let ended = match stream.peek(&mut [0]) {
@@ -45,16 +45,16 @@ pub(super) fn has_ended(stream: &TcpStream) -> bool {
     ended
 }
 
-/// Takes the turn of one crowd: two at a time would share one process's descriptors, and spoil
-/// each other's measurements. It also raises the open file limit, because a crowd needs more than
-/// the 1,024 descriptors of a login shell.
+/// Serialises the tests that open many connections, because they share this process's descriptors
+/// and would distort each other's measurements. Also raises the open file limit, because these
+/// tests need more than the 1,024 descriptors of a login shell.
 pub(super) fn crowd_turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     raise_descriptor_limit().unwrap();
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Memory and processor time of the service, from one point on.
+/// Measures the service's memory growth and CPU time since [`Cost::begin`].
 pub(super) struct Cost {
     began: std::time::Instant,
     resident_kib: u64,
@@ -67,7 +67,7 @@ impl Cost {
         Self { began: clock::now(), resident_kib, cpu }
     }
 
-    /// Prints what it cost, and asserts that resident memory grew by no more than so much.
+    /// Prints the measurements, and asserts that resident memory grew by at most `kib_max`.
     pub(super) fn expect_kib(&self, service: &Service, what: &str, kib_max: u64) {
         let grown = service.resident_kib().saturating_sub(self.resident_kib);
         let (cpu, took) = (self.cpu(service), clock::now() - self.began);
@@ -75,7 +75,7 @@ impl Cost {
         assert!(grown <= kib_max, "{what}: {grown} KiB more resident memory");
     }
 
-    /// Processor time used since.
+    /// Returns the CPU time that the service has used since [`Cost::begin`].
     pub(super) fn cpu(&self, service: &Service) -> Duration {
         cpu_time(service.pid()) - self.cpu
     }

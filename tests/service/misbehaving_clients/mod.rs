@@ -1,6 +1,6 @@
-//! Awkward clients against the real program: crowds that say nothing, floods, bytes that trickle,
-//! hang-ups of every kind, a shortage of descriptors, forged datagrams. Beside them honest clients
-//! must be served, byte for byte; how long it took is printed, and no test fails by that alone.
+//! Misbehaving clients against the real program: idle connections, floods, very slow requests,
+//! disconnects, descriptor exhaustion and forged datagrams. Honest clients must meanwhile get
+//! exactly the right responses. Their latency is printed, but not asserted.
 
 #![allow(clippy::print_stdout, reason = "measurements are for people")]
 

@@ -1,4 +1,4 @@
-//! Awkward clients on the operators' port.
+//! Misbehaving clients on the HTTP port.
 
 use std::{io::Write, net::TcpStream, thread, time::Duration};
 
@@ -13,10 +13,10 @@ use crate::support::{
     slow::{Syncs, make_library},
 };
 
-/// Proves that connections which never finish their request, more of them than there may be, keep
-/// neither operators from their figures nor clients from their links.
+/// More unfinished HTTP requests than the connection limit allows must block neither metrics and
+/// health checks nor the clients that join a chain.
 #[test]
-fn slow_requests_keep_no_reader_from_the_metrics() {
+fn slow_http_requests_do_not_block_metrics_or_health_checks() {
     let _turn = crowd_turn();
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
@@ -26,7 +26,7 @@ fn slow_requests_keep_no_reader_from_the_metrics() {
         for _ in 0..20 {
             slow.retain_mut(|stream| stream.write_all(b"x: y\r\n").is_ok());
             while slow.len() < 300 {
-                slow.push(begin(&service)); // one that is thrown out comes back
+                slow.push(begin(&service)); // replace each connection that the service closed
             }
             for path in ["/metrics", "/livez", "/readyz", "/status"] {
                 assert_eq!(service.get(path).0, 200, "{path}");
@@ -86,7 +86,7 @@ fn health_checks_are_answered_beside_600_changes_which_all_succeed() {
     service.expect_metric("emnetchain_rooms", 600.0);
 }
 
-/// `src/service/ops/http/tests/load.rs` has the exact limits, which here depend on the machine.
+/// The exact limits depend on the machine here. `src/service/ops/http/tests/load.rs` checks them.
 #[test]
 fn without_spare_descriptors_a_change_beside_64_watches_succeeds_or_has_no_effect() {
     let _turn = crowd_turn();
@@ -108,7 +108,7 @@ fn without_spare_descriptors_a_change_beside_64_watches_succeeds_or_has_no_effec
 }
 
 #[test]
-fn stalled_bodies_and_idle_connections_give_their_turns_to_other_requests() {
+fn stalled_bodies_and_idle_connections_yield_their_slots_to_new_requests() {
     let _turn = crowd_turn();
     let (service, _syncs, _dir) = start_with_slow_disk(1024);
     let list = || {
@@ -124,6 +124,6 @@ fn stalled_bodies_and_idle_connections_give_their_turns_to_other_requests() {
         stream
     }));
     assert_eq!(service.get("/livez").0, 200);
-    // More than there are places, and each stays open.
+    // Open more connections than the server has slots, and keep each connection open.
     let _idle = Vec::from_iter((0..130).map(|_| eventually("a request gets a turn", list)));
 }

@@ -1,5 +1,4 @@
-//! Messages in pieces: however the network cuts, and with anything around a message, it means
-//! the same.
+//! A message must have the same meaning however TCP splits it, and whatever bytes surround it.
 
 use std::{net::SocketAddr, thread};
 
@@ -11,7 +10,7 @@ use super::{
 };
 use crate::support::{Client, Member, Service, reconnect, repaired, told};
 
-/// Messages that each come as two packets, the second when the service has read the first one.
+/// Messages that are split in two. The second packet is sent after the service has read the first.
 struct Cut {
     clients: Vec<(Client, String)>,
 }
@@ -28,7 +27,7 @@ impl Cut {
         Self { clients }
     }
 
-    /// The clients one by one, after each has sent its second packet.
+    /// Sends each client's second packet as the iterator yields that client.
     fn finish(self) -> impl Iterator<Item = Client> {
         self.clients.into_iter().map(|(mut client, second)| {
             client.send(second);
@@ -47,8 +46,7 @@ fn say_bytes(server: SocketAddr, text: &str) -> Client {
     client
 }
 
-/// Proves that a CONNECT cut at any byte joins: each member of a chain cuts its own elsewhere, and
-/// every link is checked.
+/// Each client of one chain splits its CONNECT at a different byte, and every link is checked.
 #[test]
 fn a_connect_may_be_cut_at_every_byte() {
     let dir = TempDir::new().unwrap();
@@ -62,7 +60,7 @@ fn a_connect_may_be_cut_at_every_byte() {
         },
     ];
     let mut tip = (Member(4500), waiting(&service, Member(4500)));
-    let mut numbers = 4501..; // their addresses are all of one length
+    let mut numbers = 4501..; // these members' addresses all have the same length
     for form in forms {
         let length = form(tip.0).len();
         let members: Vec<_> = numbers.by_ref().take(length + 1).map(Member).collect();
@@ -78,7 +76,7 @@ fn a_connect_may_be_cut_at_every_byte() {
     println!("{} members were linked", numbers.start - 4500);
 }
 
-/// Proves the same of RECONNECT, for the first and the second caller.
+/// Splits the RECONNECT of both the first and the second caller.
 #[test]
 fn a_reconnect_may_be_cut_at_every_byte() {
     let dir = TempDir::new().unwrap();
@@ -99,7 +97,6 @@ fn a_reconnect_may_be_cut_at_every_byte() {
     }
 }
 
-/// Proves the same of EMNet's requests, and that any number of them may share a packet.
 #[test]
 fn emnet_requests_may_be_cut_and_share_packets() {
     let dir = TempDir::new().unwrap();
@@ -138,10 +135,10 @@ fn added(answer: &str) -> u32 {
     id.expect(answer).0.parse().expect(answer)
 }
 
-/// Proves that a request is heard behind junk and behind messages that mean nothing, in the same
-/// packet or in pieces of three bytes, and that of two requests in a packet the first one counts.
+/// A request must be parsed after junk and after invalid messages, whether it arrives in one packet
+/// or in three-byte pieces. Of two requests on one connection, only the first counts.
 #[test]
-fn a_request_is_read_behind_foreign_bytes() {
+fn a_request_is_parsed_after_junk_and_invalid_messages() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let before = [
@@ -180,8 +177,8 @@ fn a_request_is_read_behind_foreign_bytes() {
     service.expect_metric("emnetchain_clients", f64::from(joined));
 }
 
-/// Proves that no client is heard whose first bytes are an HTTP request: a browser can be made to
-/// send one by any page. A GET is refused, unless it opens a WebSocket (`protocol_2::websocket`).
+/// A connection that starts with an HTTP request is ignored, because any web page can make a
+/// browser send one. A GET is refused, unless it opens a WebSocket (`protocol_2::websocket`).
 #[test]
 fn a_connect_inside_an_http_request_is_ignored() {
     let dir = TempDir::new().unwrap();

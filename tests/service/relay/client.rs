@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::messages::{Ask, CHANNEL, SUCCESS, Signer, channel_data, code, payload, relayed};
 use crate::support::{Client, PATIENCE, Service};
 
-/// A member of a chain of its own.
+/// A protocol 2 client that is alone in its chain, and requests relay grants.
 pub(crate) struct Asker(pub(crate) Client);
 
 impl Asker {
@@ -30,7 +30,7 @@ impl Asker {
         asker
     }
 
-    /// Returns the answer to a RELAY.
+    /// Sends a RELAY request, and returns the response.
     pub(crate) fn ask(&mut self) -> Value {
         self.0.send("{\"msg\":\"RELAY\",\"part\":\"tail\",\"link\":23}\n");
         self.next("RELAY")
@@ -142,7 +142,7 @@ impl End {
         })
     }
 
-    /// Refreshes. The relay has then handled all that this end has sent.
+    /// Makes a Refresh round trip, after which the relay has handled this end's earlier packets.
     pub(crate) fn sync(&mut self) {
         assert_eq!(code(&self.ask(Ask::Refresh(600))), SUCCESS);
     }

@@ -67,7 +67,7 @@ impl Signer {
         Self { user: user.to_owned(), pass: pass.to_owned(), challenge: None }
     }
 
-    /// Signs a request, once there was a challenge.
+    /// Serialises a request, and signs it if the server has sent a challenge.
     pub(crate) fn sign(&self, mut request: MessageWriteVec) -> Vec<u8> {
         if let Some((realm, nonce)) = &self.challenge {
             request.add_attribute(&Username::new(&self.user).unwrap()).unwrap();
@@ -80,7 +80,7 @@ impl Signer {
         request.finish()
     }
 
-    /// Makes a request through `exchange`, once more after a new challenge. Returns the response.
+    /// Sends a request through `exchange`, retrying once on a new challenge. Returns the response.
     pub(crate) fn ask(&mut self, ask: Ask, mut exchange: impl FnMut(&[u8]) -> Vec<u8>) -> Vec<u8> {
         let response = exchange(&self.sign(ask.unsigned()));
         let message = Message::from_bytes(&response).unwrap();

@@ -52,7 +52,7 @@ fn write_secret(path: &Path, text: &str) {
     fs::set_permissions(path, Permissions::from_mode(0o600)).unwrap();
 }
 
-/// Sends bursts each way. They have runs of equal sizes, and sizes that need padding.
+/// Sends a burst in each direction, with consecutive equal sizes and with sizes that need padding.
 fn exchange([a, b]: &mut [End; 2]) {
     let sizes = [0, 1, 1200, 1200, 1200, 7, 7, 1199];
     let burst: Vec<_> = (1..).zip(sizes).map(|(byte, size)| vec![byte; size]).collect();
@@ -64,7 +64,7 @@ fn exchange([a, b]: &mut [End; 2]) {
 }
 
 #[test]
-fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
+fn the_relay_links_udp_tcp_and_tls_clients_without_additional_ports() {
     let dir = tempfile::tempdir().unwrap();
     let made = self_signed(["localhost".to_owned()]);
     let [cert, key] = ["cert", "key"].map(|name| dir.path().join(name));
@@ -104,7 +104,7 @@ fn any_two_transports_are_linked_on_the_ports_that_are_open_already() {
     eventually("closing frees", || (allocations(&service) == [4.0, 0.0, 0.0]).then_some(()));
 }
 
-/// A node uses the relay of its own instance, so a relay connection cannot be sent elsewhere.
+/// A node must use its own instance's relay, so a full instance cannot redirect the connection.
 #[test]
 fn a_full_instance_still_relays_over_tcp_for_its_members() {
     let (service, _dir) = start(&["--connections-max", "32"]);
@@ -157,7 +157,7 @@ fn wrong_expired_and_foreign_credentials_allocate_nothing() {
 }
 
 #[test]
-fn nothing_reaches_a_third_socket() {
+fn the_relay_forwards_nothing_to_a_socket_outside_the_grant() {
     let (service, _dir) = start(&[]);
     let grant = Asker::join(&service).ask();
     let wires = [Wire::udp(address(&grant, "udp")), Wire::tcp(service.chain())];
@@ -257,7 +257,7 @@ fn a_connection_may_begin_with_a_proxy_header_and_ends_with_its_allocation() {
 }
 
 #[test]
-fn a_connection_without_an_allocation_is_closed_like_a_silent_one() {
+fn a_connection_without_an_allocation_is_closed_at_the_first_message_deadline() {
     let (service, _dir) = start(&["--first-message-deadline", "200ms"]);
     let mut wire = Wire::tcp(service.chain());
     wire.send(&Signer::new("", "").sign(Ask::Allocate.unsigned()));
@@ -282,7 +282,7 @@ fn grants_need_a_member_and_are_limited() {
 }
 
 #[test]
-fn allocations_outlast_the_quorum_and_a_drain() {
+fn the_relay_keeps_working_during_a_drain_and_without_a_quorum() {
     let mut cluster = Cluster::start(&[]);
     let mut asker = Asker::join(cluster.at(1));
     let grant = asker.ask();

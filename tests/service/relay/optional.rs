@@ -14,7 +14,7 @@ use crate::support::{Client, Service, identity::TestKeys};
 const ADMITTED: &str = "emnetchain_optional_links_admitted";
 const REJECTED: &str = "emnetchain_rejected_total{reason=\"optional_link\"}";
 
-/// Joins a chain as a member that accepts links from all members. Returns it with its id.
+/// Joins as a member that accepts links from all members. Returns the member and its id.
 fn join(service: &Service, chain: &str, number: u8) -> (Asker, Value) {
     let secret = format!("{number:022}");
     let connect = json!({
@@ -41,8 +41,8 @@ fn allocate(mut end: End) -> End {
     end
 }
 
-/// A connection that finds no slot is closed. The relay has a thread of its own, so the response
-/// to the allocation may or may not be written first.
+/// Expects the connection to be closed for lack of a slot. The relay runs on its own thread, so the
+/// response to the allocation may or may not arrive first.
 fn expect_no_slot(End { mut wire, mut signer, .. }: End) {
     let mut challenge = None;
     signer.ask(Ask::Allocate, |request| {

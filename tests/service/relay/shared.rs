@@ -1,4 +1,4 @@
-//! Shared grants: the two ends of a link get them, also without a quorum, and nobody else does.
+//! Only the two ends of a link can get its shared relay grant, which needs no quorum.
 
 use serde_json::{Value, json};
 
