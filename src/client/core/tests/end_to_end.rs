@@ -1,13 +1,13 @@
 //! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry. The
 //! simulator in `delivery` covers far more schedules, but models both.
 
-use super::*;
+use super::{lossy::is_end_to_end, testbed::Testbed, *};
 
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A chain in which some nodes broadcast consecutive numbers.
 struct Traffic {
-    world: World,
+    area: Testbed,
     seed: u64,
     senders: Vec<usize>,
     /// When each number was sent.
@@ -19,31 +19,30 @@ struct Traffic {
 
 impl Traffic {
     fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
-        let mut world = World::new(Box::new(Instance::newest_on_loopback()), seed, loss);
-        (world.legacy_node, world.deliveries) = (None, Some(Vec::new()));
-        (0..nodes).for_each(|_| world.join());
-        world.until("they are one chain", World::is_whole);
+        let mut area = Testbed::lossy(Service::Newest, seed, loss);
+        area.add_nodes(nodes);
+        area.wait_for_chain();
         let (senders, sent_at) = (senders.to_vec(), Vec::new());
-        Self { world, seed, senders, sent_at, longest_flush: Duration::ZERO, flushed: 0 }
+        Self { area, seed, senders, sent_at, longest_flush: Duration::ZERO, flushed: 0 }
     }
 
     fn send_for(&mut self, time: Duration) {
-        let end = self.world.now + time;
-        while self.world.now < end {
+        let end = self.area.now + time;
+        while self.area.now < end {
             let bytes = self.sent_at.len().to_be_bytes().to_vec();
-            self.sent_at.push(self.world.now);
+            self.sent_at.push(self.area.now);
             for &node in &self.senders {
-                self.world.give(node, reliable(None, bytes.clone(), self.world.now));
+                self.area.give(node, reliable(None, bytes.clone(), self.area.now));
             }
-            self.world.pass(SEND_INTERVAL);
+            self.area.pass(SEND_INTERVAL);
             self.time_flushes();
         }
     }
 
     fn time_flushes(&mut self) {
         while let Some(&sent_at) = self.sent_at.get(self.flushed) {
-            self.longest_flush = self.longest_flush.max(self.world.now - sent_at);
-            if !self.world.core(self.senders[0]).try_flush_multicast(self.flushed as u64 + 1) {
+            self.longest_flush = self.longest_flush.max(self.area.now - sent_at);
+            if !self.area.nodes[self.senders[0]].try_flush_multicast(self.flushed as u64 + 1) {
                 break;
             }
             self.flushed += 1;
@@ -54,13 +53,13 @@ impl Traffic {
     fn assert_delivered(&mut self, receivers: &[usize]) {
         let (count, seed) = (self.sent_at.len(), self.seed);
         for sender in self.senders.clone() {
-            let deadline = self.world.now + Duration::from_secs(60);
-            while !self.world.core(sender).try_flush_multicast(count as u64) {
-                assert!(self.world.now < deadline, "seed {seed}: node {sender} never flushes");
-                self.world.step();
+            let deadline = self.area.now + Duration::from_secs(60);
+            while !self.area.nodes[sender].try_flush_multicast(count as u64) {
+                assert!(self.area.now < deadline, "seed {seed}: node {sender} never flushes");
+                self.area.tick();
                 self.time_flushes();
             }
-            let core = self.world.core(sender);
+            let core = &mut self.area.nodes[sender];
             assert_eq!(core.take_losses(), LossTally::default(), "seed {seed}, node {sender}");
             let id = core.status().id.and_then(|id| id.parse().ok());
             for &receiver in receivers.iter().filter(|it| **it != sender) {
@@ -75,8 +74,8 @@ impl Traffic {
 
     fn numbers(&self, receiver: usize, sender: Option<MemberId>) -> Vec<usize> {
         let deliveries =
-            self.world.deliveries.iter().flatten().filter(|(node, _)| *node == receiver);
-        let numbers = deliveries.filter_map(|(_, delivery)| {
+            self.area.events.iter().filter(|(_, node, it)| *node == receiver && is_end_to_end(it));
+        let numbers = deliveries.filter_map(|(.., delivery)| {
             let NodeEvent::Message { from, bytes, .. } = delivery else {
                 panic!("seed {}, node {receiver}: {delivery:?}", self.seed)
             };
@@ -93,11 +92,11 @@ fn nothing_more_is_delivered_from_a_removed_member() {
     traffic.send_for(10 * SEND_INTERVAL);
     traffic.assert_delivered(&[0, 1, 2]);
     let [honest, removed] =
-        [1, 2].map(|node| traffic.world.core(node).status().id.unwrap().parse().unwrap());
-    let open = *traffic.world.connections.iter().rfind(|open| open.0 == 0).unwrap();
-    traffic.world.give(0, received(open, &crate::wire::room::removed_lines(&[removed])).1);
+        [1, 2].map(|node| traffic.area.nodes[node].status().id.unwrap().parse().unwrap());
+    let open = (0, traffic.area.nodes[0].service.connection().unwrap());
+    traffic.area.give(0, received(open, &crate::wire::room::removed_lines(&[removed])).1);
     traffic.send_for(10 * SEND_INTERVAL);
-    traffic.world.pass(Duration::from_secs(2));
+    traffic.area.pass(Duration::from_secs(2));
     let counts = [(0, removed), (1, removed), (0, honest)]
         .map(|(receiver, sender)| traffic.numbers(receiver, Some(sender)).len());
     assert_eq!(counts, [10, 20, 20]);
@@ -109,11 +108,11 @@ fn a_node_that_leaves_delays_no_flush_by_a_second() {
     for (leaver, staying) in [(0, [1, 2, 3]), (2, [0, 1, 3]), (3, [0, 1, 2])] {
         let mut traffic = Traffic::new(4, &[1], 1, 0);
         traffic.send_for(Duration::from_secs(1));
-        traffic.world.give(leaver, close(CloseMode::Leave));
+        traffic.area.give(leaver, close(CloseMode::Leave));
         traffic.send_for(Duration::from_secs(2));
         traffic.assert_delivered(&staying);
         let longest = traffic.longest_flush;
-        assert!(traffic.world.nodes[leaver].is_none());
+        assert!(traffic.area.nodes[leaver].is_closed());
         assert!(longest < Duration::from_secs(1), "node {leaver} leaves: {longest:?}");
     }
 }
@@ -125,17 +124,17 @@ fn survivors_miss_nothing_while_others_crash_leave_and_join() {
     for seed in 0..seeds {
         let survivors = [1, 3, 5];
         let mut traffic = Traffic::new(7, &[1, 5], seed, 2);
-        let mut others = [0, 2, 4, 6];
+        let (mut others, mut chance) = ([0, 2, 4, 6], Seeded::from_seed(seed));
         for _ in 0..6 {
-            let world = &mut traffic.world;
-            let at = world.chance.below(others.len());
-            let node = std::mem::replace(&mut others[at], world.nodes.len());
-            match world.chance.percent(50) {
-                true => world.kill(node),
-                false => world.give(node, close(CloseMode::Leave)),
+            let area = &mut traffic.area;
+            let at = chance.below(others.len());
+            let node = std::mem::replace(&mut others[at], area.nodes.len());
+            match chance.percent(50) {
+                true => area.kill(node),
+                false => area.give(node, close(CloseMode::Leave)),
             }
-            world.join();
-            let time = Duration::from_millis(world.chance.between(10, 1500));
+            area.add_node(|_| {});
+            let time = Duration::from_millis(chance.between(10, 1500));
             traffic.send_for(time);
         }
         traffic.assert_delivered(&survivors);
@@ -147,7 +146,7 @@ fn survivors_miss_nothing_while_others_crash_leave_and_join() {
 fn a_crash_at_an_end_delays_a_flush_only_until_the_membership_ends() {
     for (nodes, crashed, staying) in [(2, 0, &[1][..]), (4, 0, &[1, 2, 3]), (4, 3, &[0, 1, 2])] {
         let mut traffic = Traffic::new(nodes, &[1], 1, 0);
-        traffic.world.kill(crashed);
+        traffic.area.kill(crashed);
         traffic.send_for(Duration::from_secs(5));
         traffic.assert_delivered(staying);
         let longest = traffic.longest_flush;
@@ -157,16 +156,17 @@ fn a_crash_at_an_end_delays_a_flush_only_until_the_membership_ends() {
 
 #[test]
 fn a_flush_asks_at_once_about_an_absent_addressee() {
-    let mut world = Traffic::new(2, &[], 1, 0).world;
-    let to = world.core(1).status().id.and_then(|id| id.parse().ok());
-    world.kill(1);
-    world.pass(Duration::from_secs(8));
-    world.give(0, reliable(to, Vec::new(), world.now));
-    world.pass(Duration::from_millis(500));
-    let now = world.now;
-    assert!(!world.core(0).try_flush_multicast(1));
-    assert!(world.core(0).poll_timeout() <= now);
-    world.give(0, Input::Timeout);
-    assert!(world.core(0).try_flush_multicast(1));
-    assert_eq!(world.core(0).take_losses().not_confirmed, 1);
+    let mut area = Traffic::new(2, &[], 1, 0).area;
+    let to = area.nodes[1].status().id.and_then(|id| id.parse().ok());
+    area.kill(1);
+    area.pass(Duration::from_secs(8));
+    area.give(0, reliable(to, Vec::new(), area.now));
+    area.pass(Duration::from_millis(500));
+    let now = area.now;
+    assert!(!area.nodes[0].try_flush_multicast(1));
+    assert!(area.nodes[0].poll_timeout() <= now);
+    area.give(0, Input::Timeout);
+    area.pass(Duration::from_millis(1)); // for the question and its answer
+    assert!(area.nodes[0].try_flush_multicast(1));
+    assert_eq!(area.nodes[0].take_losses().not_confirmed, 1);
 }

@@ -13,7 +13,7 @@ use emnetchain_service::{
 };
 use serde_json::{Value, json};
 
-use super::{Answer, Open, Service};
+use super::{Answer, Open};
 use crate::{
     base::ids::{ChainName, Part},
     client::core::Input,
@@ -23,7 +23,17 @@ use crate::{
 /// The address of an instance on the simulated internet.
 pub(super) const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+/// A generation of the service. The nodes detect which generation they have joined.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Service {
+    /// The original implementation, which lacks protocol 2.
+    Legacy,
+    /// Protocol 2 with the first rules, whose links are not encrypted.
+    WithoutIce,
+    /// Protocol 2 with ICE and encrypted links, but without certified keys.
+    WithIce,
+    Newest,
+}
 
 /// A node's index, and its channel to the relay.
 type RelayEnd = (usize, u64);
@@ -40,28 +50,27 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    /// Only an instance on the internet has a relay.
-    fn start(ip: IpAddr, rules: Rules) -> Self {
-        let server = SimulatedInstance::new((ip, 8081).into(), rules, ip == SERVICE);
+    fn start(rules: Rules, has_relay: bool) -> Self {
+        let server = SimulatedInstance::new((SERVICE, 8081).into(), rules, has_relay);
         Self { server, open: BTreeMap::new(), accepted: 0, backup: None, false_reports: None }
     }
 
-    /// Returns an instance on loopback with early rules, which certifies no keys.
-    pub(super) fn new(has_ice: bool) -> Self {
-        Self::start(LOOPBACK, if has_ice { Rules::V4 } else { Rules::FIRST })
-    }
-
-    pub(super) fn newest_on_loopback() -> Self {
-        Self::start(LOOPBACK, Rules::NEWEST)
+    pub(super) fn without_relay(service: Service) -> Self {
+        let rules = match service {
+            Service::Legacy | Service::WithoutIce => Rules::FIRST,
+            Service::WithIce => Rules::V4,
+            Service::Newest => Rules::NEWEST,
+        };
+        Self::start(rules, false)
     }
 
     pub(super) fn newest() -> Self {
-        Self::start(SERVICE, Rules::NEWEST)
+        Self::start(Rules::NEWEST, true)
     }
 
     /// Returns an instance with the last rules that grant no grace.
     pub(super) fn without_grace() -> Self {
-        Self::start(SERVICE, Rules::V10)
+        Self::start(Rules::V10, true)
     }
 
     /// Returns an instance with a planted bug. After a node has lost a neighbour, the instance
@@ -171,37 +180,29 @@ impl Instance {
     pub(super) fn close_relay(&self, end: RelayEnd) {
         self.server.close_relay(relay_client(end, false));
     }
-}
 
-fn relay_client((node, channel): RelayEnd, is_udp: bool) -> RelayClient {
-    RelayClient { address: ([203, 0, 113, 1], node as u16).into(), channel, is_udp }
-}
-
-impl Service for Instance {
-    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
-        self.serve(from, LOOPBACK, request)
-    }
-
-    fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
+    pub(super) fn handle_disconnect(&mut self, open: Open) -> Vec<Answer> {
         if let Some(number) = self.number_of(open) {
             self.close(number);
         }
         self.run_for(Duration::ZERO).1
     }
 
-    fn end(&mut self) -> Vec<Open> {
+    /// Kills the instance, which forgets everything that is not on its disk.
+    pub(super) fn end(&mut self) {
         self.server.restart();
-        std::mem::take(&mut self.open).into_values().map(|(open, _)| open).collect()
+        self.open.clear();
     }
 
-    fn host(&self) -> Option<u16> {
+    /// Returns the port of the host's head.
+    pub(super) fn host(&self) -> Option<u16> {
         self.server.read_registry(|registry| {
             let (_, host) = registry.chain_members(&ChainName::default(), Serial(0)).next()?;
             Some(registry.client(host.client)?.head.0.endpoint().port)
         })
     }
 
-    fn pass(&mut self, mut time: Duration) -> Vec<Answer> {
+    pub(super) fn pass(&mut self, mut time: Duration) -> Vec<Answer> {
         let mut all = Vec::new();
         while !time.is_zero() {
             let (passed, answers) = self.run_for(time);
@@ -210,4 +211,8 @@ impl Service for Instance {
         }
         all
     }
+}
+
+fn relay_client((node, channel): RelayEnd, is_udp: bool) -> RelayClient {
+    RelayClient { address: ([203, 0, 113, 1], node as u16).into(), channel, is_udp }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Answer, Open, Service, object, received};
+use super::{Answer, Open, object, received};
 use crate::{
     base::ids::{Part, Socket},
     client::core::Input,
@@ -25,8 +25,8 @@ fn ended((node, connection): Open) -> Answer {
     (node, Input::Disconnected { connection, why: None })
 }
 
-impl Service for Original {
-    fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
+impl Original {
+    pub(super) fn handle_request(&mut self, from: Open, request: &str) -> Vec<Answer> {
         let request = object(request.as_bytes());
         if request.text("msg") == Some("CONNECT") {
             assert_eq!(repair::parse_reply(&request), None, "it is a question");
@@ -45,14 +45,5 @@ impl Service for Original {
         let [of_first, of_second] =
             [&request, &its].map(|other| repair::reply(&socket(other, "ip")));
         vec![received(from, &of_second), ended(from), received(first, &of_first), ended(first)]
-    }
-
-    fn handle_disconnect(&mut self, _: Open) -> Vec<Answer> {
-        Vec::new()
-    }
-
-    fn end(&mut self) -> Vec<Open> {
-        let Self { waiting, repairs } = std::mem::take(self);
-        repairs.into_values().chain(waiting).map(|(open, _)| open).collect()
     }
 }

@@ -1,6 +1,11 @@
 //! Links between web pages, over simulated pipes.
 
-use super::*;
+use std::{cell::RefCell, rc::Rc};
+
+use super::{
+    testbed::{Testbed, head},
+    *,
+};
 use crate::{
     client::core::{
         action::{PipeAction, PipeEvent},
@@ -18,7 +23,7 @@ enum Report {
 
 /// The browsers' data channels. An end's `ufrag` is its id.
 #[derive(Default)]
-pub(super) struct Pipes {
+struct Pipes {
     /// The node of each end, and the end that it was told of.
     ends: BTreeMap<u32, (usize, Option<u32>)>,
     reports: Vec<(u32, Report)>,
@@ -27,7 +32,7 @@ pub(super) struct Pipes {
 }
 
 impl Pipes {
-    pub(super) fn act(&mut self, node: usize, PipeId(id): PipeId, action: PipeAction) {
+    fn act(&mut self, node: usize, PipeId(id): PipeId, action: PipeAction) {
         match action {
             PipeAction::Open { .. } => {
                 assert!(self.ends.insert(id, (node, None)).is_none());
@@ -48,60 +53,94 @@ impl Pipes {
         }
     }
 
-    pub(super) fn send(&mut self, PipeId(id): PipeId, bytes: &[u8], segment_size: usize) {
+    fn send(&mut self, PipeId(id): PipeId, bytes: &[u8], segment_size: usize) {
         let other = self.ends[&id].1.unwrap();
         let packets = bytes.chunks(segment_size).map(|it| (other, Report::Received(it.to_vec())));
         self.reports.extend(packets);
     }
 }
 
-impl World {
-    pub(super) fn deliver_pipe_events(&mut self) {
-        for (id, report) in std::mem::take(&mut self.pipes.reports) {
-            let Some(&(node, _)) = self.pipes.ends.get(&id) else { continue };
-            let event = match &report {
-                Report::Described(end) => PipeEvent::Described(end),
-                Report::Opened => PipeEvent::Opened,
-                Report::Received(bytes) => PipeEvent::Received(bytes),
-            };
-            self.give(node, Input::Pipe(PipeId(id), event));
-        }
+/// Gives the nodes what their browsers have reported.
+fn deliver_reports(area: &mut Testbed, pipes: &RefCell<Pipes>) {
+    let reports = std::mem::take(&mut pipes.borrow_mut().reports);
+    for (id, report) in reports {
+        let Some((node, _)) = pipes.borrow().ends.get(&id).copied() else { continue };
+        let event = match &report {
+            Report::Described(end) => PipeEvent::Described(end),
+            Report::Opened => PipeEvent::Opened,
+            Report::Received(bytes) => PipeEvent::Received(bytes),
+        };
+        area.give(node, Input::Pipe(PipeId(id), event));
     }
 }
 
-/// Returns two nodes, of which these are pages. The service has no relay.
-fn two(service: impl Service + 'static, pages: &[usize]) -> World {
-    let mut world = World::new(Box::new(service), 1, 0);
-    world.is_down = true;
-    (0..2).for_each(|_| world.join());
-    pages.iter().for_each(|node| world.give(*node, Input::Page(PageNetwork::default())));
-    world.is_down = false;
-    world
+/// Returns two nodes, of which the first `pages` are pages. Their requests pass through `edit`.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are for the network")]
+fn two(pages: usize, edit: fn(&str) -> String) -> (Testbed, Rc<RefCell<Pipes>>) {
+    let mut area = Testbed::lossy(Service::WithIce, 1, 0);
+    let pipes = Rc::<RefCell<Pipes>>::default();
+    let browsers = Rc::clone(&pipes);
+    area.middlebox = Box::new(move |_, node, action| {
+        let mut pipes = browsers.borrow_mut();
+        match action {
+            Action::Pipe(id, action) => pipes.act(node, *id, action.clone()),
+            Action::Transmit { to, bytes, .. } if let Some(id) = PipeId::of_address(*to) => {
+                pipes.send(id, bytes, bytes.len());
+            }
+            Action::TransmitBatch { to, bytes, segment_size, .. }
+                if let Some(id) = PipeId::of_address(*to) =>
+            {
+                pipes.send(id, bytes, *segment_size);
+            }
+            // A page cannot use STUN, so it is given its address below.
+            Action::Discover { .. } if node < pages => {}
+            Action::Connect { request, .. } | Action::Write { request, .. } => {
+                *request = edit(request);
+                return true;
+            }
+            _ => return true,
+        }
+        false
+    });
+    (0..2).for_each(|_| area.add_node(|_| {}));
+    for node in 0..pages {
+        area.give(node, Input::Page(PageNetwork::default()));
+        let route = ServiceRoute { local: head(node).ip(), reflectors: Vec::new() };
+        area.give(node, Input::Discovered(Ok(route)));
+    }
+    (area, pipes)
 }
 
 #[test]
 fn two_pages_talk_through_a_pipe_and_close_it() {
-    let mut world = two(Instance::new(true), &[0, 1]);
-    world.give(1, Input::HopByHop(b"hello"));
-    world.until("it arrives", |world| world.heard(0) == [b"hello"]);
-    world.pass(Duration::from_secs(20));
-    assert_eq!((world.losses(), world.pipes.ends.len()), (0, 2));
-    world.pipes.tried.sort();
-    assert_eq!(world.pipes.tried, ["203.0.113.1:9", "203.0.113.2:9"], "no private address");
-    assert!(world.sent.iter().all(BTreeMap::is_empty), "a page has no UDP");
+    let (mut area, pipes) = two(2, str::to_owned);
+    let wait_until = |area: &mut Testbed, what, is_so: &dyn Fn(&Testbed) -> bool| {
+        area.wait_until(what, |area| {
+            deliver_reports(area, &pipes);
+            is_so(area)
+        })
+    };
+    area.give(1, Input::HopByHop(b"hello"));
+    wait_until(&mut area, "it arrives", &|area| area.heard(0) == [b"hello"]);
+    let end = area.now + Duration::from_secs(20);
+    wait_until(&mut area, "time passes", &|area| area.now >= end);
+    assert_eq!((area.losses(), pipes.borrow().ends.len()), (0, 2));
+    pipes.borrow_mut().tried.sort();
+    assert_eq!(pipes.borrow().tried, ["203.0.113.1:9", "203.0.113.2:9"], "no private address");
+    assert!(area.direct_sends.is_empty(), "a page has no UDP");
 
-    world.give(1, close(CloseMode::Leave));
-    world.until("both ends are closed", |world| world.pipes.ends.is_empty());
+    area.give(1, close(CloseMode::Leave));
+    wait_until(&mut area, "both ends are closed", &|_| pipes.borrow().ends.is_empty());
 }
 
 #[test]
 fn a_page_is_told_that_a_node_without_webrtc_needs_the_relay() {
     // Without the page's `rtc`, its peer acts like a native node without WebRTC.
-    let without_rtc = |request: &str| request.replace("rtc", "xyz");
-    let mut world = two(Intercepted(Instance::new(true), without_rtc), &[0]);
-    world.until("it is told", |world| {
-        let trouble = world.nodes[0].as_ref().unwrap().status().trouble;
+    let (mut area, pipes) = two(1, |request| request.replace("rtc", "xyz"));
+    area.wait_until("it is told", |area| {
+        deliver_reports(area, &pipes);
+        let trouble = area.nodes[0].status().trouble;
         trouble.is_some_and(|it| it.text.contains("need the built-in relay"))
     });
-    assert!(world.pipes.ends.is_empty());
+    assert!(pipes.borrow().ends.is_empty());
 }

@@ -77,6 +77,11 @@ pub(super) fn head(node: usize) -> SocketAddr {
     public_address(machine(node), node, Part::Head)
 }
 
+/// Returns the public address of a node's tail.
+pub(super) fn tail(node: usize) -> SocketAddr {
+    public_address(machine(node), node, Part::Tail)
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions carry no data")]
 fn bytes_sent(action: &Action) -> usize {
     match action {
@@ -145,6 +150,11 @@ impl Testbed {
     /// Starts a node once the others have joined.
     pub(super) fn join(&mut self, line: AccessLine, adjust: impl FnOnce(&mut NodeSettings)) {
         self.until(|area| area.nodes.last().is_none_or(|it| it.status().id.is_some()));
+        self.start_node(line, adjust);
+    }
+
+    /// Starts a node at once.
+    pub(super) fn start_node(&mut self, line: AccessLine, adjust: impl FnOnce(&mut NodeSettings)) {
         let node = self.nodes.len();
         self.internet.attach(machine(node));
         let access = self.internet.line_of(node);
@@ -181,7 +191,7 @@ impl Testbed {
         settings.transport.congestion = crate::client::Congestion::Cubic;
         settings.excluded = self.lines[node].excluded.clone().into();
         adjust(&mut settings);
-        Core::new(settings, self.now, seeded(Seeded::from_seed(seed)))
+        Core::new(settings, self.now, seeded(Seeded::from_seed(seed ^ self.internet.seed << 48)))
     }
 
     /// Lets a node's messaging, or a test in its place, use the links in a turn.
@@ -200,6 +210,12 @@ impl Testbed {
 
     pub(super) fn pass(&mut self, time: Duration) {
         self.pass_until(self.now + time, |_| false);
+    }
+
+    /// Advances the nodes' clocks, while the network and the service stand still.
+    pub(super) fn skip(&mut self, time: Duration) {
+        self.origin += time;
+        self.now += time;
     }
 
     /// Lets time pass until `end`, or until something is so.

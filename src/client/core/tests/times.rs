@@ -2,6 +2,8 @@
 
 use super::{
     joining::{HELLO, Newcomer, WELCOME},
+    lossy::Packet,
+    testbed::{Testbed, head, tail},
     *,
 };
 
@@ -24,33 +26,33 @@ enum Failure {
     Freeze,
 }
 
-impl World {
+impl Testbed {
     fn fail(&mut self, nodes: &[usize], failure: Failure) {
         for &node in nodes {
             match failure {
                 Failure::Crash => self.kill(node),
-                Failure::Freeze => self.nodes[node] = None,
+                Failure::Freeze => self.stopped.push(node),
             }
         }
     }
 
     fn is_host(&self, node: usize) -> bool {
-        self.service.host() == Some(socket(node, Part::Head).port())
+        self.internet.service.host() == Some(head(node).port())
     }
 }
 
 /// Returns a chain, each of whose nodes was linked in time.
-fn chain(nodes: usize, seed: u64) -> World {
-    let mut world = World::new(Box::new(Instance::newest_on_loopback()), seed, 2);
-    world.legacy_node = None;
-    for _ in 0..nodes {
-        world.join();
-        let time = world.until("the newcomer is linked", World::is_whole);
+fn chain(nodes: usize, seed: u64) -> Testbed {
+    let mut area = Testbed::lossy(Service::Newest, seed, 2);
+    area.add_nodes(1);
+    for _ in 1..nodes {
+        area.add_node(|_| {});
+        let time = area.wait_for_chain();
         assert!(time <= JOIN_TIME, "seed {seed}: {time:?}");
     }
-    world.pass(Duration::from_secs(1));
-    assert!(world.is_host(0));
-    world
+    area.pass(Duration::from_secs(1));
+    assert!(area.is_host(0));
+    area
 }
 
 #[test]
@@ -70,9 +72,9 @@ fn a_node_joins_within_three_seconds_past_a_frozen_and_a_cut_off_instance() {
 fn a_gap_closes_within_eight_seconds() {
     for failure in [Failure::Crash, Failure::Freeze] {
         for (seed, gone) in (0..).zip([&[1][..], &[1, 2], &[1, 2, 3]]) {
-            let mut world = chain(gone.len() + 2, seed);
-            world.fail(gone, failure);
-            let time = world.until("the gap is closed", World::is_whole);
+            let mut area = chain(gone.len() + 2, seed);
+            area.fail(gone, failure);
+            let time = area.wait_for_chain();
             assert!(time <= REPAIR_TIME, "{failure:?} of {gone:?}: {time:?}");
         }
     }
@@ -84,9 +86,9 @@ fn a_failed_host_is_replaced_in_time_also_along_with_its_neighbours() {
         [(Failure::Crash, CRASHED_HOST_TIME), (Failure::Freeze, FROZEN_HOST_TIME)]
     {
         for (seed, gone) in (0..).zip([&[0][..], &[0, 1], &[0, 1, 2, 3]]) {
-            let mut world = chain(gone.len() + 1, seed);
-            world.fail(gone, failure);
-            let time = world.until("the survivor is the host", |world| world.is_host(gone.len()));
+            let mut area = chain(gone.len() + 1, seed);
+            area.fail(gone, failure);
+            let time = area.wait_until("the survivor is the host", |area| area.is_host(gone.len()));
             assert!(time <= limit, "{failure:?} of {gone:?}: {time:?}");
         }
     }
@@ -95,31 +97,31 @@ fn a_failed_host_is_replaced_in_time_also_along_with_its_neighbours() {
 #[test]
 fn a_node_that_died_in_an_outage_is_bypassed_when_the_grace_ends() {
     for seed in SEEDS {
-        let mut world = chain(3, seed);
-        world.kill_service();
-        world.kill(1);
-        world.pass(Duration::from_secs(6));
-        world.is_down = false;
-        let time = world.until("the gap is closed", World::is_whole);
+        let mut area = chain(3, seed);
+        area.internet.kill_service(u64::MAX);
+        area.kill(1);
+        area.pass(Duration::from_secs(6));
+        area.internet.restart_service();
+        let time = area.wait_for_chain();
         assert!((GRACE..GRACE + JOIN_TIME).contains(&time), "seed {seed}: {time:?}");
-        assert!(world.is_host(0));
+        assert!(area.is_host(0));
     }
 }
 
 /// Acknowledgements wait in the socket during the pause, and then look like a long round trip.
 #[test]
 fn a_node_that_wakes_finds_a_dead_link_within_three_seconds() {
-    let mut world = chain(2, 0);
-    world.give(0, Input::Send { part: Part::Head, bytes: b"last", reliable: true });
-    let (sleeper, mut unread) = (world.nodes[0].take(), Vec::new());
-    for _ in 0..40 {
-        unread.extend(world.flying.extract_if(.., |it| it.1 == socket(0, Part::Head)));
-        world.step();
+    let mut area = chain(2, 0);
+    area.give(0, Input::Send { part: Part::Head, bytes: b"last", reliable: true });
+    area.stopped = vec![0];
+    let unread = area.hold(Duration::from_millis(200), tail(1), head(0));
+    assert!(!unread.is_empty());
+    area.stopped = vec![1];
+    area.skip(Duration::from_secs(20));
+    for Packet { from, bytes, .. } in unread {
+        area.give(0, Input::Datagram { socket: Part::Head, from, bytes: &bytes });
     }
-    world.fail(&[1], Failure::Freeze);
-    world.now += Duration::from_secs(20);
-    (world.nodes[0], world.flying) = (sleeper, unread);
-    let is_down = |world: &World| world.nodes[0].as_ref().unwrap().links()[Part::Head].is_none();
-    let time = world.until("the link has ended", is_down);
+    let is_down = |area: &mut Testbed| area.nodes[0].links()[Part::Head].is_none();
+    let time = area.wait_until("the link has ended", is_down);
     assert!(time <= Duration::from_secs(3), "{time:?}");
 }

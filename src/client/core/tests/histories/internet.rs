@@ -12,8 +12,9 @@ use std::{
 
 use super::{
     super::{
-        Answer, Service as _,
+        Answer,
         instance::{Instance, SERVICE},
+        original::Original,
         socket,
     },
     TestRng,
@@ -71,6 +72,8 @@ pub(crate) struct DirectPaths {
     pub(crate) delay: Option<Millis>,
     /// Whether datagrams pass between the addresses in [`Line::tunnel`].
     pub(crate) is_tunnel_up: bool,
+    /// This percentage of the datagrams is lost, and the same percentage arrives twice.
+    pub(crate) fault_rate: u64,
 }
 
 /// How a machine is connected.
@@ -126,7 +129,7 @@ enum Transit {
 }
 
 pub(crate) struct Internet {
-    seed: u64,
+    pub(crate) seed: u64,
     pub(crate) now: Millis,
     lines: BTreeMap<char, Line>,
     /// The machine of each process.
@@ -151,6 +154,8 @@ pub(crate) struct Internet {
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
     pub(crate) service: Instance,
+    /// If set, this legacy server answers all requests in place of `service`.
+    pub(crate) original: Option<Original>,
     /// What the service has sent at `service_at`, before the network has reached that time.
     unsent: Vec<Answer>,
     /// The time up to which the service has run. It lies ahead during an outage.
@@ -191,6 +196,7 @@ impl Internet {
             dials: BTreeMap::new(),
             channels: BTreeMap::new(),
             service,
+            original: None,
             unsent: Vec::new(),
             service_at: 0,
         }
@@ -336,7 +342,7 @@ impl Internet {
         self.transits.insert((at, self.count), (life, transit));
     }
 
-    fn deliver(&mut self, at: Millis, life: usize, arrival: Arrival) {
+    pub(crate) fn deliver(&mut self, at: Millis, life: usize, arrival: Arrival) {
         self.schedule(at, life, Transit::Arrival(arrival));
     }
 }
@@ -395,10 +401,21 @@ impl Internet {
             from.set_ip(own);
         }
         self.open_pinhole(life, from, to);
-        let down = self.downlink(reader)?;
-        let at = self.now + self.paths.delay.unwrap_or(up + down);
-        self.schedule(at, reader, Transit::Direct { sender: life, from, to, bytes });
+        for bytes in std::iter::repeat_n(bytes, self.copies(life)) {
+            let down = self.downlink(reader)?;
+            let at = self.now + self.paths.delay.unwrap_or(up + down);
+            self.schedule(at, reader, Transit::Direct { sender: life, from, to, bytes });
+        }
         Some(())
+    }
+
+    /// Returns how many copies of a datagram arrive. Without faults, it draws no random number.
+    fn copies(&mut self, life: usize) -> usize {
+        let rate = self.paths.fault_rate;
+        if rate > 0 && self.line_of(life).chance.percent(2 * rate) {
+            return self.line_of(life).chance.pick(&[0, 2]);
+        }
+        1
     }
 
     fn open_pinhole(&mut self, life: usize, from: SocketAddr, to: SocketAddr) {
@@ -480,8 +497,14 @@ impl Internet {
             self.write((life, stream, Way::Down), ended(stream, None), 0);
         }
         self.service.end();
+        self.original = self.original.take().map(|_| Original::default());
         self.unsent.clear();
         self.service_at = until;
+    }
+
+    /// Ends an outage now.
+    pub(crate) fn restart_service(&mut self) {
+        self.service_at = self.now;
     }
 
     /// Lets the service work, and returns the next thing that has reached a process.
@@ -530,7 +553,10 @@ impl Internet {
         }
         log::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
         let ip = self.address(life, Part::Tail).ip();
-        let answers = self.service.serve((life, connection), ip, &request);
+        let answers = match &mut self.original {
+            Some(original) => original.handle_request((life, connection), &request),
+            None => self.service.serve((life, connection), ip, &request),
+        };
         self.answer(answers);
     }
 
