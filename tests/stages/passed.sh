@@ -1,4 +1,5 @@
 # shellcheck shell=bash
+# shellcheck disable=SC2034 # `record` reads `seconds`
 # Remembers the stages that have passed, by a digest of their inputs. It builds on runner.sh.
 
 # inputs UNUSED_PATH...: prints a digest of the compiler, the tests' variables, and all other files.

@@ -147,19 +147,19 @@ stage_extra() {
 
 # run_ignored PROGRAM[-SUITE]: the other ignored tests, as suites.sh divides them.
 run_ignored() {
-    local program suite names target=(--lib)
+    local program suite names selection=(--lib)
     IFS=- read -r program suite <<<"$1"
-    [ "$program" = lib ] || target=(--test "$program")
+    [ "$program" = lib ] || selection=(--test "$program")
     if [ "$program" = network ]; then
         RUST_TEST_THREADS=$(nproc)
         # A bundler's build would starve the browser of a test beside it.
         [[ $suite != frontend && -z ${EMNETCHAIN_SOAK:-} ]] || RUST_TEST_THREADS=1
     fi
-    names=$(ignored_tests other harness --quiet "${target[@]}" | select_tests "$program" "$suite")
+    names=$(ignored_tests other harness --quiet "${selection[@]}" | select_tests "$program" "$suite")
     # `long-partial` keeps these faults up for longer.
     [ "$1" != network-partial-long ] || names=$(grep -v ::tls:: <<<"$names")
     # shellcheck disable=SC2086 # a list of names
-    [ -z "$names" ] || harness "${target[@]}" -- --ignored --exact $names
+    [ -z "$names" ] || harness "${selection[@]}" -- --ignored --exact $names
 }
 
 # long_form THREADS FILTER...: the long forms of network tests whose short forms CI runs.
