@@ -43,7 +43,7 @@ impl NodePlan<'_> {
         measure(timing, hosts, send, async |meter| self.receive(load, meter).await)
     }
 
-    /// Joins with the minimum sending rate of `Chain::join`, and awaits a direct, encrypted link.
+    /// Joins with `Chain::join`'s unlimited `unreliable_rate`. Awaits a direct, encrypted link.
     async fn join(self) -> Node {
         // Earlier releases, against which this also builds, lack `Node::builder`.
         let builder = Chain::builder(self.url).congestion(self.congestion);

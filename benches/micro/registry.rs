@@ -104,7 +104,7 @@ enum Job {
     Join,
     /// New clients join while a reader holds a copy of the image, as during a snapshot.
     JoinUnderCopy,
-    /// Known clients reconnect, and get their partners again.
+    /// Known clients repeat their CONNECT, and get the same partners.
     Resume,
     /// Sockets that belong to no chain are paired by a shared repair id.
     Pair,
@@ -321,7 +321,7 @@ impl Bench {
         }
     }
 
-    /// Returns the socket with this port of the client or unknown socket with this number.
+    /// Returns a socket with this port, whose IP address is derived from `number`.
     fn socket(&self, number: u32, port: u16) -> Socket {
         let [_, x, y, z] = number.wrapping_mul(self.stride).to_be_bytes();
         Socket::parse(&format!("10.{x}.{y}.{z}:{port}")).expect("it is an IPv4 socket")

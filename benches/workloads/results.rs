@@ -20,7 +20,7 @@ pub(crate) struct Cost {
     pub(crate) cpu: f64,
 }
 
-/// The deliveries that were due, and the sorted one-way delays in seconds of those that happened.
+/// How many deliveries were due, and the sorted one-way delays in seconds of the arrivals.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
     expected: usize,

@@ -202,7 +202,7 @@ pub(crate) const PROTOCOL_2: Weights = Weights {
     ..RUNS
 };
 
-/// Mostly protocol 2 clients, whose links flap and whose sessions end, in a small table.
+/// Mostly protocol 2 clients, whose links flap and whose sessions end.
 pub(crate) const CHURN: Weights =
     Weights { disconnect: 24, delivered: 12, flap: 14, policy: 2, mixed: 6, ..PROTOCOL_2 };
 
@@ -586,7 +586,7 @@ impl Generator {
         }))
     }
 
-    /// Returns a random operator's operation (rule 42), which the registry may accept or refuse.
+    /// Returns a random operation of the operator (rule 42), which the registry may refuse.
     fn operation(&mut self) -> ChainOperation {
         let (extra, mut fields) = (&mut self.extra, PolicyFields::default());
         fields.token = extra.pick(&[None, None, Some(None), Some(Some(TOKEN))]);

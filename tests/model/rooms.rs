@@ -45,7 +45,7 @@ struct Ban {
     secret: Option<u8>,
     user: Option<u8>,
     until: u64,
-    /// A host's ban does not apply to a moderator.
+    /// A ban that the host issued spares moderators.
     is_by_host: bool,
 }
 

@@ -1,5 +1,5 @@
 //! The last phase of a random run. After the cluster has recovered, this phase tests a slow
-//! transfer, or a *stranger*: a second host with a member's id. These checks limit bytes and
+//! transfer, or a *stranger*: a second machine with an instance's id. These checks limit bytes and
 //! seconds, or forbid any change, so they hold only while there is no other fault.
 
 use std::time::Duration;

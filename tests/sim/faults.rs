@@ -44,7 +44,7 @@ impl World {
         self.rng.pick(&ids)
     }
 
-    /// Picks a random instance outside the quorum that is spared from faults.
+    /// Picks a random instance that is not spared from faults.
     fn victim(&mut self) -> Option<InstanceId> {
         let ids: Vec<_> = self.ids().into_iter().filter(|id| !self.spared.contains(id)).collect();
         (!ids.is_empty()).then(|| self.rng.pick(&ids))

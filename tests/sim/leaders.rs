@@ -15,8 +15,8 @@ use crate::{
     trace::{digest, fold},
 };
 
-/// A leader id: its term and its node id. openraft orders leaders by this pair, so within one term
-/// a higher node id can replace a lower node id.
+/// A leader id: its term and its instance id. openraft orders leaders by this pair, so within one
+/// term a higher id can replace a lower id.
 pub(crate) type Leader = (u64, u64);
 
 /// An entry's leader and index. They identify the entry, and thereby all entries before it.

@@ -187,8 +187,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         Ok(entries)
     }
 
-    /// openraft reads the entries to apply through this stream. It asks for the next entry only
-    /// after applying the previous entry, so each request reports that entry to the witness.
+    /// openraft reads the entries to apply through this stream. It applies each entry before it
+    /// reads the next, so each read reports the previous entry to the witness.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -87,7 +87,7 @@ use oracle::Stats;
 use planted::Planted;
 use run::{Outcome, STATES_EVERY, Scenario, run};
 
-/// How many seeds the test `seeds` runs by default, and the minimum for a run from a random seed.
+/// How many seeds `seeds` runs by default. A long run has at least `SEEDS_LONG`.
 const SEEDS_QUICK: u64 = 3;
 const SEEDS_LONG: u64 = 24;
 
@@ -352,7 +352,7 @@ fn followers_that_were_presumed_dead_serve_again() {
 }
 
 #[test]
-fn a_member_is_reached_at_its_new_address() {
+fn a_follower_is_reached_at_its_new_address() {
     assert_scenario_passes(Scenario::Moves, 0..3);
 }
 
@@ -370,7 +370,7 @@ fn an_outage_preserves_the_chain_order_the_host_and_the_members() {
 
 #[test]
 #[ignore = "long"]
-fn many_outages_preserve_the_chain_order_the_host_and_the_members() {
+fn outages_preserve_order_host_and_members_with_many_seeds() {
     assert_scenario_passes(Scenario::Outages, 1..12);
 }
 
@@ -395,6 +395,6 @@ fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
 
 #[test]
 #[ignore = "long"]
-fn two_versions_run_side_by_side_and_the_rules_are_raised() {
+fn two_releases_run_side_by_side_and_the_rules_are_raised() {
     assert_scenario_passes(Scenario::Mixed, 0..3);
 }

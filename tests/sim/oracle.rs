@@ -1,7 +1,7 @@
 //! The oracle observes every instance, and checks the safety properties. Their names, such as S12,
 //! are listed in `proto-docs/internals/simulation.md`.
 //!
-//! An entry counts as committed when the first instance applies it. The oracle then applies it to a
+//! An entry counts as committed once any instance applies it. The oracle then applies it to a
 //! reference registry, which every instance must agree with. The messages that instances send to
 //! their sessions must match the reference registry's effects. Those effects in turn must satisfy
 //! the invariants in `tests/model/answer_checks`.
@@ -60,7 +60,7 @@ pub(crate) struct Stats {
     pub(crate) changes: u64,
     pub(crate) pauses: u64,
     pub(crate) partitions: u64,
-    /// Routes that were impaired or firewalled, counted once for each fault.
+    /// Faults that impaired or firewalled at least one route.
     pub(crate) partial_failures: u64,
     /// Disks that were slow, hung or failed.
     pub(crate) disk_faults: u64,

@@ -244,7 +244,7 @@ fn victims(world: &mut World, count: usize) -> Vec<InstanceId> {
     ids
 }
 
-/// Kills instances for 2 to 25 s while one to five nodes form a chain, then restarts them in turn.
+/// Links one to five nodes, then plays three outages in which instances are down for 2 to 25 s.
 pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;

@@ -54,8 +54,7 @@ pub(crate) enum PartialFailure {
     StarWithFailedTransfer,
     /// Five instances form a star around the leader, and all disks stall for 3 s.
     StarWithStalledDisks,
-    /// One of five instances is down, and the leader reaches only a follower that lags behind a
-    /// thin link.
+    /// One of five instances is down, and the leader's only link is thin and has a backlog.
     BacklogOnThinLink,
     /// The link between the leader and one follower is cut.
     OneLinkCut,

@@ -66,11 +66,11 @@ pub(crate) enum Planted {
     NamesNotSynced,
     /// An old release claims to support the newest rules version.
     NewerRulesClaimed,
-    /// The cluster stays at rules version 5, which excuses no member after an outage (rule 29).
+    /// The cluster stays at rules version 5, which excuses no client after an outage (rule 29).
     NobodyExcused,
     /// SUSPECT has the number of an older link.
     NumbersMixed,
-    /// A member is always dialled at its first address, even after it has moved.
+    /// An instance is dialled at its first address even after it has moved.
     OldAddressKept,
     /// A disk is replaced with an older copy of itself.
     OldCopyTaken,
@@ -93,7 +93,7 @@ pub(crate) enum Planted {
     StoresLookAlike,
     /// An instance ignores its configured member list, so a foreign member in it goes unnoticed.
     StrangerTaken,
-    /// A connection that claims a member's id ends that member's connections, before the handshake.
+    /// Claiming an instance's id ends the real instance's connections, before the handshake.
     StrangersDisplace,
     /// An instance that sends SUSPECT also reports the partner as lost, which ends the link.
     SuspectsTear,

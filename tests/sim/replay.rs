@@ -17,8 +17,8 @@ const CLIENTS: usize = 30;
 
 const STEP: Duration = Duration::from_millis(500);
 
-/// Moves a running member, which wakes all connections to it. Then drains an instance, which wakes
-/// all its sessions.
+/// Changes a follower's address, which wakes all connections to it. Then drains the other follower,
+/// which wakes all its sessions.
 pub(crate) async fn play(world: &mut World) {
     if !world.all_serve().await {
         return;

@@ -43,7 +43,7 @@ pub(crate) const STATES_EVERY: u64 = 4;
 /// What happens to the cluster in a run. `scenarios.rs` describes most scenarios in detail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Scenario {
-    /// Random faults of every kind, for 15 to 40 s. Every third run ends with lasting partial
+    /// Random faults of every kind, for 15 to 40 s. A third of the runs end with lasting partial
     /// failures. After the recovery, half of the runs continue with an [`Aftermath`].
     Wild,
     /// One partial failure, which is not healed while the cluster is observed.
@@ -64,7 +64,7 @@ pub(crate) enum Scenario {
     LeaderCutOff,
     /// The leader of five instances reaches only two followers.
     BareQuorum { followers_connected: bool },
-    /// A member comes back at another address.
+    /// A follower restarts at another address.
     Moves,
     /// All instances are paused, as when their machine sleeps.
     AllSleep,
@@ -92,15 +92,15 @@ pub(crate) enum Scenario {
     Rooms,
     /// All instances are lost, and a backup is restored.
     Restore,
-    /// A member moves and an instance is drained, and each of these events wakes several tasks.
+    /// One follower changes its address and another is drained. Each wakes several tasks.
     WakeTogether,
     /// A follower misses large entries, and returns on a thin line.
     ThinLine,
     /// A new instance gets a snapshot over a very thin line, which fails for a few seconds.
     SlowSnapshot,
-    /// Another host starts with a follower's id and an empty disk.
+    /// Another machine starts with a follower's id and an empty disk.
     Twin,
-    /// Another host starts with a copy of the leader's disk, while no entries are being written.
+    /// Another machine starts with a copy of the leader's disk, while the log is idle.
     Clone,
 }
 

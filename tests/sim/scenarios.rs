@@ -264,7 +264,7 @@ pub(crate) async fn bare_quorum(world: &mut World, followers_connected: bool) {
     }
 }
 
-/// A member restarts at a new address, which the operator has announced to the cluster.
+/// A follower restarts at a new address, which the operator has announced to the cluster.
 pub(crate) async fn moves(world: &mut World) {
     if !world.all_serve().await {
         return;

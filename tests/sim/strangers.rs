@@ -1,4 +1,4 @@
-//! A *stranger* is another host that starts with the id of a running instance. The members still
+//! A *stranger* is another machine that starts with the id of a running instance. The members still
 //! dial the original's address. They must refuse the stranger, and nothing else may change.
 
 use std::{
@@ -155,6 +155,6 @@ fn a_refused_twin_changes_nothing() {
 
 #[test]
 #[ignore = "slow"]
-fn a_host_with_a_copy_of_an_idle_leaders_disk_is_refused() {
+fn a_machine_with_a_copy_of_an_idle_leaders_disk_is_refused() {
     assert_scenario_passes(Scenario::Clone, 0..1);
 }

@@ -1,6 +1,6 @@
 //! Checks R4 in every scenario, with a *watcher*: a simulated back end that follows the events of
 //! all chains. It keeps switching instances, even within an entry's events, and is sometimes
-//! offline. The registry that it rebuilds from the events must equal the instance's registry.
+//! offline. The rooms that it rebuilds from the events must equal the instance's rooms.
 
 use std::collections::{BTreeMap, BTreeSet};
 

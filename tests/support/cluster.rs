@@ -215,7 +215,7 @@ pub fn wait_for_asks(service: &Service, count: usize) {
     service.expect_metric("emnetchain_asks", count as f64);
 }
 
-/// As [`chain`], but each member connects to the instance that `pick` returns.
+/// As [`chain`], but each client connects to the instance that `pick` returns.
 pub fn chain_through<'a>(members: &[Member], mut pick: impl FnMut() -> &'a Service) -> Client {
     let mut tip = chain(pick(), &members[..1]);
     for pair in members.windows(2) {

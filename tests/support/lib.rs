@@ -636,7 +636,7 @@ pub fn repaired(ip: &str) -> String {
     format!(r#"{{"msg":"CONNECT","ip":"{ip}"}}"#)
 }
 
-/// Joins the members in order and checks their answers. Returns the connection of the last member,
+/// Joins legacy clients in order and checks their answers. Returns the last client's connection,
 /// which still waits for a later neighbour.
 pub fn chain(service: &Service, members: &[Member]) -> Client {
     let mut tip: Option<(Member, Client)> = None;
@@ -648,7 +648,7 @@ pub fn chain(service: &Service, members: &[Member]) -> Client {
                 assert_eq!(client.object(), told("tail", &before.head()));
                 assert_eq!(waiting.rest(), told("head", &member.tail()));
             }
-            // The first member gets no answer yet, so only the metric shows that it has joined.
+            // The first client gets no answer yet, so only the metric shows that it has joined.
             None => eventually("it is registered", || {
                 (service.metric("emnetchain_clients") > registered).then_some(())
             }),

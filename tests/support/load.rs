@@ -15,7 +15,7 @@ use super::{Client, Member, cluster::Cluster, eventually, told};
 /// How long a client waits before it asks another instance.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// The client addresses of one running instance.
+/// Where one running instance listens for clients.
 #[derive(Clone, Copy, Debug)]
 struct Addresses {
     chain: SocketAddr,

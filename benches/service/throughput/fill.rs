@@ -87,7 +87,7 @@ pub(crate) async fn fill(
     })
 }
 
-/// Reconnects client `number`, and checks that it gets the same two neighbours as before.
+/// Repeats the CONNECT of client `number`, and checks that it gets the same neighbours.
 async fn come_back(server: &Server, ledger: &Ledger, number: usize) -> Result<(), Wrong> {
     let mut told = (None, None);
     let mut line = Line::open(server.chain.at(number)).await?;

@@ -1,4 +1,4 @@
-//! The job `large`: compares the throughput and latency of links in a large and a small registry,
+//! The job `large`: compares the throughput and latency of joins in a large and a small registry,
 //! and measures how metrics scrapes and snapshots affect them.
 
 use std::{
@@ -20,7 +20,7 @@ use super::{
 /// The number of clients in the small registry, which serves as the comparison.
 const SMALL: usize = 10_000;
 
-/// An operator's HTTP request that is repeated while links are measured.
+/// An operator's HTTP request that is repeated while joins are measured.
 #[derive(Clone, Copy, Debug)]
 struct Chore {
     path: &'static str,

@@ -55,7 +55,7 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
     Ok((arguments, TlsConnector::from(Arc::new(config))))
 }
 
-/// Runs rooms of two nodes, numbered from `first`. The plan and the outcome count nodes, not rooms.
+/// Runs two-node rooms, from room number `first`. The plan and the outcome count nodes, not rooms.
 /// If `held` is given, the nodes are stored there and stay connected instead of leaving. `edge` is
 /// called at the start and at the end of the measurement.
 pub(crate) async fn rooms(

@@ -39,7 +39,7 @@ impl Peer {
         }
     }
 
-    /// Returns the command and the client address of each of the store's processes.
+    /// Returns each store process's command, and where it listens for clients.
     pub(crate) fn nodes(self, directory: &Path) -> io::Result<Vec<(Command, SocketAddr)>> {
         match self {
             Self::Redis => {

@@ -551,7 +551,7 @@ impl Model {
         }
     }
 
-    /// Makes each socket of a client that has no partner wait on this session (rule 4).
+    /// Makes a client's sockets wait on this session if they have no partner (rule 4).
     fn ask_by_connect(&mut self, name: Name, session: SessionId) {
         for part in PARTS {
             let chain = &self.client(name).chain;
@@ -701,8 +701,7 @@ impl Model {
         self.incarnations.get(&instance).is_none_or(|life| *life <= incarnation)
     }
 
-    /// Ends the ask `name`, because its offer of the ask `other` was not delivered in time
-    /// (rule 15).
+    /// Ends the ask `name`: it was offered the socket of `other`, and the offer expired (rule 15).
     fn fail_offer(&mut self, name: Name, other: Name) {
         let (silent, other) = (self.found(name), self.found(other));
         if let (Asker::Client(from, _), Asker::Client(left, part)) = (&silent.by, &other.by)
@@ -1079,8 +1078,8 @@ impl Model {
         }
     }
 
-    /// Returns the client's socket that this socket is linked or paired with. Returns `None` if
-    /// there is no partner, or the partner is a stranger.
+    /// Returns the client and side of this socket's partner, or `None` if there is no partner or
+    /// the partner is a stranger.
     fn partner_client(&self, name: Name, part: Part) -> Option<(Name, Part)> {
         let (own, partner) = (&self.client(name).sockets[at(part)], self.partner(name, part)?);
         let sides = self.clients.iter().flat_map(|client| PARTS.map(|part| (client.name, part)));

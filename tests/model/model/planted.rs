@@ -15,7 +15,7 @@ pub(crate) enum Planted {
     EndsHeldDown,
     /// A client without a session is abandoned although its neighbour is connected.
     NeighboursIgnored,
-    /// A RECONNECT with a client's earlier repair id reports its current partner.
+    /// A RECONNECT with an earlier repair id counts as a report that the new partner is lost.
     OldIdsCount,
     /// A probed client keeps its pending requests.
     ProbedTipsAsk,
@@ -31,7 +31,7 @@ pub(crate) enum Planted {
     KeysStay,
     /// A strict chain admits clients without keys.
     StrictAdmitsAll,
-    /// The oldest cached answer is evicted, regardless of which source has the most answers.
+    /// The oldest cached answer is evicted, whichever network has the most answers.
     AnswersByAge,
     /// The answers for a removed client's sockets stay cached.
     AnswersOutliveClients,
@@ -53,17 +53,18 @@ pub(crate) enum Planted {
     HoldDownRestarts,
     /// A hold-down lasts 5 s, regardless of the link's duration.
     HoldDownTooShort,
-    /// One neighbour's hold-down is enough to cut a client off.
+    /// One neighbour's hold-down cuts a client off even if the other neighbour has not parted from
+    /// the client.
     HoldDownCutsAlone,
     /// The first report already causes a hold-down, without a relink.
     HoldDownOnFirstReport,
     /// There are no hold-downs.
     NoHoldDowns,
-    /// A cut-off run is not split behind a waiting head, even if the next tail holds the head down.
+    /// A waiting head keeps its cut-off run whole, even if the next waiting tail has a hold-down.
     FrontsHold,
     /// A newcomer always joins at the tip, even if two neighbours cannot reach each other.
     GapsStay,
-    /// A member that returns gets its old place in the list.
+    /// A former member that returns gets its old rank.
     HostsComeBack,
     /// A socket that was paired by a repair id asks for another partner when its client joins.
     JoinersForget,
@@ -81,9 +82,9 @@ pub(crate) enum Planted {
     OldSeqs,
     /// A source's oldest client is evicted, instead of its newest.
     OldestEvicted,
-    /// Reported clients are evicted before the clients of a larger source.
+    /// Reported clients are evicted before the clients of a larger network.
     ReportedEvictedFirst,
-    /// A client without a partner is removed after the retention, which is too early (rule 18).
+    /// A client without a partner is removed too early, after `retention_ms` (rule 18).
     ReportedSoonForgotten,
     /// A reset cancels an offer at once, although the client may have read it.
     ResetsFree,
@@ -95,9 +96,9 @@ pub(crate) enum Planted {
     StaleSignalsPass,
     /// A disconnect ends the links of its client.
     SuspectsTear,
-    /// Among equally large sources, the source with the highest address loses an entry.
+    /// Among equally large networks, the highest address loses an entry.
     TiesByAddress,
-    /// Among equally large sources, eviction does not spare the source of the tip.
+    /// Among equally large networks, eviction does not spare the tip.
     TipEvicted,
 }
 

@@ -445,7 +445,7 @@ impl Model {
         gaps
     }
 
-    /// Whether a client at an edge of the gap is excused (rule 29).
+    /// Whether the first or last client inside the gap is excused (rule 29).
     fn is_held(&self, gap: &Gap) -> bool {
         let edges = [gap.between.first(), gap.between.last()];
         edges.into_iter().flatten().any(|edge| self.is_excused(*edge))

@@ -7,7 +7,7 @@ use super::{Answer, Model, Name, Planted, same};
 const V13: Rules = Rules(13);
 
 impl Model {
-    /// Deletes the answers of a client that is about to be removed.
+    /// Deletes the cached answers to or about a client before its removal.
     pub(super) fn delete_answers_of(&mut self, name: Name) {
         if self.rules < V13 {
             return;

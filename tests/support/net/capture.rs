@@ -45,7 +45,7 @@ impl Capture {
         packets.iter().filter(|it| it.sites()[1] == site).map(|it| it.0.len()).sum()
     }
 
-    /// Returns whether a packet contains the text.
+    /// Returns whether any packet contains the text.
     pub fn contains(&self, text: &str) -> bool {
         let has_text = |packet: &Packet| String::from_utf8_lossy(&packet.0).contains(text);
         self.0.lock().unwrap().iter().any(has_text)

@@ -293,7 +293,7 @@ impl Net {
         self.drop_from(&[from], to, "");
     }
 
-    /// Drops the packets between a site and each of the others, in both directions.
+    /// Drops the packets between a site and each of `others`, in both directions.
     pub fn separate(&self, site: u8, others: &[u8]) {
         others.iter().for_each(|other| self.cut(site, *other));
         self.drop_from(others, site, "");
