@@ -149,7 +149,7 @@ fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
-fn nodes_with_tls_fail_over_to_addresses_that_the_instances_learned() {
+fn nodes_with_tls_fail_over_to_instances_that_the_dns_name_omits() {
     let mut hosted = Hosted::shared(100);
     let authority = hosted.enable_tls();
     hosted.net.name(&[1]);

@@ -94,13 +94,13 @@ fn play(count: u8) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, maturin"]
-fn two_players_end_with_equal_scores() {
+fn two_players_agree_on_final_scores() {
     play(2);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, maturin"]
-fn four_players_end_with_equal_scores() {
+fn four_players_agree_on_final_scores() {
     play(4);
 }
 

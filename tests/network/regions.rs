@@ -76,7 +76,7 @@ fn numbers_from(chat: &Terminal, sender: &str) -> Vec<u32> {
 /// The main use case: nodes behind NATs pipe lines to each other while instances fail.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
-fn nodes_behind_three_routers_pipe_lines_while_each_instance_is_killed() {
+fn nodes_behind_nats_pipe_lines_while_instances_are_killed_in_turn() {
     let mut hosted = Hosted::shared(100);
     let all: Vec<u32> = (1..=1000).collect();
     let homes =

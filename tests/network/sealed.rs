@@ -13,7 +13,7 @@ use crate::{
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn members_behind_symmetric_nats_are_verified_along_the_chain_without_a_relay() {
+fn unlinkable_members_exchange_verified_messages_along_the_chain() {
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let mut command = net.add(1, Access::Server).command(program());
     let ip = net.ip(1);

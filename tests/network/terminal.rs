@@ -51,7 +51,7 @@ impl Language {
     }
 }
 
-/// Returns an interpreter that finds the client.
+/// Returns a Python that can import `emnetchain.py`.
 pub(crate) fn python(host: &Host) -> Command {
     // Find the real interpreter and cache bytecode, so that start-up adds little to join times.
     static INTERPRETER: OnceLock<String> = OnceLock::new();

@@ -52,7 +52,7 @@ pub(crate) fn chat_through(server: Version, old: Version) {
     }
     assert_all_reach_all(&nodes, "hello");
 
-    // Two adjacent nodes crash, so a released node and a current node must repair the gap.
+    // Kill two adjacent nodes, so a released node and a current node must repair the gap.
     nodes.drain(1..3);
     nodes[0].expect("head linked with node3");
     assert_all_reach_all(&nodes, "repaired");
@@ -105,7 +105,7 @@ fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
 /// Every pair of versions is linked, and each version forwards between two nodes of the other.
 #[test]
 #[ignore = "needs the released binary: tests/releases/run"]
-fn released_nodes_keep_encryption_long_messages_and_members() {
+fn mixed_versions_encrypt_send_long_messages_and_list_members() {
     keep_encryption_long_messages_and_members(Released);
 }
 

@@ -1,4 +1,4 @@
-//! A host and three back ends increment one counter while instances are killed. Every success must
+//! A room's host and three back ends increment a counter as instances are killed. Each success must
 //! count once, and no definite error may count. The long form has 100 kills.
 //!
 //! The room's state is a JSON array: the counter, and for each writer the number of its last

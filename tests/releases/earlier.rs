@@ -29,7 +29,7 @@ fn current_nodes_link_with_every_kind_of_neighbour_in_one_chain() {
 /// `./run` skips this test for a release without encrypted links and transfers.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
-fn since_rules_5_nodes_keep_their_messages_and_transfers() {
+fn since_rules_5_old_nodes_chat_and_transfer_files() {
     chat::keep_encryption_long_messages_and_members(Earlier);
     for server in [Earlier, Current] {
         transfer::transfer(server, Earlier, [Earlier, Current]);
@@ -42,7 +42,7 @@ fn since_rules_5_nodes_keep_their_messages_and_transfers() {
 /// nor receipts.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
-fn since_rules_8_nodes_play_and_host_a_room() {
+fn since_rules_8_old_nodes_play_and_host_a_room() {
     game::play_in_any_position(Earlier);
     game::send_a_backlog_over_the_chain(Earlier);
     counter::count_through_kills(&Earlier.prepared("target/debug/examples/counting_host").unwrap());
@@ -51,7 +51,7 @@ fn since_rules_8_nodes_play_and_host_a_room() {
 /// `./run` skips this test for a release before 0.5.0.
 #[test]
 #[ignore = "needs an earlier binary: tests/releases/run --earlier"]
-fn since_rules_11_nodes_keep_their_grace() {
+fn since_rules_11_old_nodes_keep_their_grace() {
     for server in [Current, Earlier] {
         grace::freeze_both_ends(server, Earlier);
     }
@@ -59,6 +59,6 @@ fn since_rules_11_nodes_keep_their_grace() {
 
 #[test]
 #[ignore = "needs faketime and an earlier binary: tests/releases/run --earlier"]
-fn since_rules_11_nodes_share_an_old_room_in_any_position() {
+fn since_rules_11_old_nodes_share_a_long_lived_room() {
     aged::share_an_old_room(Earlier);
 }

@@ -37,7 +37,7 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 
 #[test]
 #[ignore = "needs the released binary: tests/releases/run"]
-fn the_backups_of_all_releases_are_served() {
+fn the_backups_of_all_releases_are_restored() {
     for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"]
         .map(|it| fixture(it).join("chain.backup"))
     {
@@ -101,7 +101,7 @@ fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() 
 
 /// The fixture's log has a policy change, and a finished repair in a room that was dropped later.
 #[test]
-fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_the_answers_of_rules_12() {
+fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_a_finished_repair() {
     let dir = copy_of("e9024417");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();

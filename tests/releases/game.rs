@@ -75,7 +75,7 @@ fn play(players: &[Terminal], senders: &[usize]) {
     }
 }
 
-/// Without a link, the sender first probes whether the chain reaches the recipient of a backlog.
+/// Without a member link, the sender first probes whether the chain reaches the recipient.
 #[test]
 #[ignore = "needs the released binary: tests/releases/run"]
 fn a_backlog_travels_along_the_chain_to_and_through_a_released_node() {

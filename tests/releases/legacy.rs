@@ -50,7 +50,7 @@ fn a_single_instance_starts_on_its_old_directory() {
 
 /// This is how an operator recovers when a majority of the data directories is lost.
 #[test]
-fn one_old_member_is_backed_up_and_restored() {
+fn one_old_instance_is_backed_up_and_restored() {
     let home = TempDir::new().unwrap();
     copy("cluster/3", &home.path().join("old"));
     let refused = run(home.path(), &["migrate", "export", "export", "old"]);
@@ -86,7 +86,7 @@ fn the_offline_commands_accept_every_old_flag_and_list_only_their_own() {
 }
 
 #[test]
-fn the_upgrade_notes_name_an_existing_successor_of_each_lost_label() {
+fn the_upgrade_notes_map_each_removed_label_to_existing_metrics() {
     let home = TempDir::new().unwrap();
     let metrics = serve(home.path(), &[]).get("/metrics").1;
     let notes = include_str!("../../proto-docs/older-versions.md");

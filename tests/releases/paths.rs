@@ -51,7 +51,7 @@ fn exposure_is_the_mode_of_a_file_that_others_can_read() {
 }
 
 #[tokio::test]
-async fn a_state_machine_and_a_snapshot_open_on_their_own() {
+async fn a_state_machine_and_a_snapshot_open_without_a_service() {
     let home = tempfile::tempdir().unwrap();
     let (path, node) = (home.path().join("data"), InstanceId(9));
     let backup = crate::support::legacy::fixture("chain.backup");

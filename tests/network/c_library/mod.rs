@@ -238,7 +238,7 @@ fn the_interface_does_what_its_header_says() {
 
 #[test]
 #[ignore = "needs g++, cmake, pkg-config"]
-fn a_crash_is_reported_as_a_crash() {
+fn a_rust_panic_is_an_internal_error() {
     let project = CProject::with_debug_build();
     project.build_test("crash", "");
     project.run("./crash");
@@ -264,7 +264,7 @@ fn a_process_may_exit_while_nodes_run() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, pkg-config, mono"]
-fn the_games_in_c_cpp_and_csharp_play_together_and_quit_without_a_service() {
+fn c_cpp_and_csharp_games_play_together_and_offline_games_can_quit() {
     let project = CProject::with_debug_build();
     let game = project.build_csharp(DOCS, "Game");
     project.check_games(Desk::new("").net.host(1), &game);
@@ -286,7 +286,7 @@ fn the_libraries_export_only_the_header_and_link_into_any_program() {
 
 #[test]
 #[ignore = "needs g++, cmake, pkg-config"]
-fn the_package_has_the_pages_that_its_manual_names() {
+fn the_package_has_the_docs_that_its_manual_cites() {
     let pages = "build/messages.md build/tokens.md clients/README.md reference/c-library.md";
     CProject::with_debug_build().run(&format!("cd {DOCS}/proto-docs; ls {pages}"));
 }

@@ -82,7 +82,7 @@ fn with_tls(key: TlsKey) -> Setup {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn plain_members_survive_a_restart() {
+fn members_without_tls_survive_a_restart() {
     compare_with_paced(Setup::default(), Delivery::Lossless);
 }
 

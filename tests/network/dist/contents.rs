@@ -23,7 +23,7 @@ fn read(directory: impl AsRef<Path>, file: &str) -> String {
 
 #[test]
 #[ignore = "needs the tools of `make dist`"]
-fn each_file_has_the_licence_notices_of_its_dependencies() {
+fn each_package_has_its_dependencies_licence_notices() {
     for (package, notices) in [
         ("EMNetChain", read(unpack("EMNetChain-"), "LICENSE-THIRD-PARTY")),
         ("emnetchain-c", read(unpack(&archive("gnu")), "share/doc/emnetchain/LICENSE-THIRD-PARTY")),
@@ -43,7 +43,7 @@ fn each_file_has_the_licence_notices_of_its_dependencies() {
 
 #[test]
 #[ignore = "needs the tools of `make dist`"]
-fn the_packages_name_their_runtimes_and_have_no_links_into_the_checkout() {
+fn packages_state_minimum_runtimes_and_readmes_have_no_relative_links() {
     let (package, metadata) = (unpack(".tgz"), read_from_wheel(".dist-info/METADATA"));
     let manifest: Value = read(&package, "package.json").parse().unwrap();
     assert_eq!(manifest["engines"]["node"], ">=22");

@@ -82,7 +82,7 @@ const SYNCS: [Duration; 5] = [
 const SOON: Duration = Duration::from_secs(10);
 
 impl Fault {
-    /// Returns the longest time for which no client may get a response during this fault, or `None`
+    /// Returns how long all clients may go without a response during this fault, or `None`
     /// if the fault breaks the quorum. The bound allows for an election (1 to 2 s), for a client's
     /// timeout before it tries another instance (about as long), and for a busy machine.
     pub(crate) fn answers_within(self, members: usize) -> Option<Duration> {

@@ -1,4 +1,4 @@
-//! Pages on a slow line, in an outage, in a crowd and on one LAN.
+//! Pages on a slow line, in a service outage, in a large room and on one LAN.
 
 use std::{path::Path, thread, time::Duration};
 
@@ -55,13 +55,13 @@ fn an_abort_signal_overrides_the_join_timeout_whose_error_mentions_local_network
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, firefox, npm, clang"]
-fn firefox_keeps_its_place_and_role_through_long_outages() {
+fn firefox_stays_host_through_long_service_outages() {
     assert_page_survives_outages("firefox", &[60, 140]);
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn chromium_keeps_its_place_and_role_through_a_long_outage() {
+fn chromium_stays_host_through_a_long_service_outage() {
     assert_page_survives_outages("chromium", &[140]);
 }
 
@@ -161,7 +161,7 @@ fn a_page_links_with_thirty_relayed_members() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn pages_with_a_microphone_link_directly_on_one_lan() {
+fn microphone_permission_lets_lan_pages_link_directly() {
     let (mut service, [_, url]) = start();
     service.net.add_to_lan(10, 12);
     let start = |site| Browser::of_kind("chromium", service.net.host(site), Path::new(PACKAGE));

@@ -42,7 +42,7 @@ fn webpack_builds_the_package() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm and its registry, clang"]
-fn next_builds_and_serves_a_client_component() {
+fn nextjs_builds_and_serves_a_client_component() {
     let project = Project::new("next@16.5.3 react@19.3.1 react-dom@19.3.1");
     let layout = "export default ({ children }) => <html><body>{children}</body></html>;";
     project.write("app/layout.js", layout);

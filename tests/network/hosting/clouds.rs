@@ -1,4 +1,4 @@
-//! The recipes of `deploy/relay.md` for hosts that do not have their public address.
+//! The recipes of `deploy/relay.md` for servers that are behind a NAT.
 
 use std::{fs, net::TcpStream, path::Path, process::Command};
 
@@ -53,7 +53,7 @@ fn start_instance(net: &Net, dir: &Path, settings: &str) -> Service {
     Service::try_start_as(command, &data, Vec::new()).unwrap()
 }
 
-/// Links two nodes in networks of this kind, and expects a message over this path.
+/// Links two client nodes, each behind its own NAT of this kind, over this path.
 fn expect_link(net: &mut Net, access: Access, url: &str, path: &str) {
     let [ada, bob] = [(10, "ada"), (11, "bob")]
         .map(|(site, name)| start_node(net.add(site, access), &[url], name));
@@ -66,7 +66,7 @@ fn expect_link(net: &mut Net, access: Access, url: &str, path: &str) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn two_home_nats_link_directly_through_mapped_ports() {
+fn nodes_link_directly_if_the_services_ports_are_mapped() {
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let mappings = format!(
         "tcp dport 30081 dnat to {PRIVATE_IP}:8081; udp dport 30478 dnat to {PRIVATE_IP}:3478"

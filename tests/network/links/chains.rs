@@ -17,7 +17,7 @@ use crate::{
 
 const NODES: u8 = 10;
 
-/// Waits until the nodes form one chain, and sorts them in its order. Returns when it was formed.
+/// Waits until the nodes form one chain, and sorts them in its order. Returns the time of that.
 pub(super) fn wait_until_whole(nodes: &mut [Node]) -> Instant {
     eventually("the chain is whole", || {
         let first = nodes.iter_mut().position(|node| node.neighbour("tail").is_none())?;
@@ -35,7 +35,7 @@ pub(super) fn wait_until_whole(nodes: &mut [Node]) -> Instant {
     })
 }
 
-/// Returns the times until a chain is whole: from the start of all nodes, and from a crash.
+/// Returns the times until a chain is whole: from the start of all nodes, and from a kill.
 fn form_and_repair(hosted: &Hosted, first_site: u8) -> (Duration, Duration) {
     let (url, started) = (new_chain(), clock::now());
     let hosts = (first_site..first_site + NODES).map(|site| hosted.net.host(site));
@@ -52,7 +52,7 @@ fn form_and_repair(hosted: &Hosted, first_site: u8) -> (Duration, Duration) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn chains_of_random_networks_are_whole_and_outlive_a_middle_node() {
+fn chains_form_across_random_nats_and_bypass_a_killed_node() {
     let chains = if is_soak() { 20 } else { 2 };
     let (mut hosted, mut chance) = (start_service(&[]), TestRng::new());
     for site in FIRST_SITE..FIRST_SITE + chains * NODES {

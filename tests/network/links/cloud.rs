@@ -90,7 +90,7 @@ fn expect(complaints: &[String], check: &str, words: &str) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn the_doctor_distinguishes_a_blocked_stun_port_from_disabled_stun() {
+fn the_doctor_blames_the_firewall_for_a_blocked_stun_port() {
     let mut cloud = Cloud::new();
     cloud.start(1, |_| String::new());
     cloud.net.publish(SERVER, &format!("udp dport 3478 drop; dnat to {PRIVATE}"), false);
@@ -104,7 +104,7 @@ fn the_doctor_distinguishes_a_blocked_stun_port_from_disabled_stun() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_load_balancer_needs_an_address_for_each_relay() {
+fn each_relay_behind_a_balancer_needs_its_own_address() {
     let mut cloud = Cloud::new();
     // Simulate session affinity: site 10 always reaches instance 1, and site 11 instance 2.
     cloud.net.add(CLIENT + 1, Access::NoUdp);
@@ -137,7 +137,7 @@ fn a_load_balancer_needs_an_address_for_each_relay() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_proxy_that_hides_source_addresses_gets_a_warning() {
+fn the_doctor_warns_if_a_proxy_hides_source_addresses() {
     let mut cloud = Cloud::new();
     cloud.start(1, |_| String::new());
     cloud.net.publish(SERVER, &format!("dnat to {PRIVATE}"), true);

@@ -137,7 +137,7 @@ impl Node {
         format!("{}: {line}", self.name)
     }
 
-    /// Waits for a line, and returns when it came.
+    /// Waits for a line, and returns its time.
     pub(crate) fn hear(&mut self, line: &str) -> Option<Instant> {
         self.wait_for(|event| event["text"] == line)
     }

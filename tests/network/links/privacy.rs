@@ -18,7 +18,7 @@ use crate::{
 
 const WORD: &str = "confidential";
 
-/// Shows that a capture would reveal plaintext: the Python client does not encrypt.
+/// Shows that a capture would reveal plaintext: `emnetchain.py` does not encrypt.
 fn assert_unencrypted_link_is_readable(hosted: &Hosted, sites: Sites) {
     let (url, capture) = (new_chain(), hosted.net.capture(sites.numbers[0]));
     let mut node = Node::start(hosted.net.host(sites.numbers[0]), &[&url]);

@@ -7,7 +7,7 @@ use crate::{exclusive, hosted::Hosted, is_soak, support::net::Access};
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn links_start_through_instances_100_ms_apart() {
+fn newcomers_link_if_instances_are_far_apart() {
     let mut hosted = Hosted::with(100, &[], is_soak().then(exclusive));
     for sites in add_pairs(&mut hosted, &[[Access::Home; 2], [Access::Symmetric; 2]]) {
         let starts = iter::repeat_n(sites, if is_soak() { 45 } else { 1 });

@@ -52,7 +52,7 @@ pub(super) struct Row {
     /// The longest time for which one of the serving instances may welcome no client.
     pub(super) gap_seconds_max: u64,
     pub(super) elections_max: u64,
-    /// How often the leader may declare an instance lost.
+    /// How many times the leader may declare an instance lost.
     pub(super) losses_max: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Nodes of the client library in one room, which no member may leave.
+//! Nodes of the client library in one room. A departure fails the test.
 
 use std::collections::BTreeSet;
 

@@ -193,7 +193,7 @@ pub(super) fn transfer_target_is_cut_off() -> Row {
     Row { begin, ..DEFAULT }
 }
 
-/// The first outage deposes the leader. Its reconnections must not disturb the new leader.
+/// The first outage deposes the leader, whose reconnections must not disturb its successor.
 pub(super) fn leaders_network_flaps() -> Row {
     let repeat = |rig: &mut Rig| {
         rig.fleet.net.separate(rig.leader, &rig.followers);

@@ -111,7 +111,7 @@ impl Deployment {
         Self { prometheus, rooms, hosted }
     }
 
-    /// Kills the victims, and returns when they are due to start again.
+    /// Kills the victims, and sleeps for the outage's duration.
     fn begin(&mut self, outage: &Outage) {
         outage.victims.iter().for_each(|id| self.hosted.kill(*id));
         thread::sleep(outage.duration);

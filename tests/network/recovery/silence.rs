@@ -37,7 +37,7 @@ fn a_host_that_freezes_with_its_neighbour_is_replaced() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn two_dead_nodes_at_the_end_leave_no_broken_link() {
+fn killing_the_last_two_nodes_leaves_no_broken_link() {
     let (mut hosted, mut sites) = (start_service(), SITES);
     let room = Room::start(&mut hosted, &mut sites, &[Home; 3], &[SERVICE_NAME]);
     room.nodes[1..].iter().for_each(|node| node.terminal.signal("KILL"));

@@ -75,7 +75,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());
 
-        // In this order, each package is once the older and once the newer end of a mixed link.
+        // In this order, each package is once the head and once the tail of a mixed link.
         let tabs = ["old", "new", "old"].map(|package| {
             let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
             tab.join("ws://127.0.0.1:8081");

@@ -44,7 +44,7 @@ macro_rules! line_tests {
 
             #[test]
             #[ignore = "needs root, nft, dnsmasq"]
-            fn a_burst_on_lossy_lines_keeps_the_leader() {
+            fn a_write_burst_on_lossy_lines_causes_no_election() {
                 burst($protection);
             }
         }
@@ -122,7 +122,7 @@ fn a_snapshot_shows_its_progress_and_resumes_after_an_outage() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn both_ends_name_a_disk_that_is_too_small_for_the_snapshot() {
+fn leader_and_learner_log_that_the_snapshot_does_not_fit() {
     let (_exclusive, mut cluster) = (exclusive(), Compacted::start(Protection::None));
     let bytes = cluster.snapshot_of(900) as u64;
     let fleet = &mut cluster.fleet;

@@ -136,7 +136,7 @@ fn a_file_arrives_whole_although_a_middle_node_is_killed() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_receiver_that_was_cut_off_gets_only_what_it_lacks() {
+fn a_receiver_that_was_paused_gets_only_what_it_lacks() {
     const MIB: u64 = 1 << 20;
     let (_exclusive, mut lab) = (exclusive(), Lab::new(3));
     lab.slow_down();

@@ -72,7 +72,7 @@ impl Drop for Member {
     }
 }
 
-/// Waits for the answer to a ping with this payload.
+/// Waits for the answer to a ping of this size.
 fn ping(from: &Host, to: &Member, bytes: &str) {
     eventually(&format!("{} answers {bytes} bytes", to.address), || {
         let arguments = ["-c", "1", "-W", "2", "-s", bytes, &to.address.to_string()];
@@ -96,7 +96,7 @@ fn iperf(from: &Host, (host, to): (&Host, &Member)) -> f64 {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, ping, iperf3"]
-fn three_hosts_ping_and_run_tcp_and_one_restarts() {
+fn ping_and_tcp_work_and_a_vpn_member_can_restart() {
     require(&["ping", "iperf3"]);
     let (_exclusive, lab) = (exclusive(), Lab::new(3));
     let host = |index: usize| lab.net.host(lab.sites[index]);
@@ -162,7 +162,7 @@ fn a_bad_hosts_file_is_refused_with_the_reason() {
 /// The hosts share a public address, so they try each other's private addresses, even the VPN's.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, ping"]
-fn isolated_hosts_behind_one_nat_lose_no_ping() {
+fn hosts_isolated_on_one_lan_lose_no_vpn_ping() {
     require(&["ping"]);
     let (_exclusive, mut lab) = (exclusive(), Lab::new(1));
     let (site, other) = (lab.sites[0], 9);

@@ -64,7 +64,7 @@ fn enter<'a>(browser: &'a Browser, url: &str, name: &str) -> Tab<'a> {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin"]
-fn the_plain_demo_stays_on_loopback_and_shows_the_readmes_greeting() {
+fn make_demo_stays_on_loopback_and_shows_the_readmes_greeting() {
     build_package();
     wheel_python();
     let desk = Desk::new("");

@@ -1,4 +1,4 @@
-//! The speed of two pages behind home NATs, with 40 ms between them. The long form prints it for
+//! The speed of a link between pages behind NATs (40 ms round trip). The long form prints it for
 //! the manual; the short form only shows that it can be measured.
 
 use super::{

@@ -101,7 +101,7 @@ fn follow(hosted: &mut Hosted, browser: &Browser, endpoint: &str) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, nginx"]
-fn pages_join_by_tls_directly_and_behind_nginx() {
+fn pages_join_by_tls_with_and_without_nginx() {
     build_package();
     require(&["nginx"]);
     let manual = page("deploy/web.md");

@@ -19,7 +19,7 @@ window.mount = (key) => root.render(<StrictMode><Room key={key} /></StrictMode>)
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn the_manuals_hook_stays_one_member_under_strict_mode() {
+fn the_hook_stays_one_member_under_reacts_strict_mode() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     project.write("main.jsx", STRICT_APP);
     project.write("index.html", "<main></main><script type=module src=main.js></script>");
@@ -48,7 +48,7 @@ fn the_manuals_hook_stays_one_member_under_strict_mode() {
 /// Only Chromium's driver can crash a tab.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_cached_or_crashed_tab_returns_to_a_closed_room() {
+fn a_cached_or_crashed_tab_may_rejoin_a_closed_room() {
     build_package();
     let desk = Desk::new("");
     let browser = Browser::of_kind("chromium", desk.net.host(1), Path::new(PACKAGE));

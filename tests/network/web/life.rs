@@ -36,7 +36,7 @@ pub(crate) fn run_cases_in_page(browser: &Browser) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_reload_keeps_the_id_and_a_closed_tab_has_left_after_three_seconds() {
+fn a_reload_keeps_the_id_and_a_closed_tab_departs_after_3_s_or_more() {
     build_package();
     let desk = Desk::new("");
     let browser = Browser::start(desk.net.host(1));

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::manual::{blocks, page};
 
-/// Evaluates to the error of a join.
+/// Evaluates to a join's outcome.
 const JOIN: &str = "join('ws://127.0.0.1:8081').then(() => 'joined', (it) => `${it.code} ${it}`)";
 
 #[test]

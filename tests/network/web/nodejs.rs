@@ -19,7 +19,7 @@ await node[process.argv[2]]();"#;
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn a_bot_keeps_its_identity_in_a_file_and_ends_by_itself() {
+fn a_bot_keeps_its_identity_in_a_file_and_its_process_exits() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     let (host, file) = (desk.net.host(1), project.path().join("bot.id"));
     project.write("bot.js", BOT);
@@ -59,7 +59,7 @@ for (const call of ["broadcast", "flush", "leave"]) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, npm, clang"]
-fn a_worker_crash_fails_the_event_iterator_and_every_call() {
+fn a_worker_exception_fails_the_iterator_and_every_call() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     project.write("bot.js", CRASHING_BOT);
     project.start(desk.net.host(1), "node bot.js").succeed();

@@ -67,7 +67,7 @@ fn the_packed_package_runs_its_readmes_example_plainly_and_with_vite() {
 /// `EMNETCHAIN_TEST_SCREENSHOT` may name a file for the README's picture.
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
-fn the_demo_chats_with_a_terminal_and_shows_names_as_text() {
+fn the_demo_chats_with_a_terminal_and_escapes_html() {
     build_package();
     let desk = Desk::new("");
     let host = desk.net.host(1);

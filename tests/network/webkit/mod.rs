@@ -17,7 +17,7 @@ use crate::{
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, webkit2gtk-driver, xvfb, npm, clang"]
-fn a_page_has_the_whole_interface_is_relayed_and_catches_up_after_being_busy() {
+fn a_page_passes_the_api_cases_is_relayed_and_catches_up_after_being_busy() {
     require(&["WebKitWebDriver", "xvfb-run"]);
     build_package();
     let desk = Desk::new("");

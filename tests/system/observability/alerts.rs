@@ -17,7 +17,7 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
-fn every_alert_leads_to_a_page_of_the_runbook_and_is_tested() {
+fn every_alert_links_to_a_runbook_section_and_is_tested() {
     let (rules, tests, runbook) =
         (read("prometheus/rules.yml"), read("prometheus/tests.yml"), read("RUNBOOK.md"));
     assert_metrics_exist(&rules, "rules.yml");

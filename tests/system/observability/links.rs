@@ -48,7 +48,7 @@ fn expect_paths(service: &Service, direct_relayed_none: [u8; 3]) {
 }
 
 #[test]
-fn encrypted_links_are_counted_by_path_and_a_relink_does_not_reset_the_outage() {
+fn encrypted_links_are_counted_by_path_and_time_without_a_path_spans_relinks() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let _unencrypted = join(&service, 1, &[]);
@@ -106,7 +106,7 @@ fn start_node(host: &Host, service: SocketAddr) -> Terminal {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, prometheus"]
-fn the_overview_shows_symmetric_nats_without_a_relay_and_a_restart_between_two_scrapes() {
+fn the_overview_shows_a_link_without_a_path_and_a_restart_between_two_scrapes() {
     require(&["prometheus"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let sites = [Access::Public, Access::Public, Access::Symmetric, Access::Symmetric];

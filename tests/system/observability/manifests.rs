@@ -1,4 +1,4 @@
-//! Checks that the flags, environment variables and member lists in `deploy/` are valid.
+//! Checks that the flags, environment variables and instance lists in `deploy/` are valid.
 
 use std::{fs, path::Path};
 

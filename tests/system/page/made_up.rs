@@ -148,7 +148,7 @@ fn privileged_links_are_labelled_with_their_transports() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_a_web_page_has_its_member_id_and_shows_no_fault() {
+fn privileged_a_browser_member_is_shown_with_its_id_and_no_fault() {
     require_browser();
     let (_dir, _service, stage) = begin();
     stage.play("api/v1/chains", 200, chains(&[""], 1));

@@ -40,7 +40,7 @@ fn expect_running(machine: &Machine) {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn page_commands_and_failover_work_from_the_host() {
+fn status_page_cli_and_failover_work_on_the_docker_host() {
     let mut net = Net::new();
     let host = net.add(1, Access::Server);
     let machine = start(host);
@@ -75,7 +75,7 @@ fn page_commands_and_failover_work_from_the_host() {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn reloaded_instances_return_after_a_reboot_and_a_power_cut() {
+fn a_config_reload_keeps_autostart_after_reboot_or_power_cut() {
     let mut net = Net::new();
     let host = net.add(1, Access::Server);
     let mut machine = start(host);

@@ -30,7 +30,7 @@ fn start_container(net: &mut Net) -> Machine {
 fn the_image_builds_serves_checks_and_backs_up() {
     let mut net = Net::new();
     let machine = start_container(&mut net);
-    // Like Docker's default network. The health check must do without this address.
+    // Docker's default network lacks ::1, so the health check must not need it.
     net.host(1).shell("ip addr del ::1/128 dev lo");
     machine.run(&task("health check"));
     machine.wait_for("docker ps --filter health=healthy | grep emnetchain");
@@ -60,7 +60,7 @@ fn the_image_builds_serves_checks_and_backs_up() {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn a_reloaded_container_returns_after_a_crash_a_reboot_and_a_power_cut() {
+fn a_config_reload_keeps_autostart_after_kill_9_reboot_or_power_cut() {
     let mut net = Net::new();
     let mut machine = start_container(&mut net);
     let room = Room::open(&machine, net.add(2, Access::Home), "emnet://host1.test");
@@ -104,7 +104,7 @@ fn a_mount_that_the_container_cannot_use_is_reported_with_its_remedy() {
 
 #[test]
 #[ignore = "needs root, bwrap, machines"]
-fn three_hosts_serve_one_name_through_an_upgrade_and_power_cuts() {
+fn a_cluster_survives_recreated_containers_and_power_cuts() {
     const SCP: &str = r#"scp() { install -D -t "/root/${!#}" "${@:1:$#-1}"; }"#;
     let [build, configure, start, check, remove] = scripts("docker/README.md");
     let mut net = Net::new();

@@ -1,4 +1,4 @@
-//! Replays the commands of the pages in `deploy/kubernetes`. An unknown command fails the test.
+//! Replays the commands of the guides in `deploy/kubernetes`. An unknown command fails the test.
 
 use std::{fs, path::PathBuf};
 

@@ -48,7 +48,7 @@ fn expect_ids(operator: &mut Operator, ids: &[u64]) {
 
 #[test]
 #[ignore = "needs root, bwrap, machines, python3"]
-fn a_pod_that_lost_its_volume_returns_by_one_command() {
+fn a_lost_volume_is_replaced_and_routine_procedures_work() {
     let mut operator = install();
     lose_volume(&mut operator, 2);
     operator.set.reconcile();
@@ -69,7 +69,7 @@ fn a_pod_that_lost_its_volume_returns_by_one_command() {
 
 #[test]
 #[ignore = "needs python3"]
-fn neither_an_update_nor_one_node_can_take_two_voters_down() {
+fn no_update_or_single_machine_can_take_two_voters_down() {
     let set = yaml(&deploy("kubernetes/statefulset.yaml"))["spec"].take();
     assert_eq!(set["updateStrategy"]["type"], "OnDelete", "a rolling update ignores the budget");
     let budget = yaml(&deploy("kubernetes/disruption.yaml"))["spec"].take();

@@ -41,7 +41,7 @@ fn start(cluster: &mut Cluster, instance: usize) {
 }
 
 #[test]
-fn a_healthy_member_and_bad_input_are_refused() {
+fn replace_refuses_a_healthy_instance_and_bad_input() {
     let cluster = Cluster::start(&[]);
     for asked in cluster.ids() {
         for member in ["1", "2", "3"] {
@@ -71,7 +71,7 @@ fn without_a_quorum_health_fails_and_nothing_is_replaced() {
 }
 
 #[test]
-fn a_replacement_continues_after_the_removal_and_never_takes_over_old_data() {
+fn a_removed_instance_can_be_replaced_but_not_on_its_old_data() {
     let mut cluster = Cluster::start(&[]);
     let mut removed = cluster.take(2);
     done(cluster.at(1), &["remove", "2"]);
@@ -93,7 +93,7 @@ fn a_replacement_continues_after_the_removal_and_never_takes_over_old_data() {
 /// In the last round, no id of the configuration or the certificates is a member any more.
 #[test]
 #[ignore = "long"]
-fn every_member_is_replaced_in_turn_with_its_old_certificate() {
+fn every_instance_is_replaced_in_turn_without_new_certificates() {
     let mut cluster = Cluster::new(&[]);
     cluster.make_certificates();
     cluster.start_these(&[1, 2, 3]);

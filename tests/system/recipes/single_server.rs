@@ -6,7 +6,7 @@ use crate::support::{
     net::{Access, Net},
 };
 
-/// The page's first step. A single file stands in for the npm package.
+/// The guide's first step. A single file stands in for the npm package.
 const COPY_FILES: &str = r"
 cp target/release/EMNetChain deploy/systemd/emnetchain.* /root
 sed -n '/^<!doctype/,/^<.script>/p' proto-docs/tutorial.md > /root/index.html
@@ -24,7 +24,7 @@ echo '{"pebble": {"listenAddress": "127.0.0.1:14000", "managementListenAddress":
     "certificate": "pebble.crt", "privateKey": "pebble.key", "httpPort": 80}}' > pebble.json
 PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 pebble -config pebble.json"#;
 
-/// Admits only the ports in the page's table.
+/// Admits only the ports in the guide's table.
 const FIREWALL: &str = "table inet firewall { chain in {
     type filter hook input priority 0; policy drop
     iifname lo accept; ct state established,related accept; meta l4proto ipv6-icmp accept

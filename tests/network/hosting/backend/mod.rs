@@ -100,7 +100,7 @@ fn back_ends_outlive_an_instance_that_hangs() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, nginx, npm, python3-backend"]
-fn back_ends_with_a_timeout_outlive_a_host_that_falls_silent() {
+fn back_ends_with_a_timeout_outlive_an_unplugged_instance() {
     let site = BackEndSite::new();
     site.prefer(1);
     let followers = Followers::start(&site, &["recipe"]);
@@ -110,7 +110,7 @@ fn back_ends_with_a_timeout_outlive_a_host_that_falls_silent() {
     followers.expect_service(&site, "unplugged");
 }
 
-/// Stands in for a stopped instance while `action` runs: it reads one change, sends this response
+/// Stands in for a stopped instance while `action` runs: it reads one POST, sends this response
 /// and closes the connection.
 fn with_stand_in<T>(site: &BackEndSite, id: u8, response: &str, action: impl FnOnce() -> T) -> T {
     let listener = site.hosted.net.host(id).within(|| TcpListener::bind("127.0.0.1:9180").unwrap());
@@ -152,7 +152,7 @@ fn nginx_retries_a_write_only_if_it_certainly_had_no_effect() {
     site.hosted.kill(2);
     site.hosted.kill(3);
     assert_eq!((site.post_result(1, "nobody"), site.curl(1, READ, &[]).0), (503, 503));
-    // nginx skips host 3, which refuses connections. Host 2 takes the change and never responds.
+    // nginx skips host 3, which refuses connections. Host 2 reads the POST and never responds.
     site.hosted
         .net
         .host(3)

@@ -51,7 +51,7 @@ fn restore(hosted: &mut Hosted) -> String {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_backup_is_restored_under_live_nodes() {
+fn client_nodes_stay_linked_through_a_restore() {
     // By default, each stop would wait for clients that have no other instance to move to.
     let mut hosted = Hosted::with(0, &["--shutdown-deadline", "1s"], None);
     [10, 11, 12].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
@@ -83,7 +83,7 @@ fn a_backup_is_restored_under_live_nodes() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn the_last_instance_seeds_a_new_cluster_even_after_an_earlier_restore() {
+fn a_cluster_is_restored_twice_from_its_only_surviving_instance() {
     let mut hosted = start_with_chain();
     let [check, back_up] = section("When a majority is lost");
     for (survivor, voters) in [(3, [1, 1_000_002, 1_000_003]), (2, [1, 2_000_002, 2_000_003])] {
@@ -105,7 +105,7 @@ fn the_last_instance_seeds_a_new_cluster_even_after_an_earlier_restore() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn an_instance_recovers_from_a_wrong_registry_and_a_full_disk() {
+fn the_runbook_repairs_a_wrong_registry_and_a_full_disk() {
     let mut hosted = start_with_chain();
     replace_a_wrong_registry(&mut hosted);
     free_a_full_disk(&mut hosted);

@@ -100,7 +100,7 @@ fn look_at_a_socket(hosted: &mut Hosted) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_lost_instance_is_replaced_by_another_host() {
+fn a_lost_instance_is_replaced_on_a_new_machine() {
     let mut hosted = start_with_chain();
     hosted.kill(3);
     fs::remove_dir_all(hosted.data_dir(3)).unwrap();
