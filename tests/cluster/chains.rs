@@ -13,7 +13,7 @@ fn expect_repair(at: [&Service; 2], ids: [&str; 2], before: Member, after: Membe
     assert_eq!(other.rest(), repaired(&before.head()));
 }
 
-/// Reconnects a linked client, and expects its neighbours' addresses and a closed connection.
+/// Repeats a linked client's CONNECT. Expects its neighbours' addresses and a closed connection.
 pub(super) fn expect_neighbours(at: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(at.chain(), member.connect());
     let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
@@ -40,11 +40,11 @@ fn the_third_of_five_is_lost(ids: [&str; 2]) {
 }
 
 #[test]
-fn clients_of_all_instances_form_one_chain_that_is_repaired_after_a_leave() {
+fn a_chain_across_instances_is_repaired_after_a_client_leaves() {
     the_third_of_five_is_lost(["given at parting", "given at parting"]);
 }
 
 #[test]
-fn a_crash_is_repaired_by_neighbours_at_different_instances() {
+fn a_dead_clients_neighbours_relink_through_different_instances() {
     the_third_of_five_is_lost(["an id", "another id"]);
 }

@@ -1,4 +1,4 @@
-//! Membership changes while a member is down, and members that move, join late or were removed.
+//! Cluster members (instances) that are down, change their address, join late or were removed.
 //! Each refusal must tell the operator the cause and the remedy.
 
 use std::time::Duration;
@@ -64,7 +64,7 @@ fn a_removal_that_leaves_no_majority_is_refused() {
 }
 
 #[test]
-fn a_wrong_address_of_a_new_member_is_corrected_while_the_leader_runs() {
+fn adding_an_instance_again_corrects_its_address() {
     let dir = TempDir::new().unwrap();
     let first = free_address().to_string();
     let alone = Service::start(&dir.path().join("1"), &["--raft-addr", &first]);
@@ -79,7 +79,7 @@ fn a_wrong_address_of_a_new_member_is_corrected_while_the_leader_runs() {
 }
 
 #[test]
-fn a_member_that_moves_is_found_at_its_new_address_and_serves_clients_there() {
+fn an_instance_moved_to_a_new_raft_address_can_lead_and_serve() {
     let (cluster, leader, moved, living) = with_a_dead_follower();
     let members = [0, 1].map(Member);
     let mut tip = chain_through(&members, || cluster.at(living));
@@ -136,7 +136,7 @@ fn different_spellings_of_an_address_count_as_the_same_address() {
 
 /// A recent heartbeat does not prove that the member is still running.
 #[test]
-fn a_member_that_was_stopped_just_now_can_be_moved_at_once() {
+fn a_just_killed_instance_can_be_given_a_new_address() {
     let mut cluster = Cluster::start(&[]);
     let (leader, stopped) = (cluster.leader(), cluster.followers()[0]);
     cluster.kill(stopped);
@@ -162,9 +162,9 @@ fn an_instance_without_a_member_list_joins_once_it_is_added() {
     eventually("it serves", || is_ready(&second));
 }
 
-/// A removed member can no longer serve clients, and the operator may not stop it at once.
+/// A removed member can no longer serve clients, and the operator might leave it running.
 #[test]
-fn a_removed_member_that_keeps_running_disconnects_its_clients() {
+fn a_removed_instance_that_still_runs_disconnects_its_clients() {
     let cluster = Cluster::start(&[]);
     let (leader, removed) = (cluster.leader(), cluster.followers()[0]);
     let mut waiting = Client::say(cluster.at(removed).chain(), Member(0).connect());
@@ -181,7 +181,7 @@ fn a_removed_member_that_keeps_running_disconnects_its_clients() {
 }
 
 #[test]
-fn a_restarted_removed_member_reports_its_removal() {
+fn an_instance_removed_while_down_says_so_on_restart() {
     let mut cluster = Cluster::start(&[]);
     let (leader, removed) = (cluster.leader(), cluster.followers()[0]);
     cluster.kill(removed);

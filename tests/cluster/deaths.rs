@@ -10,7 +10,7 @@ use crate::{
     support::{Client, Member, PATIENCE, eventually, reconnect, repaired, told},
 };
 
-/// Returns the shared repair id and the sockets of two callers that belong to no chain.
+/// Returns the shared repair id and the addresses of two clients that are in no chain.
 fn strangers(number: usize) -> [(String, String); 2] {
     let socket = |part: usize| format!("127.0.0.9:{}", 2000 + 2 * number + part);
     [0, 1].map(|part| (format!("id {number}"), socket(part)))
@@ -21,7 +21,7 @@ fn ask((id, socket): &(String, String), cluster: &Cluster, at: usize) -> Client 
 }
 
 #[test]
-fn clients_of_a_killed_leader_resume_elsewhere_and_other_clients_stay_connected() {
+fn only_a_killed_leaders_clients_are_disconnected_and_they_resume_elsewhere() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let leader = cluster.leader();
     let [one, other] = cluster.followers()[..] else { panic!("there are two followers") };
@@ -63,7 +63,7 @@ fn clients_of_a_killed_leader_resume_elsewhere_and_other_clients_stay_connected(
 }
 
 #[test]
-fn clients_of_a_dead_instance_are_not_linked_until_they_return() {
+fn after_the_resume_grace_a_dead_instances_client_gets_no_new_link() {
     let mut cluster = Cluster::start(&["--resume-grace", "1s"]);
     let [dying, living] = cluster.followers()[..] else { panic!("there are two followers") };
     let [first, dead, newcomer] = [0, 1, 2].map(Member);
@@ -134,7 +134,7 @@ fn a_frozen_leader_disconnects_its_clients_when_it_resumes() {
 
 #[test]
 #[ignore = "long"]
-fn clients_of_a_dead_instance_are_still_linked_during_the_resume_grace() {
+fn in_the_resume_grace_a_newcomer_is_linked_to_a_dead_instances_client() {
     let mut cluster = Cluster::start(&["--resume-grace", "10min"]);
     let [dying, living] = cluster.followers()[..] else { panic!("there are two followers") };
     let [first, second, third] = [0, 1, 2].map(Member);

@@ -80,7 +80,7 @@ fn is_any_instance_running(dev: &Terminal) -> bool {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
+fn nodes_keep_talking_while_instances_are_killed_one_at_a_time() {
     let laptop = Laptop::new();
     let dev = laptop.start_cluster();
     for (chain, http) in [(8081, 9180), (8083, 9181), (8085, 9182)] {
@@ -119,7 +119,7 @@ fn nodes_keep_talking_while_each_instance_is_killed_and_restarted() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn instances_end_with_the_command_but_their_data_is_kept() {
+fn instances_exit_when_dev_ends_and_keep_their_data() {
     let laptop = Laptop::new();
     for name in ["KILL", "INT", "TERM"] {
         let mut dev = laptop.start_cluster();
@@ -158,7 +158,7 @@ fn the_settings_and_the_data_of_a_normal_instance_are_left_alone() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
+fn dev_avoids_ports_in_use_and_reuses_its_raft_ports_next_time() {
     let laptop = Laptop::new();
     let host = laptop.net.host(1);
     let tcp = [8080, 8083, 7182]
@@ -187,7 +187,7 @@ fn taken_ports_are_replaced_and_the_cluster_keeps_its_raft_ports() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_failing_instance_is_restarted_with_backoff_and_fails_the_next_start() {
+fn a_broken_instance_is_restarted_with_backoff_and_the_next_dev_run_fails() {
     let laptop = Laptop::new();
     let mut dev = laptop.start_cluster();
     signal_pid(pid_of(&dev, 3), "KILL");

@@ -227,7 +227,7 @@ fn two_clusters_bootstrapped_with_the_same_id_do_not_merge() {
     assert_eq!(first.get("/readyz").0, 200);
 }
 
-/// Rolls back the data directory of a follower, and then of a former leader, in a second cluster.
+/// Rolls back a follower's data directory, and then, in a fresh cluster, a former leader's.
 #[test]
 #[ignore = "long"]
 fn a_rolled_back_data_directory_is_refused() {

@@ -160,7 +160,7 @@ fn invalid_membership_changes_are_refused_with_a_remedy() {
 }
 
 #[test]
-fn a_drained_instance_takes_no_clients_and_keeps_the_data() {
+fn a_drained_instance_refuses_new_clients_but_replicates() {
     let dir = TempDir::new().unwrap();
     let raft = free_address().to_string();
     let mut first = Service::start(&dir.path().join("1"), &["--raft-addr", &raft]);
@@ -176,7 +176,7 @@ fn a_drained_instance_takes_no_clients_and_keeps_the_data() {
         (code == 503 && why.contains("drained")).then_some(())
     });
     eventually("it is closed", || TcpStream::connect(first.chain()).is_err().then_some(()));
-    // The drained instance hands over the leadership, but still replicates and serves its tip.
+    // The drained instance stops leading, but still replicates and answers the waiting tip.
     eventually("another leads", || (status(&second)["leader"] != 1).then_some(()));
     let mut next = Client::say(third.chain(), Member(2).connect());
     assert_eq!(next.object(), told("tail", &members[1].head()));

@@ -89,7 +89,7 @@ fn a_backup_under_load_contains_all_earlier_answers() {
         }
     };
     let (_, _tip) = crowd.work_while(&mut chance, || {
-        // Wait for so many clients that some keep their neighbours until the end of the test.
+        // Let enough clients join that some keep their neighbours until the test ends.
         wait_for_answers(300);
         for (round, from) in [follower, leader, follower].into_iter().enumerate() {
             wait_for_answers(150);

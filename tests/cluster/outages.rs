@@ -115,7 +115,7 @@ fn commands_report_a_lost_quorum_and_name_no_stale_leader() {
 
 #[test]
 #[ignore = "long"]
-fn a_leader_that_has_just_lost_its_quorum_reports_it_to_commands() {
+fn commands_fail_with_no_majority_right_after_the_quorum_is_lost() {
     let mut cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let others = cluster.followers();

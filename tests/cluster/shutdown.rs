@@ -11,7 +11,7 @@ use crate::{
 };
 
 #[test]
-fn a_leader_that_is_stopped_hands_over_and_lets_its_clients_wait_until_the_deadline() {
+fn on_sigterm_a_leader_hands_over_and_keeps_clients_connected_until_the_deadline() {
     let mut cluster = Cluster::start(&["--shutdown-deadline", "2s"]);
     let leader = cluster.leader();
     let members = [0, 1, 2].map(Member);

@@ -75,7 +75,7 @@ fn the_stun_client_of_coturn_is_told_its_address() {
 }
 
 #[test]
-fn a_request_may_be_cut_at_every_byte() {
+fn a_request_may_be_split_at_any_byte() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut tip: Option<(Member, Client)> = None;

@@ -87,7 +87,7 @@ fn a_chain_moves(end: impl Fn(&mut Service)) {
     let mut newcomer = Client::say(service.chain(), Member(4).connect());
     assert_eq!(newcomer.object(), told("tail", &members[3].head()));
     assert_eq!(tip.rest(), told("head", &Member(4).tail()));
-    // The restored directory survives a crash like any other data directory.
+    // The restored directory survives `kill -9` like any data directory.
     let service = service.kill_and_restart();
     let mut tip = Client::say(service.chain(), members[3].connect());
     assert_eq!(tip.rest(), told("tail", &members[2].head()) + &told("head", &Member(4).tail()));
@@ -180,7 +180,7 @@ fn an_interrupted_command_leaves_no_copy_behind() {
             assert_eq!(names(room.path()).len(), whole, "{words:?} {by}");
         }
     }
-    // A killed command cannot clean up. The next command removes that copy, but no copy in use.
+    // A killed command leaves its copy. The next command removes it, but no copy in use.
     let killed = hanging(&["check"], &one, &scratch);
     signal(&killed, "KILL");
     support::output_of(killed);

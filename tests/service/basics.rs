@@ -133,7 +133,7 @@ fn a_healthy_start_does_not_begin_with_a_warning() {
 
 /// `EMNetChain dev` relies on this behaviour to leave no instance running after it exits.
 #[test]
-fn an_instance_of_dev_exits_when_its_input_closes() {
+fn an_instance_of_dev_exits_when_stdin_closes() {
     let dir = TempDir::new().unwrap();
     let arguments = ["serve", "--exit-when-stdin-closes"].map(str::to_owned);
     let mut command = crate::support::command(&[], dir.path(), &arguments);
@@ -341,7 +341,7 @@ fn sighup_reloads_the_configuration() {
         (left <= 77_000).then_some(())
     });
 
-    // A new token counts as a change, although it is stored outside the configuration file.
+    // A new admin token counts as a change, although it is outside the configuration file.
     let token = dir.path().join("token");
     let set_token = |text: &str| {
         fs::write(&token, text).unwrap();
@@ -362,7 +362,7 @@ fn sighup_reloads_the_configuration() {
 }
 
 #[test]
-fn udp_and_emnet_are_served_if_asked_for() {
+fn emudp_and_emnet_need_their_own_flags() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("without"), &[]);
     assert!(!service.announces("EMUDP") && !service.announces("EMNet"));
@@ -390,7 +390,7 @@ fn a_data_directory_belongs_to_one_process() {
 }
 
 #[test]
-fn a_second_start_with_the_same_ports_names_the_directory_instead_of_waiting() {
+fn a_duplicate_instance_reports_the_locked_directory_and_exits_at_once() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [chain, repair] = [service.chain(), service.repair()].map(|it| it.to_string());

@@ -181,7 +181,7 @@ fn an_address_from_the_environment_is_not_prompted_for() {
 }
 
 #[test]
-fn answers_to_the_prompts_can_be_wrong_or_missing() {
+fn a_wrong_or_missing_prompt_answer_is_an_error() {
     let address = "is not an address; write ip:port or [ip]:port, such as 127.0.0.1:8081 \
                    (names are not looked up)";
     let hints = [
@@ -267,7 +267,7 @@ fn a_bad_command_line_is_refused_with_one_line() {
 
 #[test]
 #[ignore = "slow"]
-fn an_address_that_is_taken_ends_the_process() {
+fn startup_fails_if_a_port_stays_in_use() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().map(|address| (taken, address.to_string())).unwrap();
     let ends = |flag: &str, others: &str| {
@@ -306,7 +306,7 @@ fn the_flags_that_certs_prints_start_an_instance() {
 /// At boot, the service may start before the network has its addresses.
 #[test]
 #[ignore = "slow"]
-fn an_address_that_the_host_does_not_have_is_waited_for() {
+fn startup_waits_for_a_missing_local_address_then_fails() {
     let begun = emnetchain::clock::now();
     let nowhere = ["-chain-addr", "203.0.113.7:0", "-dis-addr", "127.0.0.1:0", "-http-addr", "off"];
     let output = run(&nowhere);

@@ -100,7 +100,7 @@ fn commands_accept_a_host_name_or_a_wildcard_address() {
 }
 
 #[test]
-fn a_response_from_another_program_fails_in_text_and_json_mode() {
+fn commands_reject_a_foreign_http_server_in_text_and_json_mode() {
     let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
     let at = stranger.local_addr().unwrap().to_string();
     let asked: [&[&str]; 4] =

@@ -146,7 +146,7 @@ fn with_listed_chains_the_relay_is_checked_only_on_request() {
 }
 
 #[test]
-fn a_certificate_must_be_trusted_and_have_the_name() {
+fn a_certificate_must_be_trusted_and_match_the_url() {
     let (dir, other) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let [cert, key] = make_certificate(dir.path()).map(|path| path.display().to_string());
     let [foreign, _] = make_certificate(other.path()).map(|path| path.display().to_string());

@@ -65,7 +65,7 @@ fn expect_log(service: &Service, parts: &[&str]) {
 }
 
 #[test]
-fn config_check_names_a_client_certificate_that_is_out_of_date() {
+fn config_check_names_a_client_port_certificate_that_is_out_of_date() {
     let dir = TempDir::new().unwrap();
     let files = Files::new(dir.path());
     assert_eq!(files.check(), (Some(0), String::new()));
@@ -80,7 +80,7 @@ fn config_check_names_a_client_certificate_that_is_out_of_date() {
 }
 
 #[test]
-fn a_reload_takes_only_a_valid_client_certificate_and_the_gauge_follows() {
+fn only_a_valid_client_port_certificate_is_reloaded_and_sets_the_gauge() {
     let dir = TempDir::new().unwrap();
     let files = Files::new(dir.path());
     let first = files.issue(&[[2000, 2400]]);
@@ -98,7 +98,7 @@ fn a_reload_takes_only_a_valid_client_certificate_and_the_gauge_follows() {
 }
 
 #[test]
-fn a_client_certificate_that_is_out_of_date_stops_neither_a_start_nor_other_changes() {
+fn an_out_of_date_client_port_certificate_blocks_neither_start_nor_reload() {
     for (years, why) in OUT_OF_DATE {
         let dir = TempDir::new().unwrap();
         let (files, config) = (Files::new(dir.path()), dir.path().join("config.toml"));
@@ -137,7 +137,7 @@ fn a_client_retention_below_its_minimum_gets_a_warning_and_is_accepted() {
 }
 
 #[test]
-fn a_policy_that_would_refuse_present_clients_comes_with_a_warning() {
+fn a_policy_that_would_refuse_connected_clients_prints_a_warning() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let token = dir.path().join("token");

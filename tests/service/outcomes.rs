@@ -79,7 +79,7 @@ impl Scripted {
         Self { address, posts }
     }
 
-    /// A live instance that gives this response to every change.
+    /// A fake instance that gives this response to every change.
     fn answering(answer: String) -> Self {
         Self::start(move |line| if line.starts_with("POST") { answer.clone() } else { error(400) })
     }
@@ -165,7 +165,7 @@ fn a_change_is_not_sent_to_the_proxy_of_a_stopped_instance() {
 }
 
 #[test]
-fn every_change_passes_over_instances_that_are_down_or_not_ready() {
+fn every_change_skips_instances_that_are_down_or_not_ready() {
     let (closed, proxy) = (free_address().to_string(), Scripted::proxy_of_stopped_instance());
     let (unready, healthy) = (Scripted::answering(error(503)), Scripted::healthy());
     let all = [&*closed, &proxy.address, &unready.address, &healthy.address];
@@ -181,7 +181,7 @@ fn every_change_passes_over_instances_that_are_down_or_not_ready() {
 }
 
 #[test]
-fn commands_reach_a_real_instance_behind_addresses_that_hang_or_fail() {
+fn commands_skip_addresses_that_hang_or_fail_to_reach_a_live_one() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     service.wait_ready();
@@ -212,7 +212,7 @@ fn a_failure_after_a_successful_change_is_not_reported_as_a_refusal() {
 }
 
 #[test]
-fn a_replacement_that_times_out_reports_an_earlier_attempt_with_an_unknown_outcome() {
+fn cluster_replace_on_timeout_reports_an_earlier_attempts_unknown_outcome() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     service.wait_ready();

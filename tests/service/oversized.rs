@@ -135,7 +135,7 @@ fn the_command_line_does_not_quote_a_long_input_whole() {
 
 /// The file is sparse. Unlike `/dev/zero` it ends, so a regression cannot exhaust the memory.
 #[test]
-fn a_file_with_keys_tokens_or_certificates_may_have_16_mib() {
+fn a_key_token_or_certificate_file_over_16_mib_is_refused() {
     let dir = TempDir::new().unwrap();
     let large = dir.path().join("large");
     write_token(&large, "");

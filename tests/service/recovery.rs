@@ -53,7 +53,7 @@ fn expect_repair(service: &Service, before: Member, after: Member) {
     assert_eq!(other.rest(), repaired(&before.head()));
 }
 
-/// Reconnects `member`, and expects its neighbours' addresses and then the end of the connection.
+/// Repeats `member`'s CONNECT, and expects its neighbours' addresses and a closed connection.
 fn expect_neighbours(service: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(service.chain(), member.connect());
     let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
@@ -141,7 +141,7 @@ fn the_tip_is_killed_and_a_newcomer_is_linked_to_the_survivor() {
     assert_eq!(newcomer.object(), told("tail", &b.head()));
     assert_eq!(survivor.rest(), repaired(&d.tail()));
 
-    // The newcomer comes first, and waits for the survivor to ask.
+    // This time the newcomer joins before the survivor's request.
     newcomer.reset();
     eventually("it asks no more", || (service.metric("emnetchain_asks") == 0.0).then_some(()));
     let mut newcomer = Client::say(service.chain(), e.connect());

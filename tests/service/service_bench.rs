@@ -79,12 +79,12 @@ fn the_ledger_detects_missing_and_inconsistent_links() {
     assert_found(Wrong::Contradiction, &[(0, Head, 1), (1, Tail, 0), (2, Tail, 0)]);
     assert_found(Wrong::Itself, &[(0, Head, 0)]);
     assert_found(Wrong::Unknown, &[(0, Head, 7)]);
-    // A cycle beside client 0.
+    // A cycle without client 0.
     assert_found(Wrong::NotOnePath, &[(1, Head, 2), (2, Tail, 1), (2, Head, 1), (1, Tail, 2)]);
 }
 
 #[test]
-fn the_newest_client_must_stay_connected() {
+fn the_ledger_detects_a_closed_tip() {
     let mut ledger = ledger_of(2, &[(0, Head, 1), (1, Tail, 0)]);
     ledger.closed(1);
     assert!(found(&ledger.judge(), Wrong::ClosedEarly));

@@ -80,7 +80,7 @@ impl Scene {
         self.start_with(command, line)
     }
 
-    /// Writes a file, and sends its first blocks from a peer. Returns once they have been stored.
+    /// Writes a file, and sends its first blocks from a peer. Returns once the receiver has them.
     fn send_part(&self, receiver: &Terminal, name: &str, blocks: u8, of: usize) -> BlockingNode {
         let (peer, bytes) = (self.peer(), vec![name.as_bytes()[0]; of * BLOCK]);
         fs::write(self.path(name), &bytes).unwrap();
@@ -181,7 +181,7 @@ fn a_receiver_takes_file_after_file_and_overwrites_none() {
 }
 
 #[test]
-fn a_refusal_fails_the_sender_but_not_the_other_receivers() {
+fn one_receivers_refusal_fails_the_sender_but_no_other_receiver() {
     let scene = Scene::new();
     let [small, large] =
         ["a --once --max-size 2", "b --once --max-size 3"].map(|it| scene.receiver(it));
@@ -233,7 +233,7 @@ fn mistakes_are_reported_with_their_exit_codes() {
 }
 
 #[test]
-fn a_sender_that_breaks_the_rules_creates_nothing() {
+fn invalid_offers_create_no_file_at_the_receiver() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("outer/in"), scene.peer());
     symlink("../target", scene.path("outer/in/link")).unwrap();

@@ -195,7 +195,7 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
         &["room default: 1 client, 0 links, 0 broken\n"],
     );
     let _second = join_with_ice(&service, 1, &members[1].head(), &members[1].tail());
-    // The address policy refuses the unspecified address.
+    // The service replaces 0.0.0.0 with a placeholder.
     let (mut third, link) = join_with_ice(&service, 2, "0.0.0.0:4001", "0.0.0.0:4002");
     let shown = read(&service, &["chain", "show"]);
     let [a, b, c] = [0, 1, 2].map(|at| &shown["window"][at]["serial"]);

@@ -93,7 +93,7 @@ fn a_planted_violation_of_each_rule_is_found() {
 }
 
 #[test]
-fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
+fn each_messaging_state_type_has_methods_only_in_its_own_module() {
     let all = sources(false);
     for (state, module) in [
         ("MessageTransport", "transport"),
@@ -111,7 +111,7 @@ fn the_states_of_messaging_have_methods_only_in_their_own_modules() {
 }
 
 #[test]
-fn each_part_of_the_logs_has_one_file_and_private_fields() {
+fn each_message_log_type_has_one_file_and_private_fields() {
     let all = sources(false);
     for part in
         ["ChainLogs", "Audience", "LogReceiver", "LogSender", "MessageStore", "NeighbourExchange"]

@@ -321,7 +321,7 @@ fn the_metrics_page_matches_the_code() {
     }
 }
 
-/// Compares a generated page with the checked-in file, which `UPDATE_GOLDENFILES` rewrites first.
+/// Compares a generated page with its file. `UPDATE_GOLDENFILES`, if set, rewrites the file first.
 fn expect_page(name: &str, text: &str) {
     let path = root().join(name);
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {

@@ -37,7 +37,7 @@ fn run_stages_by(function: &str, stages: &str, waived: &str) -> (i32, String) {
 
 #[test]
 #[ignore = "needs bash"]
-fn a_failed_stage_fails_the_run_after_the_other_stages() {
+fn a_failed_stage_fails_the_run_but_later_stages_run() {
     let (code, output) = run_stages("bad no-tool good", "");
     assert_eq!(code, 1, "{output}");
     assert!(output.contains("good ran") && !output.contains("continued"), "{output}");
@@ -57,7 +57,7 @@ fn a_background_stage_is_judged_like_a_foreground_stage() {
 
 #[test]
 #[ignore = "needs bash"]
-fn mutants_fail_below_85_percent_or_without_a_result() {
+fn the_mutants_stage_fails_unless_85_percent_are_caught() {
     const CARGO: &str = r#"
         cargo() {
             [ "$2" != --list ] || { echo 'src/service/relay/mod.rs:1:1: replace it'; return; }
@@ -171,7 +171,7 @@ fn a_stage_runs_again_unless_it_has_passed_with_the_same_inputs() {
 }
 
 #[test]
-fn the_stages_of_the_service_run_no_node() {
+fn the_services_test_stages_use_no_client_library() {
     let folders = ["sim", "model", "network/faults", "network/partial", "network/thin"];
     for file in folders.iter().flat_map(|it| files(&format!("tests/{it}"), &[".rs"])) {
         let text = fs::read_to_string(&file).unwrap();

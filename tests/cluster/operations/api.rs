@@ -1,5 +1,5 @@
 //! Sends the model's requests to a real instance, and translates the responses into the model's
-//! answers. A response that the manual does not allow is a panic.
+//! answers. A response that the manual forbids fails the test.
 
 use std::{
     io::{self, BufRead as _, BufReader, Write as _},

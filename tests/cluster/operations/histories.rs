@@ -1,4 +1,4 @@
-//! Several clients change join policies and remove members at all instances, while instances lag,
+//! API clients change join policies and remove room members at all instances, while instances lag,
 //! freeze and are killed. One order of their requests must explain every answer and the final
 //! state.
 //!

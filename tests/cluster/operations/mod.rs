@@ -60,8 +60,8 @@ impl Scene {
         member
     }
 
-    /// Lets the follower miss everything that `missed` does, and sends it `requests`, all at once,
-    /// before it can catch up. Returns their results.
+    /// Runs `missed` while replication to the follower is blocked, and sends the follower all
+    /// `requests` at once before unblocking it. Returns their results.
     fn while_behind<R: Send, T: Send, const N: usize>(
         &self,
         missed: impl FnOnce(),
@@ -168,7 +168,7 @@ fn a_lagging_follower_knows_whether_a_join_policy_exists() {
 }
 
 #[test]
-fn a_lagging_follower_drops_the_clients_that_it_has_not_seen_yet() {
+fn chain_drop_at_a_lagging_follower_counts_clients_it_has_not_seen() {
     let scene = Scene::start("");
     let drop_chain = |at: Addresses, ()| {
         let (request, body) = ("POST /api/v1/chain/drop", json!({"name": CHAIN}));
@@ -188,7 +188,7 @@ fn a_lagging_follower_drops_the_clients_that_it_has_not_seen_yet() {
 }
 
 #[test]
-fn a_withdrawn_shared_token_does_not_replace_an_access_token_at_a_lagging_follower() {
+fn a_lagging_follower_that_requires_access_tokens_refuses_a_withdrawn_shared_token() {
     let scene = Scene::start("access_tokens = \"required\"");
     let visit = Request::Visit { token: 1 };
     scene.at_leader(Request::Create(token(1)));

@@ -83,7 +83,7 @@ impl Reader {
         false
     }
 
-    /// Catches up, switching instance after each event. Returns the reasons of the stream's resets.
+    /// Catches up, switching instance after each event. Returns the `why` of each `reset` event.
     fn settle(&mut self, services: &[&Service]) -> Vec<Value> {
         let mut turns = services.iter().cycle();
         eventually("the reader has what the registry has", || {
@@ -222,7 +222,7 @@ fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() 
 
 #[test]
 #[ignore = "long"]
-fn chain_watch_fails_over_and_a_leaderless_instance_ends_its_streams() {
+fn the_watch_command_fails_over_and_streams_end_without_a_leader() {
     let dir = TempDir::new().unwrap();
     let mut cluster = Cluster::start(&["--access-keys-file", &keys_file(dir.path())]);
     let all = [1, 2, 3].map(|id| cluster.at(id).address("HTTP").to_string()).join(",");

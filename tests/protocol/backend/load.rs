@@ -24,7 +24,7 @@ fn start_slow(sync_time: Duration) -> (Service, TempDir) {
     (service, dir)
 }
 
-/// Opens all connections first, as an asynchronous pool does, and then closes a room on each.
+/// Opens all connections first, as an async pool does, and then sends `room/close` on each.
 fn send_at_once(service: &Service, count: usize) -> Vec<HttpConnection> {
     let open = |_| HttpConnection::open(service.address("HTTP")).unwrap();
     let (mut pool, token) = (Vec::from_iter((0..count).map(open)), manage("*"));

@@ -71,7 +71,7 @@ fn every_write_gets_a_definite_and_correct_response_during_leadership_transfers(
 }
 
 #[test]
-fn a_replacement_is_announced_like_a_removal_and_displaces_no_ban() {
+fn a_replaced_member_is_announced_as_removed_and_evicts_no_ban() {
     let (service, _dir) = start(&[]);
     let mut host = join(&service, 1, "game", "host").unwrap();
     let claims = json!({"chain": "game", "sub": "ada", "emnet": {"exclusive": true}});

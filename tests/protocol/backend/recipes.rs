@@ -69,7 +69,7 @@ fn a_game_is_not_stored_while_its_lone_player_is_away() {
 
 #[test]
 #[ignore = "needs python3-backend"]
-fn a_rematch_in_the_same_chain_replaces_no_result_and_gets_no_token() {
+fn a_finished_game_keeps_its_result_and_gets_no_new_access_token() {
     let (service, dir) = start(&[]);
     let backend = start_watching(&service, &dir);
     let ada = join(&service, 1, "blue", "ada").unwrap();
@@ -121,7 +121,7 @@ fn the_example_signs_with_the_first_secret_of_any_key_file() {
 
 #[test]
 #[ignore = "needs python3-backend"]
-fn a_join_prints_one_short_line_among_a_thousand_games() {
+fn with_1000_games_a_join_still_prints_one_short_line() {
     let (service, dir) = start(&[]);
     let backend = start_watching(&service, &dir);
     let _players = Vec::from_iter(

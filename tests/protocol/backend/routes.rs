@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_state_is_written_before_anybody_joins_and_its_room_is_listed_and_dropped() {
+fn a_room_without_members_can_be_given_a_state_listed_and_dropped() {
     let (service, dir) = start(&[]);
     let file = dir.path().join("state");
     std::fs::write(&file, "round\n1").unwrap();

@@ -30,7 +30,7 @@ fn a_stream_sends_the_member_list_and_then_each_change_with_its_text_intact() {
 
 #[test]
 #[ignore = "slow"]
-fn heartbeats_advance_the_id_and_a_stream_ends_with_its_key_or_instance() {
+fn heartbeats_advance_the_event_id_and_key_rotation_or_drain_ends_a_stream() {
     let (service, dir) = start(&[]);
     let mut stream = watch(&service, "quiet", "");
     let [_, (listed, _)] = [(); 2].map(|()| stream.event().unwrap());

@@ -20,7 +20,7 @@ fn check_config(flags: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_token_without_an_audience_is_refused_only_where_it_is_required() {
+fn a_token_may_omit_its_audience_unless_the_operator_requires_one() {
     for required in [&[][..], &["--access-audience-required", "on"]] {
         let (service, dir) = start(&[&["--access-audience", "games"], required].concat());
         let cases = [

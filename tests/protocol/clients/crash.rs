@@ -1,4 +1,4 @@
-//! A panic in a node's task is reported as a crash. Only a debug build can inject the panic.
+//! A panic in a node's task is reported as `Crashed`. Only a debug build can inject it.
 #![cfg(debug_assertions)]
 
 use emnetchain::client::{
@@ -6,7 +6,7 @@ use emnetchain::client::{
 };
 
 #[tokio::test]
-async fn the_last_event_and_every_call_say_that_the_node_has_crashed() {
+async fn after_a_panic_in_a_node_its_last_event_and_calls_say_crashed() {
     let mut node = Node::builder("127.0.0.1:9/emnetchain-test-crash").join().await.unwrap();
     let Some(NodeEvent::Refused(trouble)) = node.next().await else { panic!("no last event") };
     assert_eq!(trouble.code, Trouble::CRASHED);

@@ -38,7 +38,7 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
 
     let lines: Vec<_> = (1..=3000).map(|number| format!("{number:0200}")).collect();
     thread::scope(|scope| {
-        // The lock stops the thread that drains the reader's output.
+        // The lock blocks the thread that drains the reader's stdout.
         let blocked = reader.lines.lock().unwrap();
         service.signal("STOP");
         let sender = scope.spawn(|| pipe(&url, &lines.join("\n")));
@@ -59,7 +59,7 @@ fn piped_lines_pass_a_forwarder_and_wait_for_a_slow_reader() {
 }
 
 #[test]
-fn without_a_receiver_the_command_fails_and_counts_the_lines() {
+fn a_lone_node_fails_and_counts_undelivered_piped_lines() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let (code, stderr) = pipe(&service.chain().to_string(), &"hi\n".repeat(1000));
@@ -68,14 +68,14 @@ fn without_a_receiver_the_command_fails_and_counts_the_lines() {
 
 #[test]
 #[ignore = "long"]
-fn without_a_service_the_command_fails_and_counts_the_lines() {
+fn a_node_without_a_service_fails_and_counts_undelivered_lines() {
     let (code, stderr) = pipe(&free_address().to_string(), &"hi\n".repeat(1000));
     assert_eq!(code, Some(69));
     assert!(stderr.contains("1000 lines were not delivered within 15 s"), "{stderr}");
 }
 
 #[tokio::test]
-async fn closing_counts_the_messages_behind_a_full_queue() {
+async fn flush_after_close_counts_every_unsent_message() {
     let mut chain = Chain::join(&free_address().to_string()).await.unwrap();
     for _ in 0..140 {
         chain.broadcast("hi").await.unwrap();

@@ -1,4 +1,4 @@
-//! The Rust client's members and host, while nodes and instances fail.
+//! A room's members and host as Rust nodes see them, while nodes and instances fail.
 
 use emnetchain::client::{
     BlockingNode, Chain, DepartureReason, Host, MemberId, MembersError, NodeEvent,
@@ -141,7 +141,7 @@ fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
 }
 
 #[test]
-fn a_subscription_and_the_host_outlast_their_instance() {
+fn killing_an_instance_keeps_member_watches_and_the_host() {
     let mut cluster = Cluster::start(&[]);
     let (leader, other) = (cluster.leader(), cluster.followers()[0]);
     let [dying, staying] =

@@ -34,7 +34,7 @@ impl Stage {
         Self { url: service.chain().to_string(), service, dir, flags }
     }
 
-    /// Starts the service, which must have stopped, at the address that its nodes know.
+    /// Restarts the stopped service at the address that its nodes know.
     pub(super) fn start_again(&mut self) {
         let addresses = [&self.url, "127.0.0.1:0", "127.0.0.1:0"];
         self.service = Service::try_start_at(addresses, &[], self.dir.path(), self.flags.clone())
@@ -91,7 +91,7 @@ pub(super) async fn wait_for_link(node: &client::Node, part: Part) {
     timeout(PATIENCE, linked).await.expect("the link comes up");
 }
 
-/// Returns the next message with its sender, and panics at a gap.
+/// Returns the next message with its sender. Panics at a `Gap`.
 pub(super) async fn receive(node: &mut client::Node) -> (Option<MemberId>, Vec<u8>) {
     loop {
         let event = timeout(4 * PATIENCE, node.next()).await.expect("a message arrives").unwrap();
@@ -378,7 +378,7 @@ async fn a_program_that_does_not_read_keeps_the_newest_unreliable_messages() {
 }
 
 #[test]
-fn the_command_says_whether_a_message_was_sent_reliably() {
+fn json_output_marks_received_messages_as_reliable_or_not() {
     let stage = Stage::new();
     let json = Node::command(&stage.url, &["--json"]);
     let sender = Chain::builder(&stage.url).join_blocking().unwrap();
@@ -390,7 +390,7 @@ fn the_command_says_whether_a_message_was_sent_reliably() {
 }
 
 #[test]
-fn a_game_loop_needs_no_runtime() {
+fn blocking_nodes_need_no_async_runtime() {
     let stage = Stage::new();
     let [mut a, mut b] = [(); 2].map(|()| Chain::builder(&stage.url).join_blocking().unwrap());
     assert!(a.linked(PATIENCE) && b.linked(PATIENCE));
@@ -421,7 +421,7 @@ fn long_lines_and_tabs_arrive_unchanged() {
 }
 
 #[test]
-fn a_node_whose_output_is_not_read_still_exits() {
+fn a_node_with_a_full_stdout_exits_on_sigterm() {
     let stage = Stage::new();
     let mut sender = Node::chat_with_links(&stage.url, "ada");
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));

@@ -87,7 +87,7 @@ impl Language {
     }
 }
 
-/// Makes two tests of each scenario, so that the result says which clients have run.
+/// Makes a Rust and a Python test of each scenario, so that each has its own result.
 macro_rules! in_both_languages {
     ($($scenario:ident),* $(,)?) => {$(
         mod $scenario {
@@ -179,7 +179,7 @@ impl Node {
         signal(&self.child, name);
     }
 
-    /// Makes the node leave gracefully, as Ctrl-C does.
+    /// Sends SIGTERM, and expects a successful exit.
     fn leave(&mut self) {
         self.signal("TERM");
         let ended = eventually("it leaves", || self.child.try_wait().unwrap());
@@ -433,7 +433,7 @@ fn a_wrong_port_is_told_with_the_right_one(language: Language) {
     assert!(told.contains("this is the repair server; say CONNECT to the chain server"), "{told}");
 }
 
-/// Starts a service with TLS for its clients, and returns its certificate and its key.
+/// Starts a service with TLS for clients. Returns it and its certificate and key paths.
 fn secure_service(dir: &Path) -> (Service, [String; 2]) {
     let [certificate, key] = make_certificate(dir).map(|path| path.display().to_string());
     let flags = ["--client-tls-cert", &certificate, "--client-tls-key", &key];
@@ -530,7 +530,7 @@ fn piped_lines_are_delivered_although_stdin_closes_at_once() {
 }
 
 #[test]
-fn a_passed_token_visits_both_ends_of_the_chain_and_returns() {
+fn the_pass_flag_measures_a_round_trip_to_both_chain_ends() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let url = format!("{}?dis={}", service.chain(), service.repair());
@@ -645,7 +645,7 @@ fn urls_are_parsed_as_the_shared_vectors_say() {
 
 /// Limits the dependencies of a program that enables only the `client` feature.
 #[test]
-fn the_client_alone_needs_few_packages() {
+fn the_client_feature_needs_few_crates() {
     let mut command = Command::new(env!("CARGO"));
     command.args([
         "tree",

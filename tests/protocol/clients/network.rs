@@ -1,4 +1,4 @@
-//! The Rust client between hosts: address families, DNS outages, NATs and hanging instances.
+//! Rust nodes on separate machines: address families, DNS outages, NATs and hung instances.
 
 use std::{net::TcpListener, time::Duration};
 
@@ -68,7 +68,7 @@ fn a_node_picks_the_address_family_that_works() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
+fn nodes_link_after_dns_and_udp_outages_despite_hung_instances() {
     let dir = TempDir::new().unwrap();
     let (mut net, _service) = hosted(dir.path());
     let _frozen = net.add(2, Access::Server).within(|| TcpListener::bind("[::]:8081")).unwrap();
@@ -93,7 +93,7 @@ fn a_node_outlasts_failing_dns_blocked_udp_and_hanging_instances() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn a_loopback_node_links_within_its_host_and_beyond() {
+fn a_node_joined_via_loopback_links_locally_and_remotely() {
     let dir = TempDir::new().unwrap();
     let (mut net, _service) = hosted(dir.path());
     net.add(2, Access::Home);

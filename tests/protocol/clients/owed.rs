@@ -12,7 +12,7 @@ use super::{
 };
 use crate::support::PATIENCE;
 
-/// Starts `EMNetChain node` behind the tip.
+/// Starts `EMNetChain node` after `tip`.
 async fn process_behind(stage: &Stage, tip: &emnetchain::client::Node) -> (Node, MemberId) {
     let process = Node::command(&stage.url, &[]);
     wait_for_link(tip, Part::Head).await;

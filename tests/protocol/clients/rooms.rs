@@ -70,7 +70,7 @@ fn hear(client: &mut Client, name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_host_writes_and_watchers_readers_and_newcomers_get_the_state() {
+async fn state_written_by_the_host_reaches_watchers_readers_and_newcomers() {
     let stage = Stage::new();
     let [mut host, mut other] = stage.chain_with(watching).await;
     assert_eq!((first_state(&mut host).await, first_state(&mut other).await), (vec![], vec![]));
@@ -91,7 +91,7 @@ async fn the_host_writes_and_watchers_readers_and_newcomers_get_the_state() {
     let read = stage.join().await.state().await.unwrap();
     assert_eq!((read.version, &*read.data), (version, &large[..]));
 
-    // The state outlasts its writer, and an empty chain.
+    // The state is kept after every member has left.
     host.leave().await.unwrap();
     let is_heir = |it| matches!(it, NodeEvent::Host(it) if it.epoch > epoch);
     find(&mut other, |event| is_heir(event).then_some(())).await;
@@ -128,7 +128,7 @@ async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
 }
 
 #[tokio::test]
-async fn room_events_are_opt_in_and_older_watchers_get_the_initial_member_data() {
+async fn room_events_are_opt_in_and_old_version_clients_see_data_as_of_joining() {
     let stage = Stage::new();
     let host = stage.join_with(|it| it.data("joined")).await;
     let mut plain = stage.join_with(|it| it.watch_members(true)).await;

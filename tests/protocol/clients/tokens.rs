@@ -108,7 +108,7 @@ async fn an_invalid_token_is_refused_with_the_reason_and_adds_no_raft_log_entry(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_outlasts_the_rotation_of_its_key_and_a_restart() {
+async fn a_member_stays_after_access_key_rotation_and_service_restart() {
     let mut guarded = Guarded::new(&[]);
     let token = guarded.token(&["default", "ada"]);
     let node = guarded.join(&token).await;

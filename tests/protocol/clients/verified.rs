@@ -23,7 +23,7 @@ fn identity(node: &client::Node) -> Identity {
     (node.id(), Some(node.key()))
 }
 
-/// Returns the next message with its sender, and panics at a gap.
+/// Returns the next message with its sender. Panics at a `Gap`.
 async fn next_message(node: &mut client::Node) -> (Identity, Vec<u8>) {
     loop {
         let event = timeout(4 * PATIENCE, node.next()).await.expect("a message arrives").unwrap();
@@ -206,7 +206,7 @@ async fn the_path_is_direct_unless_one_end_has_direct_links_off() {
 }
 
 #[tokio::test]
-async fn both_kinds_of_message_keep_their_order_while_a_link_comes_up() {
+async fn sends_and_broadcasts_stay_in_order_while_a_direct_link_opens() {
     let stage = Stage::new();
     let [mut first, _b, _c] = stage.chain().await;
     let to = first.id().unwrap();

@@ -117,7 +117,7 @@ impl Crowd {
         }
     }
 
-    /// Sends a token to the last node and back, and returns the round-trip time.
+    /// Sends a message to the last node and back, and returns the round-trip time.
     pub(crate) fn pass_token(&mut self) -> Duration {
         self.tokens += 1;
         let (token, since) = (format!("T {}", self.tokens), clock::now());

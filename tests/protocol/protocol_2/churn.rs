@@ -51,18 +51,18 @@ fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16
 }
 
 #[test]
-fn a_reported_client_is_probed() {
+fn a_client_reported_lost_is_probed() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let (mut first, mut second, link) = room(&service, "red", 0);
-    // The capability is announced right behind CONNECT, so it is in the log before the report.
+    // The probe capability enters the Raft log right after CONNECT, so before the LOST.
     assert_probed(&mut first, &mut second, link, 0);
     service.expect_metric("emnetchain_v2_probes_answered_total", 1.0);
 }
 
 #[test]
 #[ignore = "slow"]
-fn an_upgrade_enables_probes_for_open_sessions_and_dropping_chains() {
+fn chain_drop_and_probes_of_open_sessions_need_a_rules_upgrade() {
     let dir = TempDir::new().unwrap();
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/data");
     let data = dir.path().join("data");
@@ -143,7 +143,7 @@ fn a_newcomer_behind_abandoned_clients_becomes_first() {
 }
 
 #[test]
-fn drop_removes_the_clients_and_delete_warns_that_the_token_is_gone() {
+fn chain_drop_removes_clients_and_chain_delete_warns_of_a_public_room() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let (first, second, _) = room(&service, "red", 0);

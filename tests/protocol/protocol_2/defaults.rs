@@ -48,7 +48,7 @@ fn instances_advertise_each_other_also_after_a_port_change() {
 }
 
 #[test]
-fn explicit_settings_win_and_are_reloaded() {
+fn udp_settings_override_defaults_and_reload() {
     let dir = TempDir::new().unwrap();
     let off = Service::start(&dir.path().join("off"), &["--udp-addr", "off"]);
     assert_eq!(advertised(&off, "udp"), BTreeSet::new());
@@ -68,7 +68,7 @@ fn explicit_settings_win_and_are_reloaded() {
 }
 
 #[test]
-fn an_instance_that_cannot_start_refuses_clients_until_it_can() {
+fn an_instance_refuses_clients_until_its_cluster_bootstraps() {
     let mut cluster = Cluster::new(&[]);
     cluster.start_these(&[1]);
     let mut legacy = Client::say(cluster.at(1).chain(), Member(2).connect());

@@ -100,7 +100,7 @@ fn all_instances_certify_with_one_key_and_connect_any_two_members() {
 }
 
 #[test]
-fn keys_are_looked_up_and_rebound_and_outlast_a_restart() {
+fn member_keys_can_be_replaced_and_survive_a_service_restart() {
     let (service, _dir) = service(&["--member-list", "off"]);
     let (a, b) = (Visitor::join(&service, "blue", 1), Visitor::join(&service, "blue", 2));
     let others = [Visitor::keyless(&service, "blue", 3, 1), Visitor::join(&service, "red", 4)];
@@ -160,7 +160,7 @@ fn a_client_joins_only_with_the_proof_for_its_own_connect() {
 }
 
 #[test]
-fn signals_and_grants_need_two_members_of_one_chain_that_allow_direct_links() {
+fn signals_and_relay_grants_need_members_of_one_chain_allowing_direct_links() {
     let (service, _dir) = service(&[]);
     let (mut a, mut b) = (Visitor::join(&service, "blue", 1), Visitor::join(&service, "blue", 2));
     let mut private = Visitor::with(&service, "blue", 3, 1, &TestKeys::new(3, false));
@@ -237,7 +237,7 @@ fn signals_to_a_member_that_does_not_read_are_dropped_and_its_session_stays_open
 }
 
 #[test]
-fn a_strict_chain_admits_only_clients_with_keys_and_tells_them() {
+fn a_strict_chain_admits_only_clients_with_keys_and_says_strict() {
     let (service, _dir) = service(&[]);
     let chain = |words: &[&str]| run(&service, &[&["chain"], words].concat());
     let (code, said) = chain(&["create", "default", "--strict", "yes"]);

@@ -222,7 +222,7 @@ impl<'a> Chain<'a> {
         self.active.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Checks that all clients get the same neighbours on reconnecting, and form one path.
+    /// Checks that each client keeps its neighbours on reconnecting, and all form one path.
     fn assert_all_is_as_told(&self, crowd: &Crowd<'_>) {
         let members = self.history.settled();
         let come_back = |member: Member| {

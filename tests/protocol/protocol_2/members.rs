@@ -73,7 +73,7 @@ impl Page {
 }
 
 #[test]
-fn a_page_is_bounded_in_bytes_and_the_pages_hold_every_member_in_order() {
+fn the_member_list_comes_in_order_in_pages_of_limited_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
     // JSON escapes each of these bytes as six characters, so 50 members need two pages.
@@ -89,7 +89,7 @@ fn a_page_is_bounded_in_bytes_and_the_pages_hold_every_member_in_order() {
 }
 
 #[test]
-fn a_subscriber_that_pages_under_churn_ends_up_with_the_correct_list() {
+fn a_subscriber_reading_pages_under_churn_gets_the_correct_list() {
     let dir = tempfile::tempdir().unwrap();
     let service = Service::start(dir.path(), &[]);
     let mut others: Vec<_> = (1..=9).map(|it| Reader::join(&service, it, "blue", "")).collect();
@@ -159,7 +159,7 @@ fn many_departures_at_once_all_reach_a_subscriber() {
     let service = Service::start(dir.path(), &[]);
     let others: Vec<_> = (1..=120).map(|it| Reader::join(&service, it, "blue", "")).collect();
     let mut reader = Reader::join(&service, 0, "blue", "");
-    // While a page is outstanding nothing is pushed, so the departures pile up.
+    // Nothing is pushed until the last page is read, so the departures pile up.
     let listed = reader.ask(json!({"watch": true, "limit": 120}));
     assert_eq!((listed.entries.len(), &listed.end["more"]), (120, &json!(true)));
     others.into_iter().for_each(Reader::leave);

@@ -1,8 +1,8 @@
-//! Signals between the clients of different instances, with real processes.
+//! SIGNAL messages between clients of different instances (real processes).
 
 use super::*;
 
-/// Opens a session with the `ice` capability and addresses that the policy refuses.
+/// Opens a session with the `ice` capability, which permits its 0.0.0.0 addresses.
 fn ice_client(service: &Service, number: u32, seq: u64) -> Talker {
     let (secret, client) = (format!("{number:022}"), Client::connect(service.chain()));
     let mut talker = Talker { secret, seq, client };
@@ -108,7 +108,7 @@ fn signals_do_not_reach_the_disk() {
 /// When the frozen follower resumes, the signal and the log entry that links the clients are both
 /// waiting. The entry needs a disk sync and the leader's commit, so the signal is ready first.
 #[test]
-fn a_signal_does_not_overtake_its_introduction_at_a_lagging_instance() {
+fn a_lagging_instance_announces_a_link_before_its_signals() {
     let cluster = Cluster::start(&[]);
     let leader = cluster.leader();
     let follower = cluster.at(leader % 3 + 1);

@@ -59,7 +59,7 @@ fn expect_rejected(service: &Service, reason: &str, count: f64) {
 }
 
 #[test]
-fn a_page_is_introduced_like_any_client_however_its_frames_are_cut() {
+fn a_web_page_joins_with_a_connect_split_across_frames() {
     let (service, _dir) = start(&[]);
     let mut first = Talker::join(&service, Member(0));
     let mut page = open(&service, &[("origin", "http://localhost:5173")]);

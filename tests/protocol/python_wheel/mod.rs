@@ -33,19 +33,19 @@ fn blocking_nodes_work_with_threads_and_signals() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
-fn forks_interruptions_timeouts_and_bad_options_end_clearly() {
+fn forks_interrupts_timeouts_and_bad_options_are_handled() {
     run("test_mishaps");
 }
 
 #[test]
 #[ignore = "needs python3, maturin"]
-fn a_crash_is_reported_as_a_crash() {
+fn a_panic_inside_a_node_raises_a_python_exception() {
     run("debug_crash");
 }
 
 #[test]
 #[ignore = "needs python3, maturin"]
-fn senders_are_verified_and_strangers_do_no_harm() {
+fn senders_are_verified_and_foreign_messages_ignored() {
     run("test_verified");
 }
 

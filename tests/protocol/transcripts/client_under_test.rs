@@ -24,7 +24,7 @@ const AWAY: Duration = Duration::from_secs(3);
 /// The interval at which the sockets are polled.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 
-/// The step between the numbers that the service assigns, so that an off-by-one error is detected.
+/// The step between the numbers that the fake service assigns, to expose off-by-one errors.
 const NUMBERS_APART: u64 = 7;
 
 /// The error for a plain JSON client, which names the transcripts that such a client can pass.
@@ -61,7 +61,7 @@ struct Play {
     stand_ins: BTreeMap<String, String>,
     /// The `seq` that the client sent most recently.
     seq: Option<u64>,
-    /// Why the most recent message did not match the expected message.
+    /// Why the client's latest message was not the expected one.
     nearly: Option<String>,
     /// Whether the service's last message was an ERROR.
     is_refused: bool,
@@ -145,7 +145,7 @@ impl Play {
         call.ok_or_else(|| "the client has closed this connection, and hears no more".to_owned())
     }
 
-    /// Returns a text from the transcript, with each name replaced by its number.
+    /// Returns a transcript's text, with each variable replaced by its number.
     fn spell(&mut self, pieces: &[Piece]) -> String {
         let mut text = String::new();
         for piece in pieces {

@@ -30,7 +30,7 @@ pub(crate) fn replay(script: &Script, host: &mut impl Host) -> Result<(), String
     clients.expect_nothing_more().map_err(|why| format!("at the end: {why}"))
 }
 
-/// The clients' open connections, and the values of the transcript's names.
+/// The clients' open connections, and the transcript's variables.
 #[derive(Default)]
 struct Clients {
     open: BTreeMap<String, Connection>,
@@ -118,7 +118,7 @@ impl Clients {
         Ok(bytes)
     }
 
-    /// Checks that no connection has unread data, or was closed unexpectedly.
+    /// Fails if a connection has unread data or was closed unexpectedly.
     fn expect_nothing_more(&mut self) -> Result<(), String> {
         for (name, connection) in &mut self.open {
             let looked = if connection.ended { Ok(()) } else { connection.expect_silence(AT_ONCE) };

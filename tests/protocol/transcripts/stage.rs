@@ -40,7 +40,7 @@ pub(crate) struct Call {
     pub(crate) words: Vec<Words>,
     /// Whether any message has arrived.
     has_begun: bool,
-    /// Whether HELLO was sent. In protocol 2, a client that half-closes has ended its session.
+    /// Whether the client was sent HELLO. From then on, its half-close ends the session.
     pub(crate) is_greeted: bool,
     /// Whether the client has closed the connection.
     pub(crate) is_over: bool,
@@ -145,7 +145,7 @@ impl Call {
         }
     }
 
-    /// Reads the messages in one packet.
+    /// Parses the complete messages in the buffer `unread`.
     fn read(&mut self) -> Result<(), String> {
         let mut objects = Deserializer::from_slice(&self.unread).into_iter::<Words>();
         let mut end = 0;

@@ -232,7 +232,7 @@ fn assert_told_again(service: &Service, history: &History, chance: &mut TestRng,
     }
 }
 
-/// Damages a file; `false` if that changes nothing.
+/// Damages a file, and returns whether it changed.
 fn damage(dir: &Path, file: &Path, harm: Harm, chance: &mut TestRng, other: &Path) -> bool {
     let path = dir.join(file);
     let before = fs::read(&path).unwrap();

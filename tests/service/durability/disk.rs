@@ -119,7 +119,7 @@ fn a_directory_in_use_is_refused() {
 
 /// A child process shares its parent's descriptors, and so their locks, until it calls `exec`.
 #[test]
-fn a_directory_reopens_while_another_thread_spawns_processes() {
+fn a_data_directory_can_be_relocked_while_processes_are_spawned() {
     let dir = TempDir::new().unwrap();
     thread::scope(|scope| {
         let spawner = scope.spawn(|| {
@@ -134,7 +134,7 @@ fn a_directory_reopens_while_another_thread_spawns_processes() {
 }
 
 #[test]
-fn another_nodes_directory_is_refused() {
+fn another_instances_directory_is_refused() {
     let dir = TempDir::new().unwrap();
     let mut service = Service::start(dir.path(), &[]);
     service.stop();

@@ -25,7 +25,7 @@ use crate::support::{
 
 const POWER_CUTS: usize = 10;
 
-/// Power cuts within which a service that does not sync must lose something.
+/// A service that never syncs must lose data within this many power cuts.
 const CANARY_CUTS: usize = 5;
 
 /// The C source of an `LD_PRELOAD` library that turns every sync into a no-op.

@@ -110,7 +110,7 @@ fn addresses_from_a_loopback_client_are_passed_on_verbatim() {
 }
 
 #[test]
-fn under_source_ip_only_the_clients_own_address_is_allowed() {
+fn the_source_ip_policy_allows_only_the_clients_own_address() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--address-policy", "source-ip"]);
     let mut client = Client::connect(service.chain());

@@ -22,7 +22,7 @@ const THREADS: u16 = 8;
 /// The allowed growth of resident memory in KiB, which covers the allocator's caches and the log.
 const GROWTH_KIB_MAX: u64 = 24 * 1024;
 
-/// The clients must leak no descriptors, memory or registry records, and must not block honest
+/// The service must leak no descriptors, memory or registry records, and keep serving honest
 /// clients.
 #[test]
 #[ignore = "long"]

@@ -54,7 +54,7 @@ fn the_oldest_silent_connections_are_closed_first_when_over_the_limit() {
     for stream in &mut silent[..32] {
         assert_eq!(stream.read(&mut [0]).unwrap(), 0, "closed in order, without a byte");
     }
-    // An honest client is silent until its request arrives, so it evicts the oldest connection.
+    // An honest client counts as silent until its request arrives, so it evicts the oldest.
     honest.rounds(5);
     let gone = eventually("all that were closed are seen as such", || {
         let gone = ended(&silent);

@@ -91,7 +91,7 @@ fn two_reflectors_do_not_keep_each_other_busy() {
 /// The responses must also stay within the global rate limit, TCP clients must be served during the
 /// flood, and an honest sender must get a response afterwards.
 #[test]
-fn a_flood_of_datagrams_costs_no_memory() {
+fn a_udp_flood_costs_little_memory() {
     const FLOOD: usize = 100_000;
     const PER_SECOND: f64 = 20_000.0;
     let dir = TempDir::new().unwrap();

@@ -110,8 +110,8 @@ fn a_tip_that_resets_is_not_announced_as_a_partner_until_it_returns() {
     assert_eq!(third.rest(), told("tail", &Member(2).head()));
 }
 
-/// A process that exits sends a FIN, just like a half-closed client. So the service responds to
-/// that client first. The client's kernel replies with a reset, and no partner gets its address.
+/// An exited client sends a FIN, just like a half-closed client. So the service writes to it before
+/// its partner. Its kernel replies with a reset, and the partner never gets its address.
 #[test]
 fn a_client_that_exits_while_waiting_is_not_announced_as_a_partner() {
     let dir = TempDir::new().unwrap();

@@ -61,7 +61,7 @@ fn start_with_slow_disk(files_max: usize) -> (Service, Syncs, TempDir) {
     (service, syncs, dir)
 }
 
-/// Closes `count` rooms, each on a connection of its own.
+/// Sends `room/close` on each of `count` new connections.
 fn close_rooms(service: &Service, count: usize) -> Vec<HttpConnection> {
     let token = manage("*");
     Vec::from_iter((0..count).map(|number| {

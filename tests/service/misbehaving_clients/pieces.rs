@@ -48,7 +48,7 @@ fn say_bytes(server: SocketAddr, text: &str) -> Client {
 
 /// Each client of one chain splits its CONNECT at a different byte, and every link is checked.
 #[test]
-fn a_connect_may_be_cut_at_every_byte() {
+fn a_connect_may_be_split_at_any_byte() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let forms: [fn(Member) -> String; 3] = [
@@ -78,7 +78,7 @@ fn a_connect_may_be_cut_at_every_byte() {
 
 /// Splits the RECONNECT of both the first and the second caller.
 #[test]
-fn a_reconnect_may_be_cut_at_every_byte() {
+fn a_reconnect_may_be_split_at_any_byte() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let [a, b] = ["10.0.0.1:1000", "[2001:db8::1]:2000"];
@@ -98,7 +98,7 @@ fn a_reconnect_may_be_cut_at_every_byte() {
 }
 
 #[test]
-fn emnet_requests_may_be_cut_and_share_packets() {
+fn emnet_requests_may_be_split_or_share_packets() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &["--emnet-addr", "127.0.0.1:0"]);
     let emnet = service.address("EMNet");

@@ -235,7 +235,7 @@ fn the_backlog_of_a_slow_receiver_is_under_half_a_second_at_one_megabit() {
 }
 
 #[test]
-fn a_connection_may_begin_with_a_proxy_header_and_ends_with_its_allocation() {
+fn a_connection_may_send_a_proxy_header_and_closes_when_its_allocation_ends() {
     let (service, _dir) = start(&[]);
     let grant = Asker::join(&service).ask();
     let mut proxied = connect(service.chain());
@@ -266,7 +266,7 @@ fn a_connection_without_an_allocation_is_closed_at_the_first_message_deadline() 
 }
 
 #[test]
-fn grants_need_a_member_and_are_limited() {
+fn only_members_get_grants_within_limits() {
     let (service, _dir) = start(&["--relay-allocations-max", "2"]);
     let relay = "{\"msg\":\"RELAY\",\"v\":2,\"part\":\"tail\",\"link\":1}\n";
     assert!(Client::say(service.chain(), relay).rest().contains("say CONNECT first"));
@@ -305,7 +305,7 @@ fn the_relay_keeps_working_during_a_drain_and_without_a_quorum() {
 }
 
 #[test]
-fn a_reload_switches_to_an_external_relay_and_off() {
+fn reloads_switch_the_relay_to_external_then_off() {
     let dir = tempfile::tempdir().unwrap();
     let [file, secret] = ["emnetchain.toml", "secret"].map(|name| dir.path().join(name));
     write_secret(&secret, "shared with coturn\n");

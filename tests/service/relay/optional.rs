@@ -53,7 +53,7 @@ fn expect_no_slot(End { mut wire, mut signer, .. }: End) {
 }
 
 #[test]
-fn a_meshed_room_leaves_every_slot_to_sessions_and_to_links_between_neighbours() {
+fn a_mesh_yields_its_relay_slots_to_sessions_and_to_links_between_neighbours() {
     // 28 slots, of which optional links may fill 21.
     let (service, _dir) = start(&["--connections-max", "32"]);
     let (mut members, ids): (Vec<_>, Vec<_>) = (1..=6).map(|it| join(&service, "mesh", it)).unzip();

@@ -58,7 +58,7 @@ fn only_the_ends_of_a_link_get_its_shared_grant() {
 }
 
 #[test]
-fn instances_with_one_external_relay_issue_one_ticket() {
+fn instances_sharing_an_external_relay_agree_on_grant_ids() {
     let dir = tempfile::tempdir().unwrap();
     let secret = dir.path().join("secret");
     write_secret(&secret, "shared with coturn\n");
