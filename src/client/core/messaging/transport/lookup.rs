@@ -108,7 +108,7 @@ impl MessageTransport {
         let is_known = self.keyring.certificate_of(member).is_some();
         // A certificate that the keyring has forgotten gets a new lookup, with the full time.
         let was_certified = |it: &KeyLookup| it.is_answered && it.outcome.is_none();
-        if !is_known && self.lookups.members.get(&member).is_some_and(|it| was_certified(it)) {
+        if !is_known && self.lookups.members.get(&member).is_some_and(was_certified) {
             self.lookups.members.remove(&member);
         }
         let is_open = self.lookups.members.get(&member).is_none_or(|it| it.outcome.is_none());
