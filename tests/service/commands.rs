@@ -173,7 +173,7 @@ fn a_backup_is_restored_into_a_fresh_file_system() {
 /// A command that is given `--http-addr` must work even if the file in `EMNETCHAIN_CONFIG` is
 /// missing.
 #[test]
-fn commands_list_only_their_own_flags_and_read_the_config_only_if_needed() {
+fn offline_commands_list_only_their_flags_and_status_reads_the_config_only_if_needed() {
     for (words, takes) in [
         (&["backup"][..], &["--http-addr", "--admin-token-file", "--data-dir"][..]),
         (&["restore"], &["--data-dir", "--node-id"]),

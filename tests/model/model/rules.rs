@@ -343,8 +343,8 @@ impl Model {
     }
 
     /// Ends a gap's window or hold-down: cuts off the clients between a head and the next waiting
-    /// socket, and links the two. If no socket waits after the head, it cuts off the rest of the
-    /// run.
+    /// socket, and links the two unless a hold-down remains between them. If no socket waits after
+    /// the head, it cuts off the rest of the run.
     pub(super) fn close_gap(&mut self, head: Name) {
         let gaps = self.gaps(&self.client(head).chain);
         let Some(gap) = gaps.into_iter().find(|gap| gap.ends.0 == head) else {

@@ -96,7 +96,7 @@ fn forbidden_addresses_get_no_response_and_are_counted() {
 }
 
 #[test]
-fn addresses_from_a_loopback_client_are_passed_on_verbatim() {
+fn allowed_addresses_from_a_loopback_client_are_passed_on_verbatim() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for (number, socket) in ALLOWED.iter().enumerate() {

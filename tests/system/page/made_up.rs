@@ -170,7 +170,7 @@ fn privileged_a_browser_member_is_shown_with_its_id_and_no_fault() {
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
-fn privileged_each_state_of_a_cluster_is_described() {
+fn privileged_a_silent_member_an_election_a_learner_and_an_error_are_described() {
     require_browser();
     let (_dir, _service, stage) = begin();
     let members = [

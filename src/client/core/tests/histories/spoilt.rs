@@ -486,7 +486,8 @@ fn a_newcomer_may_wait_for_an_unseen_crash_only_just_after_a_return() {
 #[ignore = "slow"]
 fn a_flush_may_wait_for_an_unseen_death_only_if_an_outage_has_hidden_it() {
     let mut record = expect_kept(&Script::parse(
-        "0 a start; 0.25 b start; 4.67 b cut 16.59; 6.94 a cut 9.84; 8.3 a kill; 8.64 * outage 2.26",
+        "0 a start; 0.25 b start; 4.67 b cut 16.59; 6.94 a cut 9.84; 8.3 a kill; \
+        8.64 * outage 2.26",
     ))
     .record;
     record.lives[0].end = 3 * SECOND..3 * SECOND;
