@@ -119,7 +119,7 @@ fn read_lines(stdout: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 fn a_server_listens_at_an_ipv6_address() {
     let flags = ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "[::1]:0"];
     let serving = Serving::start(&flags, "", |_| {});
-    let address = serving.banner("HTTP");
+    let [_, _, address] = ["EMNetChain", "EMDisi", "HTTP"].map(|it| serving.banner(it));
     assert!(address.starts_with("[::1]:"), "{address}");
     TcpStream::connect(address).unwrap();
 }

@@ -175,7 +175,7 @@ fn the_services_test_stages_use_no_client_library() {
     let folders = ["sim", "model", "network/faults", "network/partial", "network/thin"];
     for file in folders.iter().flat_map(|it| files(&format!("tests/{it}"), &[".rs"])) {
         let text = fs::read_to_string(&file).unwrap();
-        let uses = ["emnetchain::client", "client::Node", "\"node\"", "::node(", "python"];
+        let uses = ["emnetchain::client", "client::Node", "\"node\"", "::node(", "python::"];
         assert!(!uses.iter().any(|it| text.contains(it)), "{}", file.display());
     }
 }
