@@ -51,7 +51,7 @@ impl ChildServers {
         // This process holds the other end of each connection.
         raise_descriptor_limit().unwrap();
         let mut process = Process::new("bash")
-            .args(["-c", r#"ulimit -n "$1"; exec "$2" --exact --nocapture "$3""#, "bash"])
+            .args(["-c", r#"ulimit -n "$1"; exec "$2" --ignored --exact --nocapture "$3""#, "bash"])
             .arg(descriptors.to_string())
             .arg(std::env::current_exe().unwrap())
             .arg(std::thread::current().name().expect("a test thread has the name of its test"))
