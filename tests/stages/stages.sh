@@ -43,7 +43,11 @@ stage() {
 
 # Waits in tests have their own bounds; this one is for an unattended run that hangs all the same.
 # On a terminal, `timeout` would keep Ctrl-C from the tests.
-bounded() { if [ -t 0 ]; then "$@"; else timeout --kill-after=30 45m "$@"; fi; }
+bounded() {
+    local limit=30m
+    [ -z "${EMNETCHAIN_SOAK:-}" ] || limit=45m # a long form alone can take half an hour
+    if [ -t 0 ]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
+}
 
 # The network tests of a release run the program that the stage `dist` has built.
 use_shipped_program() {
