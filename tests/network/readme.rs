@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The path of the URL at which the README's chat and program meet.
-pub(crate) const CHAT_ROOM: &str = "/chat";
+const CHAT_ROOM: &str = "/chat";
 
 fn wait_for_clients(host: &Host, count: u32) {
     eventually(&format!("the service has {count} clients"), || {

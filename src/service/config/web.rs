@@ -60,6 +60,10 @@ fn origin(text: &str) -> Result<WebOrigin, ValueError> {
     match text.to_ascii_lowercase().as_str() {
         "*" => Ok(WebOrigin::Any),
         "loopback" => Ok(WebOrigin::Loopback),
+        lower if lower == "null" || lower.starts_with("file:") => Err(ValueError(format!(
+            "{text:?} cannot be listed, because any site can give its pages that origin; serve \
+             the page from localhost, or admit all pages with `*`"
+        ))),
         _ => WebOrigin::exact(text).ok_or_else(|| {
             ValueError(format!(
                 "{text:?} is not an origin; write `loopback`, or one like https://game.example, in \

@@ -55,7 +55,7 @@ impl Session {
             // Refuse after the upgrade: a page's script cannot see the status of a failed
             // handshake, but it sees a close frame.
             Err(refusal) => {
-                let is_origin = refusal == WebRefusal::Origin;
+                let is_origin = matches!(refusal, WebRefusal::Origin | WebRefusal::NoOrigin);
                 self.reject(if is_origin { Rejection::Origin } else { Rejection::Proxy });
                 stream.refuse(refusal);
                 self.close(&mut |_| {}).await;

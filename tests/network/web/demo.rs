@@ -9,7 +9,6 @@ use super::{
 use crate::{
     manual::{ROOT, blocks, page},
     program,
-    readme::CHAT_ROOM,
     support::{
         eventually_eq,
         net::{Access, Host, Net},
@@ -76,7 +75,7 @@ fn make_demo_stays_on_loopback_and_shows_the_readmes_greeting() {
     let browser = Browser::without_site(laptop);
     let [example] = blocks(&page("README.md"), "python");
     let mut command = laptop.command(wheel_python());
-    command.args(["-Iu", "-c", &example.replace(CHAT_ROOM, "")]);
+    command.args(["-Iu", "-c", &example]);
     let ada = enter(&browser, LAPTOP_URL, "ada");
     let _greeter = Terminal::start(command);
     ada.expect(&format!("{CHAT}.endsWith('to you: hello, ada')"));

@@ -7,6 +7,8 @@ use super::{
 };
 use crate::manual::{blocks, page};
 
+const TRUSTED_TYPES: &str = "require-trusted-types-for 'script'";
+
 /// Evaluates to a join's outcome.
 const JOIN: &str = "join('ws://127.0.0.1:8081').then(() => 'joined', (it) => `${it.code} ${it}`)";
 
@@ -40,11 +42,30 @@ fn the_documented_csp_works_and_errors_name_a_missing_directive() {
         (policy.replace(":8081", ":8082"), "forbidden EMNetChainError", "connect-src"),
         (policy.replace("'wasm-unsafe-eval'", ""), "failed EMNetChainError", "'wasm-unsafe-eval'"),
         (format!("worker-src 'none'; {policy}"), "failed EMNetChainError", "worker-src"),
+        (format!("{TRUSTED_TYPES}; {policy}"), "failed EMNetChainError", "a default policy"),
     ] {
         let tab = browser.open(&format!("{SITE}/~{}/test/", policy.replace('/', "%2F")));
         let outcome = tab.run(JOIN);
         let outcome = outcome.as_str().unwrap();
         assert!(outcome.starts_with(start) && outcome.contains(cause), "{policy}: {outcome}");
+        tab.ask("close", ());
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn the_advice_for_trusted_types_works_and_a_missing_worker_is_named() {
+    build_package();
+    let manual = page("proto-docs/clients/web/README.md");
+    let policy = manual.lines().find(|line| line.starts_with("trustedTypes.")).unwrap();
+    let desk = Desk::new("");
+    let browser = Browser::start(desk.net.host(1));
+    for (setup, expected) in [(policy, "joined"), ("delete window.Worker;", "call join in a page")]
+    {
+        let tab = browser.open(&format!("{SITE}/~{TRUSTED_TYPES}/test/"));
+        tab.run(&format!("(() => {{ {setup} }})()"));
+        let outcome = tab.run(JOIN);
+        assert!(outcome.as_str().unwrap().contains(expected), "{outcome}");
         tab.ask("close", ());
     }
 }

@@ -12,7 +12,6 @@ use super::{
 use crate::{
     links::node::Node,
     manual::{blocks, page, quick_start},
-    readme::CHAT_ROOM,
     support::Finish as _,
     terminal::Terminal,
 };
@@ -72,7 +71,6 @@ fn the_demo_chats_with_a_terminal_and_escapes_html() {
     let desk = Desk::new("");
     let host = desk.net.host(1);
     let [_, _, _, chat, ..] = quick_start();
-    let chat = chat.replace(CHAT_ROOM, "");
     let browser = Browser::start(host);
     let open = |name| {
         let tab = browser.open(&format!("{SITE}/demo/?name={name}"));

@@ -44,7 +44,7 @@ function showError(error) {
 }
 
 const query = new URLSearchParams(location.search);
-const url = query.get("url") ?? `ws://${location.hostname}:8081/`;
+const url = query.get("url") ?? `ws://${location.hostname}:8081/chat`;
 const name = query.get("name") ?? (sessionStorage.name ??= `guest-${Math.floor(Math.random() * 1000)}`);
 byId("command").textContent = `EMNetChain node ${url} --stdin`;
 

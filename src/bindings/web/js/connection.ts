@@ -1,7 +1,7 @@
 // The page's connection to its worker: calls and their answers, and the worker's end.
 
 import { EMNetChainError, type ErrorFields } from "./error.js";
-import type { Call, Outcome, ToPage, ToWorker } from "./messages.js";
+import { type Call, type Outcome, toEngineJson, type ToPage, type ToWorker } from "./messages.js";
 import { type Bytes, read } from "./payload.js";
 import { Pipes } from "./pipes.js";
 import type { EngineThread } from "./platform.js";
@@ -42,7 +42,7 @@ export class WorkerConnection {
   /** Bytes must be a copy, because the worker takes them. */
   call(call: Call, signal?: AbortSignal, body: Bytes | Blob = new Uint8Array()): Promise<unknown> {
     return this.#inOrder(body, (bytes) =>
-      this.#request(signal, (id) => this.post({ type: "call", id, call: JSON.stringify(call), bytes }, [bytes.buffer])),
+      this.#request(signal, (id) => this.post({ type: "call", id, call: toEngineJson(call), bytes }, [bytes.buffer])),
     );
   }
 

@@ -12,6 +12,14 @@ export interface JoinRequest {
   identity: Uint8Array;
 }
 
+/**
+ * Returns JSON that the engine can read. `slice` may cut a text inside an emoji, and leave half of a
+ * surrogate pair, which UTF-8 cannot hold. It becomes U+FFFD, as in the text of a message.
+ */
+export function toEngineJson(value: unknown): string {
+  return JSON.stringify(value, (_, it: unknown) => (typeof it === "string" ? it.replace(/\p{Surrogate}/gu, "\ufffd") : it));
+}
+
 /** `Call` in ../src/calls.rs. */
 export type Call =
   | "broadcast"

@@ -3,7 +3,7 @@
 
 import { Engine, initSync } from "./engine/engine.js";
 import { describe } from "./error.js";
-import type { JoinRequest, ToPage, ToWorker } from "./messages.js";
+import { type JoinRequest, toEngineJson, type ToPage, type ToWorker } from "./messages.js";
 import type { Bytes } from "./payload.js";
 import { Sockets } from "./sockets.js";
 
@@ -118,7 +118,7 @@ function start({ engine, options, identity }: JoinRequest): void {
     return;
   }
   try {
-    shell = new Shell(JSON.stringify(options), identity, sockets);
+    shell = new Shell(toEngineJson(options), identity, sockets);
     post({ type: "started", key: shell.engine.key() });
   } catch (error) {
     post({ type: "ended", error: { code: "invalid", message: describe(error) } });

@@ -83,6 +83,11 @@ pub(in crate::server) enum WebRefusal {
          --web-origins loopback,ORIGIN"
     )]
     Origin,
+    #[error(
+        "a page from a file or a sandbox has no origin; serve it from localhost, or admit all \
+         pages with --web-origins '*'"
+    )]
+    NoOrigin,
     #[error("the service does not know the proxy at {0}; add it to --web-proxies")]
     Proxy(IpAddr),
     #[error("a proxy in --web-proxies must send the client's IP address in X-Forwarded-For")]
@@ -101,7 +106,7 @@ impl WebOptions {
         for origin in headers.get_all(ORIGIN) {
             let origin = origin.to_str().ok().and_then(WebOrigin::exact);
             if !self.origins.iter().any(|admitted| admitted.contains(origin.as_ref())) {
-                return Err(WebRefusal::Origin);
+                return Err(origin.map_or(WebRefusal::NoOrigin, |_| WebRefusal::Origin));
             }
         }
         let is_proxy = |ip: IpAddr| self.proxies.iter().any(|network| network.contains(ip));

@@ -83,6 +83,14 @@ async function fromBlob(): Promise<Worker> {
   }
 }
 
+function adviceFor(cause: string): string {
+  if (typeof Worker === "undefined") return "call join in a page, or in another context that can start a Web Worker";
+  if (/TrustedScriptURL|Trusted ?Type/i.test(cause)) {
+    return "this page requires Trusted Types, so it needs a default policy whose createScriptURL admits the worker's URL";
+  }
+  return "a content security policy needs worker-src 'self', or blob: if worker.js is not on the page's origin";
+}
+
 /** Call `loadEngine` first. */
 export async function startThread(): Promise<EngineThread> {
   let cause;
@@ -102,6 +110,6 @@ export async function startThread(): Promise<EngineThread> {
       cause ??= describe(error);
     }
   }
-  const advice = "a content security policy needs worker-src 'self', or blob: if worker.js is not on the page's origin";
-  throw new EMNetChainError({ code: "failed", message: `cannot start the worker (${String(cause)}); ${advice}` });
+  const message = `cannot start the worker (${String(cause)}); ${adviceFor(String(cause))}`;
+  throw new EMNetChainError({ code: "failed", message });
 }
