@@ -148,7 +148,7 @@ pub(super) struct AccessArgs {
 /// The arguments of every command that joins a room.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
-    /// URL of the service, such as emnet://chain.example/lobby
+    /// URL of the service, such as emnet://chain.example/lobby; or several, separated by commas
     pub(super) url: OsString,
     /// Room to join, if the URL names none [default: the unnamed room]
     #[arg(long, alias = "chain", value_name = "NAME")]
@@ -178,6 +178,12 @@ pub(super) struct JoinArgs {
 pub(super) struct NodeArgs {
     #[command(flatten)]
     pub(super) join: JoinArgs,
+    /// Limit the room to N members; all of its nodes give the same N
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    pub(super) seats: Option<u16>,
+    /// Join any room of this name that has a free seat, or a new room
+    #[arg(long, requires = "seats")]
+    pub(super) quick_match: bool,
     /// Keep the node's identity in this file across restarts
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     #[arg(value_parser = parse::path(), long_help = help::SECRET_FILE)]
@@ -260,7 +266,7 @@ pub(super) struct ReceiveArgs {
 
 #[derive(Debug, Args)]
 pub(super) struct DoctorArgs {
-    /// URL of the service, as for `node`; or the ws:// or wss:// URL of a web page's `join`
+    /// One URL of the service, as for `node`; or the ws:// or wss:// URL of a web page's `join`
     pub(super) url: OsString,
     /// Origin of the page to check, such as `https://game.example`
     #[arg(long, value_name = "ORIGIN")]
@@ -389,7 +395,7 @@ pub(super) struct TokenArgs {
     #[arg(required_unless_present = "manage")]
     pub(super) user: Option<String>,
     /// Print a back end's token, without USER; NAME may be '*'
-    #[arg(long, conflicts_with_all = ["user", "size", "moderate", "exclusive"])]
+    #[arg(long, conflicts_with_all = ["user", "size", "moderate", "exclusive", "write"])]
     manage: bool,
     /// May remove members and close the room [default: if host]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
@@ -397,6 +403,9 @@ pub(super) struct TokenArgs {
     /// On joining, replace the user's other nodes in the room
     #[arg(long)]
     pub(super) exclusive: bool,
+    /// May write the room's state without being the host
+    #[arg(long)]
+    pub(super) write: bool,
     /// How long the token is valid
     #[arg(long, value_name = "DURATION", default_value = "1h")]
     #[arg(value_parser = <Duration as Setting>::parse)]

@@ -352,7 +352,7 @@ URL:
       repair server is one port below the chain server, or at ?dis=[HOST]:PORT.
 
 Examples:
-  EMNetChain node 127.0.0.1 --stdin --name ada
+  EMNetChain node 127.0.0.1/chat --stdin --name ada
       Chat: run this in several terminals and type.
   EMNetChain node emnet://chain.example --pass
       Measure the round trip through the whole chain.

@@ -145,7 +145,7 @@ fn format_chain(report: &ChainReport) -> String {
 }
 
 /// Returns a line with the room's totals and its host.
-fn summary(ChainReport { window: shown, host, .. }: &ChainReport) -> String {
+fn summary(ChainReport { window: shown, host, seats, seats_taken, .. }: &ChainReport) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "room {}: {}, {}, {} broken",
@@ -156,6 +156,9 @@ fn summary(ChainReport { window: shown, host, .. }: &ChainReport) -> String {
     );
     if totals.cut_off > 0 {
         let _ = write!(text, ", {} cut off", totals.cut_off);
+    }
+    if let (Some(seats), Some(taken)) = (seats, seats_taken) {
+        let _ = write!(text, "; {taken} of {} taken", counted(*seats, "seat"));
     }
     if let Some(host) = host {
         // The host may lie outside the window.

@@ -80,8 +80,8 @@ pub(super) fn warn_of_plaintext_token(url: &str, tokens: [&str; 2]) {
 }
 
 /// Returns whether traffic to the service crosses a network without TLS.
-fn is_plaintext_remote(url: &str) -> bool {
-    url.parse::<ServiceUrl>().is_ok_and(|url| {
+fn is_plaintext_remote(urls: &str) -> bool {
+    urls.split(',').flat_map(str::parse).any(|url: ServiceUrl| {
         let host = &url.chain.host;
         let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
         url.scheme != Scheme::Secure && !is_local
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_token_is_safe_with_tls_and_on_this_machine() {
-        for url in ["emnet://chain.example", "chain.example/blue", "ws://192.0.2.7:1"] {
+        for url in ["emnet://chain.example", "chain.example/blue", "localhost,ws://192.0.2.7:1"] {
             assert!(is_plaintext_remote(url), "{url}");
         }
         for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {

@@ -35,8 +35,8 @@ pub(super) fn output_path() -> impl TypedValueParser<Value = PathBuf> {
 pub(super) fn chain_name(text: &str) -> Result<String, ValueError> {
     if text.is_empty() || ChainName::parse(text).is_none() {
         return Err(ValueError(format!(
-            "{text:?} is not a room name; use 1 to 64 letters, digits, dots, dashes and \
-             underscores, or `default` for the unnamed room"
+            "{text:?} is not a room name; use 1 to 64 ASCII letters, digits, dots, dashes and \
+             underscores, a name with seats such as duel~4~17, or `default` for the unnamed room"
         )));
     }
     Ok(text.to_owned())

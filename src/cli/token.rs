@@ -13,7 +13,8 @@ use super::{args::TokenArgs, failure::Failure};
 pub(super) fn run(args: TokenArgs, sources: &Sources) -> Result<(), Failure> {
     let file = sources.read_key::<Option<PathBuf>>("access_keys_file")?;
     let file = file.ok_or_else(|| Failure::usage("--access-keys-file is missing".to_owned()))?;
-    let (size, grants) = (args.size, Grants::new(args.moderate, args.exclusive));
+    let (size, mut grants) = (args.size, Grants::new(args.moderate, args.exclusive));
+    grants.write = args.write;
     let holder =
         args.user.map_or(TokenHolder::BackEnd, |name| TokenHolder::User { name, size, grants });
     let TokenAudience(audience) = sources.read_key("access_audience")?;

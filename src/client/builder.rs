@@ -3,7 +3,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -25,6 +25,7 @@ use super::{
         trouble::TroubleWarning,
     },
     options::{NodeIdentity, trim},
+    url::UrlErrorKind,
 };
 use crate::{
     base::{
@@ -51,6 +52,8 @@ pub(super) type CloseHandle = Option<oneshot::Sender<(CloseMode, Duration)>>;
 pub struct ChainBuilder {
     pub(super) url: String,
     pub(super) room: Option<String>,
+    pub(super) seats: Option<u16>,
+    pub(super) is_quick_match: bool,
     pub(super) options: NodeOptions,
     transport: TransportOptions,
     excluded: Vec<IpNetwork>,
@@ -67,8 +70,8 @@ pub struct ChainBuilder {
 
 impl Node {
     /// Returns a builder for a node that will join the chain at `url`; see [`ServiceUrl`] for the
-    /// syntax. Set any options, and then call [`ChainBuilder::join`] or
-    /// [`ChainBuilder::join_blocking`].
+    /// syntax. If the instances have no common DNS name, give their URLs separated by commas. Set
+    /// any options, and then call [`ChainBuilder::join`] or [`ChainBuilder::join_blocking`].
     ///
     /// # Examples
     /// ```no_run
@@ -88,6 +91,8 @@ impl Node {
         ChainBuilder {
             url: url.to_owned(),
             room: None,
+            seats: None,
+            is_quick_match: false,
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
             excluded: Vec::new(),
@@ -118,8 +123,9 @@ impl ChainBuilder {
     /// Sets the name of the chain to join. The URL must then name no chain, or the join fails.
     ///
     /// Use this method for a name that comes from a user, because the name is checked: the join
-    /// fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`. Pasted into a URL, an
-    /// empty name would select the default chain, and a `?` would begin the URL's options.
+    /// fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, or is a name with seats
+    /// that [`NodeSender::room`] has returned. Pasted into a URL, an empty name would select the
+    /// default chain, and a `?` would begin the URL's options.
     ///
     /// # Examples
     /// ```no_run
@@ -134,6 +140,39 @@ impl ChainBuilder {
     /// ```
     pub fn room(self, room: impl Into<String>) -> Self {
         Self { room: Some(room.into()), ..self }
+    }
+
+    /// Limits the room to this many members, from 1 to 256. A newcomer to a full room is
+    /// [refused](super::NodeEvent::Refused) with the code `ROOM_FULL`.
+    ///
+    /// The seats become part of the room's name, as in `K7QF~6`, so nodes meet only if they give
+    /// the same number. The name itself may then have at most 40 characters. This option needs
+    /// server 0.7.0.
+    pub fn seats(self, seats: u16) -> Self {
+        Self { seats: Some(seats), ..self }
+    }
+
+    /// Has the service choose the room: the oldest open room of this name that has a free seat, or
+    /// else a new room. It needs [`Self::seats`]. Off by default.
+    ///
+    /// A program that restarts with the same [`Self::secret_file`] returns to its room, as long as
+    /// that room has a member.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # use emnetchain_client as emnetchain;
+    /// use emnetchain::client::Node;
+    ///
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// let builder = Node::builder("emnet://chain.example").room("duel-v3");
+    /// let node = builder.seats(4).quick_match(true).join().await?;
+    /// node.joined().await?;
+    /// println!("{:?}", node.room()); // Some("duel-v3~4~17")
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn quick_match(self, is_quick_match: bool) -> Self {
+        Self { is_quick_match, ..self }
     }
 
     /// Sets the display name that other members see; see [`NodeOptions::name`].
@@ -324,7 +363,7 @@ impl ChainBuilder {
         suspends: SuspendSource,
     ) -> Result<(NodeDriver, NodeSender, CloseHandle), JoinFailed> {
         if self.grace > GRACE_MAX {
-            return Err(UrlError::long_grace(self.grace).into());
+            return Err(UrlError::new(&format!("{:?}", self.grace), UrlErrorKind::LongGrace).into());
         }
         getrandom::u64().map_err(std::io::Error::from)?;
         let key = identity.keys.public.signing;
@@ -345,6 +384,7 @@ impl ChainBuilder {
             links: links.subscribe(),
             departures: Default::default(),
             key,
+            room: OnceLock::new(),
             link_stats: Mutex::default(),
             rejected: Default::default(),
             reader,

@@ -116,6 +116,7 @@ mod node;
 mod node_event;
 mod options;
 mod send_error;
+mod target;
 mod url;
 #[cfg(feature = "webrtc")]
 mod webrtc;

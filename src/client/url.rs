@@ -6,9 +6,11 @@ use std::{
     str::FromStr,
 };
 
+use super::core::service::ADDRESSES_MAX;
 use crate::base::{
     host_port::{self, HostPortError},
-    limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX},
+    ids::ChainName,
+    limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX},
     sanitise::shorten,
 };
 
@@ -69,7 +71,8 @@ pub struct HostPort {
     pub port: u16,
 }
 
-/// An invalid service URL, room name or grace. The message includes a valid example.
+/// An invalid service URL, room name, number of seats or grace. The message includes a valid
+/// example.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{:?} {fault}; write it like {}", shorten(text), fault.example())]
 pub struct UrlError {
@@ -83,10 +86,21 @@ pub(super) enum UrlErrorKind {
     Scheme,
     #[error("has the path of an HTTP proxy, which only the web client can use")]
     ProxyPath,
-    #[error("names a chain with an invalid name (letters, digits, `-`, `.` and `_` only)")]
+    #[error(
+        "has an invalid room name (1 to {CHAIN_NAME_BYTES_MAX} ASCII letters, digits, `-`, `.` and \
+         `_`)"
+    )]
     ChainName,
-    #[error("names a chain, but the legacy protocol has no named chains")]
+    #[error("names a room, but the plain JSON protocol has no named rooms")]
     LegacyChain,
+    #[error("is a list, but this takes a single URL")]
+    List,
+    #[error("names another room than the first URL of its list")]
+    ListRooms,
+    #[error("has another scheme than the first URL of its list")]
+    ListSchemes,
+    #[error("is one URL too many for a list, which has at most {ADDRESSES_MAX}")]
+    LongList,
     #[error("has port 0")]
     PortZero,
     #[error("has an option that is neither dis= nor udp=")]
@@ -101,32 +115,62 @@ pub(super) enum UrlErrorKind {
     RepeatedOption,
     #[error("has user info, which is not used: pass a token as `token` (--token-file)")]
     UserInfo,
-    #[error("has a fragment, which is not used: a chain is named by /NAME")]
+    #[error("has a fragment, which is not used: a room is named by /NAME")]
     Fragment,
-    #[error("is not a room's name (1 to {CHAIN_NAME_BYTES_MAX} letters, digits, `-`, `.` and `_`)")]
+    #[error(
+        "is not a room's name (1 to {CHAIN_NAME_BYTES_MAX} ASCII letters, digits, `-`, `.` and `_`)"
+    )]
     RoomName,
-    #[error("names a chain, and so does the option `room`")]
+    #[error("names a room, and so does the option `room`")]
     TwoRooms,
-    #[error("asks for the legacy protocol, which lacks the option `room`")]
+    #[error("asks for the plain JSON protocol, which lacks the option `room`")]
     LegacyRoom,
+    #[error("is not a number of seats, which is 1 to {SEATS_MAX}")]
+    Seats,
+    #[error("needs the option `seats` for a quick match")]
+    MatchWithoutSeats,
+    #[error("cannot have seats in the plain JSON protocol")]
+    LegacySeats,
+    #[error("already has seats, so leave out the options for seats and quick match, or the `~`")]
+    SeatsTwice,
+    #[error(
+        "is too long for a room with seats, whose name has at most {SEATED_NAME_BYTES_MAX} characters"
+    )]
+    LongWithSeats,
     #[error("is too long for a grace, which is at most {} s", GRACE_MAX.as_secs())]
     LongGrace,
 }
 
 impl UrlError {
-    pub(super) fn long_grace(grace: std::time::Duration) -> Self {
-        Self { text: format!("{grace:?}"), fault: UrlErrorKind::LongGrace }
+    pub(super) fn new(text: &str, fault: UrlErrorKind) -> Self {
+        Self { text: text.to_owned(), fault }
     }
 }
 
 impl UrlErrorKind {
     fn example(self) -> &'static str {
-        if self == Self::RoomName {
-            "ada.notes"
-        } else if self == Self::LongGrace {
-            "30s"
-        } else {
-            "emnet://chain.example or emnet://127.0.0.1:8081?dis=:8080"
+        match self {
+            Self::RoomName | Self::LongWithSeats | Self::SeatsTwice => "ada.notes",
+            Self::LongGrace => "30s",
+            Self::Seats => "4",
+            Self::ListRooms | Self::ListSchemes | Self::LongList => {
+                "emnet://a.example/blue,emnet://b.example/blue"
+            }
+            Self::MatchWithoutSeats => "seats=4",
+            Self::UnknownOption | Self::RepeatedOption => "emnet://chain.example?udp=:3478",
+            Self::Brackets => "emnet://chain.example or emnet://[2001:db8::1]:8081",
+            Self::ChainName | Self::Fragment | Self::LegacyChain | Self::ProxyPath => {
+                "emnet://chain.example/ada.notes"
+            }
+            Self::Host
+            | Self::LegacyRoom
+            | Self::LegacySeats
+            | Self::List
+            | Self::Port
+            | Self::PortZero
+            | Self::Scheme
+            | Self::TwoRooms
+            | Self::UserInfo => "emnet://chain.example or emnet://127.0.0.1:8081",
         }
     }
 }
@@ -147,7 +191,7 @@ impl ServiceUrl {
     pub fn with_room(url: &str, room: Option<&str>) -> Result<Self, UrlError> {
         let service: Self = url.parse()?;
         let Some(room) = room else { return Ok(service) };
-        if room.is_empty() || !is_chain_name(room) {
+        if room.is_empty() || ChainName::parse(room).is_none() {
             Err(UrlError { text: room.to_owned(), fault: UrlErrorKind::RoomName })
         } else if !service.name.is_empty() {
             Err(UrlError { text: redact(url), fault: UrlErrorKind::TwoRooms })
@@ -169,6 +213,9 @@ impl ServiceUrl {
         if rest.contains('#') {
             return Err(UrlErrorKind::Fragment);
         }
+        if url.contains(',') {
+            return Err(UrlErrorKind::List);
+        }
         let (scheme, web_port) = match scheme.to_ascii_lowercase().as_str() {
             "emnet" => (Scheme::Plain, None),
             "emnet+seed" => (Scheme::Legacy, None),
@@ -182,7 +229,7 @@ impl ServiceUrl {
         if web_port.is_some() && name.contains('/') {
             return Err(UrlErrorKind::ProxyPath);
         }
-        if !is_chain_name(name) {
+        if ChainName::parse(name).is_none() {
             return Err(UrlErrorKind::ChainName);
         }
         if scheme == Scheme::Legacy && !name.is_empty() {
@@ -208,11 +255,6 @@ impl ServiceUrl {
             .map(|(at, port)| at.unwrap_or_else(|| HostPort { host: chain.host.clone(), port }));
         Ok(Self { chain, dis, udp, name: name.to_owned(), scheme })
     }
-}
-
-fn is_chain_name(name: &str) -> bool {
-    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-    name.chars().all(is_allowed) && name.len() <= CHAIN_NAME_BYTES_MAX
 }
 
 /// Removes the parts of a URL in which people put tokens, because errors end up in logs.
@@ -303,11 +345,14 @@ mod tests {
             ("a:70000", "has a port that"),
             ("a:0", "has port 0"),
             ("a b", "names no host"),
+            ("emnet://a,emnet://b", "is a list"),
             ("::1", "without brackets"),
             ("a?dis", "has an option"),
             ("a?tcp=b", "has an option"),
-            ("a/b/c", "names a chain with an invalid name"),
-            ("emnet+seed://a/b", "no named chains"),
+            ("a/b/c", "has an invalid room name"),
+            ("a/café", "ASCII letters"),
+            ("a/my room", "write it like emnet://chain.example/ada.notes"),
+            ("emnet+seed://a/b", "no named rooms"),
         ] {
             let told = url.parse::<ServiceUrl>().unwrap_err().to_string();
             assert!(told.contains(fault) && told.contains("emnet://chain.example"), "{told}");

@@ -18,6 +18,8 @@ mod dev;
 mod disks;
 mod divergence;
 mod identity;
+#[cfg(feature = "extra-tests")]
+mod matches;
 mod membership;
 mod moved_members;
 mod online_backup;

@@ -21,6 +21,7 @@ mod liveness;
 mod memory;
 mod mirror;
 mod model;
+mod pools;
 mod restore;
 mod rooms;
 mod run;
@@ -73,6 +74,7 @@ properties! {
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     rooms_with_an_operator: 1_000, |seed| rooms::assert_agrees(seed, Rules::V12);
     rooms_under_the_newest_rules: 1_000, |seed| rooms::assert_agrees(seed, Rules::NEWEST);
+    seats_and_quick_match: 1_000, |seed| drop(pools::assert_agrees(seed));
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_hold_each_other_down: 1_500, |seed| assert_agrees(seed, HOLD_DOWNS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);

@@ -276,8 +276,9 @@ impl World {
         let is_missing = kind == 4 && self.is_v12();
         let (user, is_invalid) =
             ((kind < 3).then_some(kind), kind == 3 || is_missing && !self.has_shared_token);
-        let grants =
+        let mut grants =
             Grants::new(random.pick(&[None, None, Some(true), Some(false)]), random.percent(25));
+        grants.write = self.registry.rules() > Rules::V12 && random.percent(25);
         let grants = if self.is_v8() && user.is_some() { grants } else { Grants::default() };
         let (rivals, stays_closed) = (self.rivals(secret, user, grants), self.refuses_newcomers());
         let expected = self.expected_refusal(secret, (user, grants), is_invalid, size).to_owned();
@@ -372,7 +373,9 @@ impl World {
         let (version, data) = (self.state.0 + random.under(5) / 4, vec![random.under(256) as u8]);
         let action = RoomAction::SetState { epoch, version, data: StateBytes(data[..].into()) };
         let (result, _) = self.ask(session, action);
-        if own_epoch != Some(epoch) {
+        let may_write =
+            self.clients.values().any(|it| it.session == Some(session) && it.grants.write);
+        if own_epoch != Some(epoch) && !may_write {
             assert_eq!(result, Err(RoomError::NotHost));
         } else if version != self.state.0 {
             assert_eq!(result, Err(RoomError::Conflict));

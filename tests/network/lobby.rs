@@ -27,16 +27,16 @@ fn join(hosted: &Hosted, number: u8) -> (Terminal, String) {
 }
 
 fn join_with(hosted: &Hosted, number: u8, token: &str) -> (Terminal, String) {
-    let terminal = start(hosted, number, token);
+    let terminal = start(hosted, number, "game", token);
     terminal.expect(": the host is");
     let id = terminal.output().split(':').next().unwrap().to_owned();
     (terminal, id)
 }
 
-fn start(hosted: &Hosted, number: u8, token: &str) -> Terminal {
+fn start(hosted: &Hosted, number: u8, room: &str, token: &str) -> Terminal {
     let mut command = hosted.net.host(FIRST_SITE + number).command(wheel_python());
     command.args(["-IB", &format!("{PAGES}/examples/lobby.py")]);
-    command.args([format!("emnet://{SERVICE_NAME}/game"), format!("player-{number}")]);
+    command.args([format!("emnet://{SERVICE_NAME}/{room}"), format!("player-{number}")]);
     command.env("ACCESS_TOKEN", token);
     Terminal::start(command)
 }
@@ -124,7 +124,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     let [ada, bob, cy, eve] = ["ada", "bob", "cy", "eve"].map(|user| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
         let output =
-            command.args(["token", "game", user, "--access-keys-file"]).arg(&private).output();
+            command.args(["token", "game~4~", user, "--access-keys-file"]).arg(&private).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     });
     let (host, _) = join_with(&hosted, 0, &ada);
@@ -133,7 +133,8 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     ["\"bob\"", "\"cy\""].into_iter().for_each(|user| _ = host.expect(user));
     host.type_line(&id);
     cheat.expect("the host has removed this member");
-    start(&hosted, 4, &eve).expect("may not return");
+    let room = host.output().split_whitespace().find(|word| word.contains('~')).unwrap().to_owned();
+    start(&hosted, 4, &room, &eve).expect("may not return");
 
     host.signal("KILL");
     INSTANCES.into_iter().for_each(|id| hosted.kill(id));

@@ -104,6 +104,7 @@ pub(crate) fn upgrade_under_load(old: Version) {
     if old.rules() == 7 {
         rooms::assert_grants_wait(cluster.at(3));
     }
+    rooms::assert_seats_wait(cluster.at(3));
     eventually("the rules are raised", || {
         operate(Current, &cluster, 2, &["upgrade"]).then_some(())
     });

@@ -24,6 +24,7 @@ namespace EMNetChain {
         public const int UnreliableBytesMax = 1180;
         public const int NeighbourBytesMax = 1200;
         public const int StateBytesMax = 16384;
+        public const int RoomSize = 65;
 
         public static string Version => ReadText(emnet_version());
     }
@@ -95,6 +96,7 @@ namespace EMNetChain {
         GraceMs = 100,
         UnreliableRate = 101,
         EventQueueBytes = 102,
+        Seats = 103,
         WatchMembers = 200,
         WatchRoom = 201,
         WatchAway = 202,
@@ -103,6 +105,7 @@ namespace EMNetChain {
         RequireEncryption = 205,
         DirectLinks = 206,
         Receive = 207,
+        QuickMatch = 208,
     }
 
     /// <summary>A failure. Translate its Result for players; its Message is for the log.</summary>
@@ -158,6 +161,19 @@ namespace EMNetChain {
 
         /// <summary>This node's id, or null until the service has accepted it.</summary>
         public ulong? Id => Read(0, (NodeHandle node, int _, out ulong id) => emnet_get_id(node, out id));
+
+        /// <summary>The room's name, such as "duel~4~17", or null until the service has accepted the node.</summary>
+        public string Room {
+            get {
+                var name = new byte[Emnet.RoomSize];
+                var length = Read(name, (NodeHandle node, byte[] buffer, out int count) => {
+                    var result = emnet_get_room(node, ref buffer[0], (UIntPtr)buffer.Length);
+                    count = Array.IndexOf(buffer, (byte)0);
+                    return result;
+                });
+                return length.HasValue ? Encoding.ASCII.GetString(name, 0, length.Value) : null;
+            }
+        }
 
         /// <summary>The host of the latest Host event that you have taken, or null. Needs WatchMembers.</summary>
         public EmnetHost? Host =>
@@ -439,7 +455,7 @@ namespace EMNetChain {
         public readonly string Name, Data, Key, User;
         /// <summary>Whether it may remove members and close the room. Null means: while it is the host.</summary>
         public readonly bool? Moderate;
-        public readonly bool IsExclusive, IsAway;
+        public readonly bool IsExclusive, IsAway, MayWrite;
 
         internal EmnetMember(IntPtr pointer) {
             var raw = Marshal.PtrToStructure<emnet_member>(pointer);
@@ -451,6 +467,7 @@ namespace EMNetChain {
             Moderate = raw.moderate < 0 ? (bool?)null : raw.moderate != 0;
             IsExclusive = raw.is_exclusive != 0;
             IsAway = raw.is_away != 0;
+            MayWrite = raw.may_write != 0;
         }
     }
 
@@ -591,6 +608,7 @@ namespace EMNetChain {
             public sbyte moderate;
             public byte is_exclusive;
             public byte is_away;
+            public byte may_write;
         }
 
         [StructLayout(LayoutKind.Sequential)]
@@ -704,6 +722,8 @@ namespace EMNetChain {
         public static extern EmnetResult emnet_set_access_token(NodeHandle node, byte[] token, out CallHandle call);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_get_id(NodeHandle node, out ulong id);
+        [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
+        public static extern EmnetResult emnet_get_room(NodeHandle node, ref byte room, UIntPtr size);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_get_host(NodeHandle node, out ulong id, out ulong epoch);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]

@@ -43,6 +43,9 @@
 // The largest state of a room: 16 KiB.
 #define EMNET_STATE_BYTES_MAX 16384
 
+// The size of a buffer that holds the name of any room, with its final zero byte.
+#define EMNET_ROOM_SIZE 65
+
 // A `timeout_ms` without a limit. Any negative number means the same.
 #define EMNET_FOREVER -1
 
@@ -144,14 +147,15 @@ enum emnet_event_kind
     // - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
     // - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
     // - "ROOM_CLOSED": the room admits no newcomers.
-    // - "REMOVED": the player was removed or is banned. `text` has the reason.
+    // - "ROOM_FULL": every seat of the room is taken.
+    // - "REMOVED": the player was removed, is banned, or has lost its seat. `text` has the reason.
     // - "REPLACED", "TAKEN_OVER": a newer node has joined as the same user, or with the same
     //   secret file.
     // - "CHAIN_DROPPED": the service's operator has emptied the room.
     // - "BAD_ADDRESS": the service refuses this node's address.
     // - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
     // - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
-    // - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
+    // - "UNSUPPORTED": the service is too old for this URL, for seats or for strict mode.
     //
     // The error that other languages call "CRASHED" is EMNET_INTERNAL.
     EMNET_EVENT_ENDED = 5,
@@ -221,7 +225,8 @@ enum emnet_option
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
     // Text: names the room in place of the URL, with 1 to 64 ASCII letters, digits, `-`, `.` and
-    // `_`. Use it for a name that comes from a user, because emnet_join() rejects any other text.
+    // `_`, or as emnet_get_room() names it. Use it for a name that comes from a user, because
+    // emnet_join() rejects any other text.
     EMNET_OPTION_ROOM = 1,
     // Text: a name of up to 32 bytes, which all members see.
     EMNET_OPTION_NAME = 2,
@@ -245,6 +250,9 @@ enum emnet_option
     EMNET_OPTION_UNRELIABLE_RATE = 101,
     // Number: the unread bytes at which senders have to wait. The default is 32 MiB.
     EMNET_OPTION_EVENT_QUEUE_BYTES = 102,
+    // Number: limits the room to 1 to 256 members. The seats become part of its name, so nodes
+    // meet only if they give the same number. Needs server 0.7.0.
+    EMNET_OPTION_SEATS = 103,
     // Flag: adds the events JOINED, LEFT, HOST and WATCH_FAILED.
     EMNET_OPTION_WATCH_MEMBERS = 200,
     // Flag: like EMNET_OPTION_WATCH_MEMBERS, and adds the events UPDATED and STATE.
@@ -262,6 +270,9 @@ enum emnet_option
     EMNET_OPTION_DIRECT_LINKS = 206,
     // Flag, 1 by default. With 0, the node gets no messages, and need not read its events.
     EMNET_OPTION_RECEIVE = 207,
+    // Flag: joins the oldest open room of this name that has a free seat, or else a new room. It
+    // needs EMNET_OPTION_SEATS.
+    EMNET_OPTION_QUICK_MATCH = 208,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -315,6 +326,8 @@ typedef struct emnet_member {
     bool is_exclusive;
     // Whether it is silent, and remains a member only because of its grace.
     bool is_away;
+    // Whether its token lets it write the room's state without being the host.
+    bool may_write;
 } emnet_member;
 
 // An event, which is read-only. The fields that its kind does not name are zero, empty, NULL or
@@ -621,7 +634,8 @@ emnet_result emnet_state(const struct emnet_node *node, struct emnet_call **call
 
 // As the host of `epoch`, starts to replace `version` of the room's state by up to
 // EMNET_STATE_BYTES_MAX. The answer has the new `version`. The call fails with EMNET_NOT_HOST if
-// the epoch is over, and with EMNET_CONFLICT if the state has another version.
+// the epoch is over, and with EMNET_CONFLICT if the state has another version. With the grant
+// `write`, any member may call it, and `epoch` is ignored.
 //
 // Like every change of the room, it finishes once a majority of the service has stored it. A
 // node's changes are made in order, at ten a second, where each 2 KiB of state counts as a change.
@@ -677,6 +691,14 @@ emnet_result emnet_set_access_token(const struct emnet_node *node,
 //
 // Ownership: `*id` is yours. Threads: any.
 emnet_result emnet_get_id(const struct emnet_node *node, emnet_id *id);
+
+// Copies the name of this node's room, such as "duel~4~17", into the `size` bytes at `room`.
+// `size` must be at least EMNET_ROOM_SIZE. A friend joins with this name as EMNET_OPTION_ROOM, and
+// without the options for seats and quick match. Until the service has accepted the node, it sets
+// an empty text and returns EMNET_AGAIN.
+//
+// Ownership: `room` is yours. Threads: any.
+emnet_result emnet_get_room(const struct emnet_node *node, char *room, size_t size);
 
 // Sets `*id` and `*epoch` from the latest EMNET_EVENT_HOST that you have taken, so they never run
 // ahead of your events. Before the first, it sets EMNET_NOBODY and 0, and returns EMNET_AGAIN. It

@@ -1,6 +1,8 @@
 // The game loop of game.c in C#. Ctrl-C or Enter leaves the game.
 //
 //   mcs Game.cs EMNetChain.cs && LD_LIBRARY_PATH=PACKAGE/lib mono Game.exe emnet://127.0.0.1/arena NAME
+//
+// With a pool in the URL, such as emnet://127.0.0.1/arena~4~, the game joins by quick match.
 using System;
 using System.Threading;
 using System.Threading.Tasks;
@@ -16,6 +18,7 @@ static class Game {
     static string Translate(string code) {
         if (code == "NO_SERVICE") return "Connecting...";
         if (code == "CHAIN_FULL") return "The room is full. Waiting for a place...";
+        if (code == "ROOM_FULL") return "The room is full.";
         return "Network error.";
     }
 
@@ -30,7 +33,7 @@ static class Game {
         }
         if (e.Kind == EmnetEventKind.Joined) Console.WriteLine($"{e.Member.Name} is n{e.Id}");
         if (e.Kind == EmnetEventKind.Left) Console.WriteLine($"n{e.Id} has left ({e.Code})");
-        if (e.Kind == EmnetEventKind.Host) Console.WriteLine($"the host is n{e.Id}");
+        if (e.Kind == EmnetEventKind.Host) Console.WriteLine($"the host is n{e.Id}, in {node.Room}");
         if (e.Kind == EmnetEventKind.Gap) Console.WriteLine($"missed laps of n{e.Id}");
         if (e.Kind != EmnetEventKind.Down && e.Text != "") {
             Console.WriteLine(Translate(e.Code));

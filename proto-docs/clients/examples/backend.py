@@ -4,8 +4,8 @@ backend.py new               prints the name of a new game, which is also the na
 backend.py token GAME USER   prints a player's access token
 backend.py watch URL...      reports the open games, and stores finished games in ./results
 
-It needs Python 3.10, ./access.keys and `pip install PyJWT httpx httpx-sse`. If the service has an
-access_audience, put it into the environment variable ACCESS_AUDIENCE.
+It needs Python 3.10, ./access.keys and `pip install 'PyJWT>=2.16' httpx httpx-sse`. If the service
+has an access_audience, put it into the environment variable ACCESS_AUDIENCE.
 """
 
 import base64
@@ -42,7 +42,7 @@ def read_secret() -> str:
 
 def sign(**claims: object) -> str:
     claims = {**claims, **AUDIENCE, "exp": int(time.time()) + 3600}
-    return jwt.encode(claims, read_secret(), algorithm="HS256")
+    return jwt.encode(claims, jwt.Key.load(read_secret(), "HS256"))
 
 
 def store_if_over(http: httpx.Client, game: str) -> None:
@@ -176,11 +176,11 @@ def watch(urls: list[str]) -> None:
 match sys.argv[1:]:
     case ["new"]:
         # A chain has one state, so a rematch in it could overwrite a result before it is stored.
-        print(uuid.uuid4().hex)
+        print(f"{uuid.uuid4().hex}~{SEATS}")
     case ["token", game, user]:
         if any(path.name.rpartition("-")[0] == game for path in RESULTS.glob("*")):
             sys.exit(f"{game} is over; `backend.py new` names a game for the rematch")
-        print(sign(chain=game, sub=user, size=SEATS, emnet={"exclusive": True}))
+        print(sign(chain=game, sub=user, emnet={"exclusive": True}))
     case ["watch", *urls] if urls:
         watch(urls)
     case _:

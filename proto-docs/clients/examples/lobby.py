@@ -1,5 +1,6 @@
 """A lobby game: [ACCESS_TOKEN=...] lobby.py emnet://127.0.0.1/game NAME (needs the wheel)
 
+Quick match seats up to four players in a room, and a friend joins by putting that room into the URL.
 Players roll dice, and the host keeps the scores in the room's state. Anyone may join late, sleep or
 crash. The host removes a player by typing its id. An empty line ends the game for all.
 """
@@ -18,12 +19,14 @@ import emnetchain as em
 # A player whose network stalls for fewer seconds keeps its seat, and the host stays the host. In
 # return, the game waits this long for a host that has crashed.
 GRACE = 10
+SEATS = 4
 
 
 def play(node: em.BlockingNode, keys: queue.Queue[str]) -> dict[str, int]:
     me, host, version, points, roll_at = node.joined(), em.Host("", -1), 0, 0, 0.0
     players: dict[str, em.Member] = {}
     scores: dict[str, int] = {}
+    print(f"{me}: playing in {node.room}", flush=True)
     while True:
         event = node.recv(timeout=0.02)
         if isinstance(event, em.State) and event.version:
@@ -75,9 +78,17 @@ if __name__ == "__main__":
     url, name, token = sys.argv[1], sys.argv[2], os.environ.get("ACCESS_TOKEN", "")
     typed: queue.Queue[str] = queue.Queue()
     threading.Thread(target=read_keys, args=[typed], daemon=True).start()
+    is_match = "~" not in url  # otherwise the URL names a room, with its seats
     try:
         with em.BlockingNode(
-            url, name=name, access_token=token, grace=GRACE, watch_room=True, watch_away=True
+            url,
+            seats=SEATS if is_match else None,
+            quick_match=is_match,
+            name=name,
+            access_token=token,
+            grace=GRACE,
+            watch_room=True,
+            watch_away=True,
         ) as player:
             print("scores:", json.dumps(play(player, typed), sort_keys=True))
     except em.DeliveryError as error:  # the scores stand, without these moves

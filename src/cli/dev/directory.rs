@@ -1,11 +1,13 @@
 //! The directory in which `EMNetChain dev` keeps the data and the logs of its instances.
 
 use std::{
-    fs, io,
+    fs::{self, File},
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
-use emnetchain_common::platform::text::read_text;
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use emnetchain_common::platform::{private::for_owner_only, secrets::exposure, text::read_text};
 use emnetchain_service::config::DevPlan;
 
 use crate::cli::failure::Failure;
@@ -23,6 +25,28 @@ To start afresh, stop it and delete this directory.
 
 /// The file with the Raft ports of the cluster, separated by spaces.
 const RAFT_PORTS: &str = "raft-ports.txt";
+
+/// The file with the key that signs access tokens.
+const ACCESS_KEYS: &str = "access.keys";
+
+/// Returns the file with the key for access tokens, and creates it if it is missing or empty.
+/// Returns `None` if others can read the file, because an instance would then refuse to start. Some
+/// file systems, such as a shared folder of a virtual machine, cannot keep a file private.
+pub(super) fn access_keys(directory: &Path) -> Result<Option<PathBuf>, Failure> {
+    let path = directory.join(ACCESS_KEYS);
+    let create = || -> io::Result<_> {
+        let mut file = for_owner_only(File::options().create(true).append(true)).open(&path)?;
+        if file.metadata()?.len() == 0 {
+            let mut key = [0; 32];
+            getrandom::fill(&mut key)?;
+            file.write_all((BASE64_STANDARD.encode(key) + "\n").as_bytes())?;
+        }
+        file.metadata()
+    };
+    let file = create()
+        .map_err(|error| Failure::disk(format!("cannot write {}: {error}", path.display())))?;
+    Ok(exposure(&file).is_none().then_some(path))
+}
 
 /// Returns the Raft ports of the cluster whose data is in the directory, or `None` without data.
 pub(super) fn raft_ports(directory: &Path) -> Option<[u16; 3]> {
@@ -84,6 +108,26 @@ mod tests {
         assert_eq!(raft_ports(directory), Some([7181, 7282, 7183]));
         fs::remove_file(file).unwrap();
         assert_eq!(raft_ports(directory), Some(DevPlan::RAFT_PORTS));
+    }
+
+    #[test]
+    fn the_key_for_access_tokens_is_made_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let read = || fs::read_to_string(access_keys(directory.path()).unwrap().unwrap()).unwrap();
+        let key = read();
+        assert!(key.trim().len() >= 32 && read() == key);
+        // A power cut can leave a new file empty.
+        fs::write(directory.path().join(ACCESS_KEYS), "").unwrap();
+        assert!(read().trim().len() >= 32 && read() != key);
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_key_that_others_can_read_is_not_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = access_keys(directory.path()).unwrap().unwrap();
+        emnetchain_common::platform::files::set_mode(&path, 0o644);
+        assert_eq!(access_keys(directory.path()).unwrap(), None);
     }
 
     #[test]

@@ -8,7 +8,11 @@
 mod directory;
 mod process;
 
-use std::{path::Path, process::ExitStatus, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::ExitStatus,
+    time::Duration,
+};
 
 use emnetchain_common::{
     base::ids::InstanceId,
@@ -57,6 +61,7 @@ async fn supervise() -> Result<(), Failure> {
 struct DevCluster {
     plan: DevPlan,
     instances: Vec<InstanceProcess>,
+    access_keys: Option<PathBuf>,
     /// The id and the process id of the leader.
     leader: Option<(InstanceId, u32)>,
     /// Whether all instances have been ready, and the URLs have been printed.
@@ -72,6 +77,7 @@ impl DevCluster {
             .map_err(|error| Failure::lacking(format!("cannot start the cluster: {error}")))?;
         directory::prepare(directory)?;
         directory::record_raft_ports(directory, &plan)?;
+        let access_keys = directory::access_keys(directory)?;
         say("Starting a cluster of three instances on this machine.")?;
         say(&format!(
             "Data and logs are in {DIRECTORY}. Delete that directory to start afresh.\n"
@@ -80,14 +86,14 @@ impl DevCluster {
         let mut instances = Vec::new();
         for config in plan.instances {
             let InstanceId(id) = config.id;
-            let mut instance = InstanceProcess::new(&plan, config, directory)?;
+            let mut instance = InstanceProcess::new(&plan, config, directory, access_keys.clone())?;
             let pid = instance.start().map_err(|error| {
                 Failure::internal(format!("cannot start instance {id}: {error}"))
             })?;
             say(&format!("instance {id} started (pid {pid})"))?;
             instances.push(instance);
         }
-        Ok(Self { plan, instances, leader: None, has_started: false })
+        Ok(Self { plan, instances, access_keys, leader: None, has_started: false })
     }
 
     /// Reports the instances that have exited, and restarts those whose delay has passed.
@@ -146,7 +152,7 @@ impl DevCluster {
             && let Some((_, leader_pid)) = self.leader
         {
             self.has_started = true;
-            say(&instructions(&self.plan, leader_pid))?;
+            say(&instructions(&self.plan, self.access_keys.as_deref(), leader_pid))?;
         }
         Ok(())
     }
@@ -172,7 +178,11 @@ fn handle_exit(
     say(&format!("instance {id} exited ({status}); restarting it in {delay} s{details}"))
 }
 
-fn instructions(DevPlan { instances, .. }: &DevPlan, leader_pid: u32) -> String {
+fn instructions(
+    DevPlan { instances, .. }: &DevPlan,
+    keys: Option<&Path>,
+    leader_pid: u32,
+) -> String {
     let rows = instances.map(|DevConfig { id, chain, http, .. }| {
         [
             id.0.to_string(),
@@ -185,6 +195,13 @@ fn instructions(DevPlan { instances, .. }: &DevPlan, leader_pid: u32) -> String 
     let [connect, reconnect] = [instances.map(|it| it.chain), instances.map(|it| it.repair)]
         .map(|[a, b, c]| format!("{}, {} or {}", a.port(), b.port(), c.port()));
     let (first, kill) = (instances[0].chain, signals::KILL_COMMAND);
+    let tokens = match keys.map(Path::display) {
+        Some(keys) => format!(
+            "Access tokens are optional. To issue one, run this in the same directory:
+  EMNetChain token chat ada --access-keys-file {keys}"
+        ),
+        None => format!("Access tokens are off, because others can read the key in {DIRECTORY}."),
+    };
     format!(
         "
 The cluster is ready. Clients can join at any instance.
@@ -194,7 +211,8 @@ Plain JSON clients send CONNECT to port {connect},
 and RECONNECT to port {reconnect}.
 
 To chat, run this in two other terminals, with different names:
-  EMNetChain node emnet://{first} --stdin --name ada
+  EMNetChain node emnet://{first}/chat --stdin --name ada
+{tokens}
 To see a failover, kill the leader: {kill} {leader_pid}
 Press Ctrl-C to stop the cluster.
 "

@@ -53,6 +53,7 @@ pub(super) struct InstanceProcess {
     program: PathBuf,
     flags: [String; 7],
     data_dir: PathBuf,
+    access_keys: Option<PathBuf>,
     endpoint: AdminEndpoint,
     child: Option<Child>,
     restart_at: Option<Instant>,
@@ -66,6 +67,7 @@ impl InstanceProcess {
         plan: &DevPlan,
         config: DevConfig,
         directory: &Path,
+        access_keys: Option<PathBuf>,
     ) -> Result<Self, Failure> {
         // Looked up once: on Linux the lookup gives a wrong path after the program is rebuilt.
         let program = env::current_exe()
@@ -83,6 +85,7 @@ impl InstanceProcess {
             program,
             flags: plan.flags(&config),
             data_dir,
+            access_keys,
             endpoint: AdminEndpoint::single(&sources)?,
             child: None,
             restart_at: None,
@@ -97,6 +100,9 @@ impl InstanceProcess {
         let mut command = Command::new(&self.program);
         command.args(["serve", "--exit-when-stdin-closes"]).args(&self.flags);
         command.arg("--data-dir").arg(&self.data_dir);
+        if let Some(file) = &self.access_keys {
+            command.arg("--access-keys-file").arg(file);
+        }
         // These variables are meant for a normal instance. On Windows their case does not matter.
         for (name, _) in env::vars_os() {
             if name.to_string_lossy().to_ascii_uppercase().starts_with("EMNETCHAIN_") {

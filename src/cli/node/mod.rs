@@ -48,7 +48,9 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
         let builder = builder
             .watch_members(watches_members)
             .watch_away(watches_members && args.grace.is_some())
-            .grace(args.grace.unwrap_or_default());
+            .grace(args.grace.unwrap_or_default())
+            .quick_match(args.quick_match);
+        let builder = args.seats.into_iter().fold(builder, ChainBuilder::seats);
         args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
     };
     joining::run_node(&args.join, configure, async |chain, name| {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use emnetchain_client::client::{
-    DepartureReason, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender, Part,
-    Status, Trouble,
+    DepartureReason, Grants, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender,
+    Part, Status, Trouble,
 };
 use emnetchain_common::{
     base::sanitise::{escaped, plain},
@@ -130,16 +130,7 @@ impl Printer {
                 complain(&format!("the service refuses this node: {trouble}"));
                 Err(EarlyExit::Refused)
             }
-            NodeEvent::Status(Status { id, trouble, .. }) => {
-                let text = match (id, trouble) {
-                    (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
-                    (_, Some(trouble)) => format!("* service unavailable, retrying: {trouble}"),
-                    (Some(id), None) => format!("* the service knows this node as {id}"),
-                    (None, None) => "* the service is reached".to_owned(),
-                };
-                let trouble = trouble.as_ref().map(ToString::to_string);
-                self.print(&text, &json!({"event": "service", "id": id, "trouble": trouble}))
-            }
+            NodeEvent::Status(status) => self.print_status(status, node.room()),
             NodeEvent::Gap { from, messages: count, .. } => self.print(
                 &format!("* missed up to {count} messages"),
                 &json!({"event": "missed", "count": count, "from": from.map(|it| it.to_string())}),
@@ -160,6 +151,21 @@ impl Printer {
             ),
             _ => Ok(()), // the type is `non_exhaustive`
         }
+    }
+
+    fn print_status(&self, status: &Status, room: Option<&str>) -> Result<(), EarlyExit> {
+        let Status { id, trouble, .. } = status;
+        // The user has not typed such a name, and needs it to invite a friend.
+        let seated = room.filter(|it| it.contains('~')).map(|it| format!(", in room {it}"));
+        let seated = seated.unwrap_or_default();
+        let text = match (id, trouble) {
+            (_, Some(trouble)) if is_about_link(trouble) => format!("* {trouble}"),
+            (_, Some(trouble)) => format!("* service unavailable, retrying: {trouble}"),
+            (Some(id), None) => format!("* the service knows this node as {id}{seated}"),
+            (None, None) => "* the service is reached".to_owned(),
+        };
+        let trouble = trouble.as_ref().map(ToString::to_string);
+        self.print(&text, &json!({"event": "service", "id": id, "room": room, "trouble": trouble}))
     }
 
     fn print_departure(
@@ -203,7 +209,7 @@ impl Printer {
         let mut event = json!({
             "event": "joined", "id": id.to_string(), "name": name, "key": key, "user": user,
         });
-        if grants.moderate.is_some() || grants.exclusive {
+        if *grants != Grants::default() {
             event["grants"] = json!(grants);
         }
         self.print(&members.joined(*id, name, node.id() == Some(*id), &notes), &event)

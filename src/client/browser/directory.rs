@@ -33,16 +33,16 @@ const THROTTLED_DELAY: [Duration; 2] = [Duration::from_secs(1), Duration::from_s
 pub enum PageUrlError {
     /// One is invalid.
     #[error(
-        "write the URL like ws://127.0.0.1:8081/CHAIN or wss://chain.example/CHAIN, without a \
-         query or a final slash, and with only letters, digits, `-`, `.` and `_` in the \
-         chain's name"
+        "write the URL like ws://127.0.0.1:8081/ROOM or wss://chain.example/ROOM, without a \
+         query or a final slash, and with only ASCII letters, digits, `-`, `.` and `_` in the \
+         room's name"
     )]
     Form,
     /// There are none, or too many.
     #[error("give from 1 to {ADDRESSES_MAX} URLs")]
     Count,
     /// They name different chains.
-    #[error("all URLs must end in the same chain's name")]
+    #[error("all URLs must end in the same room's name")]
     Chains,
 }
 

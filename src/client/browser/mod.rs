@@ -66,6 +66,7 @@ impl ChainBuilder {
         io: Io,
     ) -> Result<PageNode<impl Future<Output = ()> + use<Io>>, PageJoinError> {
         let (directory, service) = InstanceDirectory::new(urls)?;
+        let service = self.with_seats(service).map_err(JoinFailed::from)?;
         let secret = u128::from_be_bytes(*identity.first_chunk().expect("it is long enough"));
         let seed = *identity.last_chunk().expect("it is long enough");
         let identity = self.options.identity_with(&service.name, format!("{secret:032x}"), seed)?;

@@ -47,7 +47,7 @@ pub(crate) enum Input<'a> {
     },
     /// The TLS handshake of a connection is complete.
     Secured(ConnectionId),
-    /// The result of `Action::Rebind`.
+    /// A socket has a new port, after `Action::Rebind` or because the system had broken it.
     Rebound { socket: SocketId, port: u16 },
     /// A message, or a decoding error, arrived on a connection.
     Received { connection: ConnectionId, decoded: Result<Object, WireError> },

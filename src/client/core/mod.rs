@@ -472,6 +472,10 @@ impl Core {
         self.with_links(self.service.status())
     }
 
+    pub(super) fn room(&self) -> Option<&str> {
+        self.service.room_name()
+    }
+
     /// Returns how the links of tail and head run.
     pub(super) fn links(&self) -> Sides<Option<LinkInfo>> {
         Sides(Part::BOTH.map(|part| self.links.info(part.into())))

@@ -13,7 +13,7 @@ use crate::{
     base::clock,
     client::options::{node_keys, random_bytes},
     wire::{
-        room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, TOKEN_EXPIRED},
+        room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, ROOM_FULL, TOKEN_EXPIRED},
         v2::{
             Code,
             client::{CodeExt as _, Credentials, NodeRequest},
@@ -135,6 +135,7 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
             "make a token for this chain with `EMNetChain token`, and add --access-token-file"
         }
         _ if is(ROOM_CLOSED) => "have the host open the room, or name another chain",
+        _ if is(ROOM_FULL) => "name a room that has a free seat",
         _ if is(REMOVED) => "wait for the end of the ban, or use the token of another user",
         (Some(Code::BadToken), TrialChain::Temporary) => {
             return topic.skip(

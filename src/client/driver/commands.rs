@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -63,6 +63,8 @@ pub(crate) struct NodeShared {
     pub(crate) links: watch::Receiver<Sides<Option<LinkInfo>>>,
     pub(crate) departures: DepartureLog,
     pub(crate) key: MemberKey,
+    /// Set before the status has an id. A node never changes its room.
+    pub(crate) room: OnceLock<String>,
     /// The members that have a link of their own. Their queued bytes are in `send_budget`.
     pub(crate) link_stats: Mutex<BTreeMap<MemberId, LinkStats>>,
     /// Frames that were dropped for a wrong signature or seal.

@@ -97,6 +97,9 @@ impl NodeDriver {
         if is_reader_full {
             self.events.handle_full(now);
         }
+        if let Some(room) = self.core.room() {
+            self.shared.room.get_or_init(|| room.to_owned());
+        }
         // Publish the status first: an application may send as soon as it sees `Event::Up`.
         let (status, links) = (self.core.status(), self.core.links());
         self.trouble_warning.update(status.trouble.as_deref(), now);

@@ -239,7 +239,7 @@ impl Destination {
         Ok(Dialled {
             stream,
             at,
-            host: self.host(host),
+            host: self.host(host, at),
             alternatives,
             handshake,
             is_fallback: false,
@@ -248,10 +248,10 @@ impl Destination {
 
     /// Returns the name to verify the certificate against: the one that was resolved or, for an
     /// advertised IP address, the host in the URL.
-    fn host(&self, number: usize) -> String {
+    fn host(&self, number: usize, at: SocketAddr) -> String {
         let is_bare = |host: &str| host.parse::<IpAddr>().is_ok();
-        let [service, host] = [0, number].map(|number| &self.to[number].host);
-        if is_bare(host) && !is_bare(service) { service } else { host }.clone()
+        let [service, host] = [0, number].map(|number| self.resolver.host_at(&self.to[number], at));
+        if is_bare(host) && !is_bare(service) { service } else { host }.to_owned()
     }
 }
 
@@ -318,6 +318,7 @@ mod tests {
         let (tried, tls, proxy) = (Vec::new(), None, None);
         let handshakes = SlowHandshakes::default();
         let destination = Destination { to, tried, resolver, is_v4: true, tls, proxy, handshakes };
-        assert_eq!([0, 1, 2].map(|index| destination.host(index)), ["a.test", "a.test", "b.test"]);
+        let hosts = [0, 1, 2].map(|index| destination.host(index, ([192, 0, 2, 1], 1).into()));
+        assert_eq!(hosts, ["a.test", "a.test", "b.test"]);
     }
 }

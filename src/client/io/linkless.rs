@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::clock,
     client::{
-        ChainBuilder, JoinFailed, NodeEvent, ServiceUrl,
+        ChainBuilder, JoinFailed, NodeEvent,
         builder::system_random,
         core::{
             Input,
@@ -95,7 +95,7 @@ impl LinklessNodes {
         local: IpAddr,
         mut report: impl FnMut(LinklessEvent),
     ) -> Result<(), JoinFailed> {
-        let url = ServiceUrl::with_room(&builder.url, builder.room.as_deref())?;
+        let url = builder.urls()?.swap_remove(0);
         // Not shared, or the nodes would resume each other's TLS sessions.
         let tls = builder.tls(url.scheme)?;
         let identity = builder.options.identity(&url.name)?;

@@ -12,6 +12,7 @@ pub mod linkless;
 pub(super) mod proxy;
 pub(super) mod relay;
 pub(super) mod resolver;
+mod socket_health;
 mod start;
 mod task;
 pub(crate) mod tls;

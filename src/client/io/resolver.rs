@@ -1,5 +1,8 @@
 //! Name resolution that survives a slow or failing DNS server: each name has at most one lookup in
 //! flight, which outlives its callers, and the last good result is served meanwhile (RFC 8767).
+//!
+//! A list of URLs works like DNS round robin. The rest of the node knows only the first URL, whose
+//! hosts resolve to the addresses of all URLs.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +15,10 @@ use std::{
 
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
-use crate::{base::mutex, client::url::HostPort};
+use crate::{
+    base::mutex,
+    client::url::{HostPort, ServiceUrl},
+};
 
 /// How long to wait for a fresh result when a cached one exists.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(50);
@@ -30,6 +36,8 @@ pub(super) const NO_THREAD: io::ErrorKind = io::ErrorKind::QuotaExceeded;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resolver {
     names: Arc<Mutex<BTreeMap<String, watch::Sender<CachedName>>>>,
+    /// For each of the three servers in a URL, that server in all URLs of a list.
+    lists: Arc<[Vec<HostPort>; 3]>,
 }
 
 #[derive(Debug, Default)]
@@ -40,8 +48,41 @@ struct CachedName {
 }
 
 impl Resolver {
+    pub(super) fn for_urls(urls: &[ServiceUrl]) -> Self {
+        let servers = |url: &ServiceUrl| [url.chain.clone(), url.dis.clone(), url.udp.clone()];
+        let lists = [0, 1, 2].map(|at| urls.iter().map(|url| servers(url)[at].clone()).collect());
+        Self { names: Arc::default(), lists: Arc::new(lists) }
+    }
+
+    /// Returns the hosts for which `at` stands.
+    fn list_of<'a>(&'a self, at: &'a HostPort) -> &'a [HostPort] {
+        let list = self.lists.iter().find(|list| list.first() == Some(at));
+        list.map_or(std::slice::from_ref(at), Vec::as_slice)
+    }
+
+    /// Returns the host, among those for which `at` stands, that has resolved to `address`. That
+    /// host's name must be in the certificate. A relay may have another port than its instance.
+    pub(super) fn host_at<'a>(&'a self, at: &'a HostPort, address: SocketAddr) -> &'a str {
+        let names = mutex::lock(&self.names);
+        let has_ip = |it: &&HostPort| {
+            let cached = names.get(&it.host).map(|name| name.borrow());
+            it.ip() == Some(address.ip())
+                || cached.is_some_and(|name| name.addresses.iter().any(|a| a.ip() == address.ip()))
+        };
+        let hosts = self.list_of(at).iter().filter(has_ip);
+        &hosts.min_by_key(|it| it.port != address.port()).unwrap_or(at).host
+    }
+
     /// Returns at least one address of a host.
     pub(crate) async fn resolve(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
+        if let [at] = self.list_of(at) {
+            return self.resolve_one(at).await;
+        }
+        let all = self.resolve_all(std::slice::from_ref(at)).await?;
+        Ok(all.into_iter().map(|(address, _)| address).collect())
+    }
+
+    async fn resolve_one(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
         if let Ok(ip) = at.host.parse() {
             return Ok(vec![SocketAddr::new(ip, at.port)]);
         }
@@ -54,9 +95,11 @@ impl Resolver {
         hosts: &[HostPort],
     ) -> io::Result<Vec<(SocketAddr, usize)>> {
         let mut lookups = JoinSet::new();
-        for (index, host) in hosts.iter().cloned().enumerate() {
-            let resolver = self.clone();
-            lookups.spawn(async move { (index, resolver.resolve(&host).await) });
+        for (index, host) in hosts.iter().enumerate() {
+            for host in self.list_of(host) {
+                let (resolver, host) = (self.clone(), host.clone());
+                lookups.spawn(async move { (index, resolver.resolve_one(&host).await) });
+            }
         }
         let (mut all, mut error, mut limit) = (Vec::new(), no_address(), Duration::MAX);
         while let Ok(Some(Ok((index, result)))) = timeout(limit, lookups.join_next()).await {
@@ -65,7 +108,9 @@ impl Resolver {
                     all.extend(found.into_iter().map(|address| (address, index)));
                     limit = STRAGGLER_TIMEOUT;
                 }
-                Err(failed) => error = failed,
+                // A name that may exist takes precedence, because the node then keeps trying.
+                Err(failed) if is_unknown_name(&error) => error = failed,
+                Err(_) => {}
             }
         }
         if all.is_empty() { Err(error) } else { Ok(all) }

@@ -108,10 +108,10 @@ impl ChainBuilder {
         sink: Box<dyn EventSink>,
         reader: Arc<ReaderSignals>,
     ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
-        let service = Arc::new(ServiceUrl::with_room(&self.url, self.room.as_deref())?);
+        let urls = self.urls()?;
+        let (service, resolver) = (Arc::new(urls[0].clone()), Resolver::for_urls(&urls));
         let identity = self.options.identity(&service.name)?;
         let tls = self.tls(service.scheme)?;
-        let resolver = Resolver::default();
         let proxy = HttpProxy::from_env(&service, &resolver);
         // A proxy may know a name that DNS does not.
         let name = if proxy.is_none() { check_name(&resolver, &service).await } else { Ok(()) };

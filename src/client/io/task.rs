@@ -10,6 +10,7 @@ use std::{
     pin::pin,
     sync::{Arc, atomic::Ordering},
     task::Poll,
+    time::Duration,
 };
 
 use tokio::{
@@ -29,7 +30,7 @@ use super::{
     udp::LinkSocket,
 };
 use crate::{
-    base::ids::Part,
+    base::{clock, ids::Part},
     client::{
         core::{
             Input,
@@ -50,6 +51,9 @@ const INPUTS_PER_TURN: usize = 128;
 
 /// The hop limit of the datagram that opens a NAT. It passes a home router and a carrier's NAT.
 const OPEN_NAT_TTL: u32 = 3;
+
+/// The shortest time between two attempts to replace broken sockets.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Requests queued per connection. Further ones are dropped; the missing reply then times the
 /// connection out. It holds a whole burst of requests about members, and the others behind it.
@@ -142,9 +146,13 @@ impl NodeTask {
         // A legacy request may wait a second for STUN.
         let mut dials_early = self.service.scheme != Scheme::Legacy;
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
+        let mut renew_at = clock::now();
         self.drive(operations).await;
         while !self.driver.core.is_closed() {
-            let deadline = self.driver.poll_timeout();
+            let mut deadline = self.driver.poll_timeout();
+            if self.has_broken_socket() {
+                deadline = deadline.min(renew_at);
+            }
             tokio::select! {
                 () = self.driver.serve_application() => {}
                 Some(report) = reports.recv() => {
@@ -166,12 +174,29 @@ impl NodeTask {
                 () = self.head.readable() => self.receive(Part::Head, &mut buffer),
                 () = sleep_until(Instant::from_std(deadline)) => {}
             }
+            if self.has_broken_socket() && renew_at <= clock::now() {
+                renew_at = clock::now() + RENEWAL_INTERVAL;
+                self.renew_sockets();
+            }
             self.drive(operations).await;
         }
         // A relay's task writes the request that frees its allocation, and ends soon after its
         // channel is dropped.
         drop(running);
         self.driver.finish(async { while relay_reports.recv().await.is_some() {} }).await;
+    }
+
+    fn has_broken_socket(&self) -> bool {
+        self.tail.is_broken() || self.head.is_broken()
+    }
+
+    fn renew_sockets(&mut self) {
+        for (part, socket) in [(Part::Tail, &mut self.tail), (Part::Head, &mut self.head)] {
+            let port = socket.port();
+            if socket.is_broken() && socket.renew().is_ok() && socket.port() != port {
+                self.driver.handle(Input::Rebound { socket: part, port: socket.port() });
+            }
+        }
     }
 
     fn receive(&mut self, part: Part, buffer: &mut [u8]) {
@@ -278,7 +303,8 @@ impl NodeTask {
                 self.socket(socket).send_with_ttl(to, &[0], OPEN_NAT_TTL)
             }
             Action::OpenRelay { channel, server, transport } => {
-                let tls = self.tls.clone().map(|tls| (tls, self.service.chain.host.clone()));
+                let host = || self.resolver.host_at(&self.service.chain, server).to_owned();
+                let tls = self.tls.clone().map(|tls| (tls, host()));
                 let (proxy, reporter) = (self.proxy.clone(), operations.relay_reporter.clone());
                 let relay = RelayChannel::open(server, transport, tls, proxy, channel, reporter);
                 operations.relays.insert(channel, relay);

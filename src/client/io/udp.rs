@@ -11,6 +11,7 @@ use quinn_udp::{RecvMeta, Transmit, UdpSocketState};
 use socket2::{Domain, SockRef, Socket, Type};
 use tokio::{io::Interest, net::UdpSocket};
 
+use super::socket_health::SocketHealth;
 use crate::platform::offload::enable_receive_offload;
 
 /// The size requested for each socket buffer. Linux silently grants less; others refuse.
@@ -30,12 +31,33 @@ pub(crate) struct LinkSocket {
     offload: Option<UdpSocketState>,
     /// Whether the system may coalesce received datagrams.
     coalesces: bool,
+    health: SocketHealth,
 }
 
 impl LinkSocket {
     pub(crate) fn bind() -> io::Result<Self> {
-        let ipv4_only = |_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
-        let socket = bind_dual_stack().or_else(ipv4_only)?;
+        Self::bind_to(0)
+    }
+
+    /// Replaces a broken socket. The new socket has the same port if that is free, so that links
+    /// and NAT mappings survive.
+    pub(super) fn renew(&mut self) -> io::Result<()> {
+        let port = self.port();
+        // This closes the broken socket, which holds the port.
+        *self = Self::bind()?;
+        if let Ok(socket) = Self::bind_to(port) {
+            *self = socket;
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.health.is_broken()
+    }
+
+    fn bind_to(port: u16) -> io::Result<Self> {
+        let ipv4_only = |_| std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
+        let socket = bind_dual_stack(port).or_else(ipv4_only)?;
         socket.set_nonblocking(true)?;
         let options = SockRef::from(&socket);
         // Smaller buffers only cost throughput.
@@ -44,7 +66,8 @@ impl LinkSocket {
         let local = socket.local_addr()?;
         let offload = probe_offload(local).ok();
         let coalesces = offload.is_some() && enable_receive_offload(&socket);
-        Ok(Self { socket: UdpSocket::from_std(socket)?, local, offload, coalesces })
+        let (socket, health) = (UdpSocket::from_std(socket)?, SocketHealth::default());
+        Ok(Self { socket, local, offload, coalesces, health })
     }
 
     pub(crate) fn port(&self) -> u16 {
@@ -53,7 +76,9 @@ impl LinkSocket {
 
     /// Sends a datagram. A failure counts as packet loss.
     pub(crate) async fn send(&self, to: SocketAddr, bytes: &[u8]) {
-        let _ = self.socket.send_to(bytes, self.destination(to)).await;
+        if let Err(error) = self.socket.send_to(bytes, self.destination(to)).await {
+            self.health.note_error(&error);
+        }
     }
 
     /// Sends `bytes` as datagrams of `segment_size` bytes, of which the last may be shorter.
@@ -71,8 +96,9 @@ impl LinkSocket {
             };
             let send = || offload.try_send((&self.socket).into(), &transmit);
             // Offload fails on some devices, and if the segments need fragmenting.
-            if self.socket.async_io(Interest::WRITABLE, send).await.is_ok() {
-                return;
+            match self.socket.async_io(Interest::WRITABLE, send).await {
+                Ok(()) => return,
+                Err(error) => self.health.note_error(&error),
             }
         }
         for segment in segments {
@@ -89,12 +115,13 @@ impl LinkSocket {
         });
     }
 
-    /// Waits until [`Self::try_receive`] may find something.
+    /// Waits until [`Self::try_receive`] may find something, or the socket breaks. On a socket that
+    /// is known to be broken, it waits for ever.
     pub(crate) async fn readable(&self) {
-        // This fails only while the runtime shuts down.
-        let _ = self.socket.readable().await;
-        // Waiting for readiness does not yield by itself, so a flood would starve other tasks.
-        tokio::task::coop::consume_budget().await;
+        if self.is_broken() {
+            std::future::pending().await
+        }
+        self.health.readable(&self.socket).await;
     }
 
     /// Passes each datagram of one batch to `each`, without waiting. Returns false if there was
@@ -104,8 +131,10 @@ impl LinkSocket {
         buffer: &mut [u8],
         mut each: impl FnMut(SocketAddr, &[u8]),
     ) -> bool {
+        let batch = self.read_batch(buffer);
+        self.health.note_read(&batch);
         // Windows also reports here that an earlier datagram did not arrive.
-        let Ok((from, length, stride)) = self.read_batch(buffer) else { return false };
+        let Ok((from, length, stride)) = batch else { return false };
         for datagram in buffer[..length].chunks(stride.max(1)) {
             each(SocketAddr::new(from.ip().to_canonical(), from.port()), datagram);
         }
@@ -145,10 +174,10 @@ fn with_hop_limit(socket: &Socket, options: &[HopOption], hops: u32, send: impl 
     }
 }
 
-fn bind_dual_stack() -> io::Result<std::net::UdpSocket> {
+fn bind_dual_stack(port: u16) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::IPV6, Type::DGRAM, None)?;
     socket.set_only_v6(false)?;
-    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into())?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
     Ok(socket.into())
 }
 
@@ -197,7 +226,8 @@ mod tests {
         socket.set_nonblocking(true).unwrap();
         let (local, usual) = (socket.local_addr().unwrap(), socket.ttl().unwrap());
         let socket = UdpSocket::from_std(socket).unwrap();
-        let socket = LinkSocket { socket, local, offload: None, coalesces: false };
+        let health = SocketHealth::default();
+        let socket = LinkSocket { socket, local, offload: None, coalesces: false, health };
         socket.send_with_ttl(local, b"impossible", 1000);
         socket.send_with_ttl(local, b"short", 3);
         assert_eq!(collect(&socket, 1).await, [(local, b"short".to_vec())]);
@@ -206,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_socket_that_refuses_a_ttl_gets_a_hop_limit() {
-        let socket = Socket::from(bind_dual_stack().unwrap());
+        let socket = Socket::from(bind_dual_stack(0).unwrap());
         let (usual, mut used) = (socket.unicast_hops_v6().unwrap(), None);
         let refused: HopOption = (TTL.0, |_, _| Err(io::ErrorKind::InvalidInput.into()));
         with_hop_limit(&socket, &[refused, HOP_LIMIT], 3, || used = socket.unicast_hops_v6().ok());

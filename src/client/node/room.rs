@@ -85,11 +85,11 @@ impl NodeSender {
     }
 
     /// Replaces the room's state, which holds up to 16 KiB, and returns the new version. Only the
-    /// host may call it.
+    /// host may call it, and a member with the grant [`write`](crate::client::Grants::write).
     ///
     /// Pass the `epoch` in which this node is the [`Host`](crate::client::Host), and the `version`
     /// of the state that it last read. The service checks both, so neither a replaced host nor a
-    /// stale write can overwrite a newer state.
+    /// stale write can overwrite a newer state. With the grant `write`, it checks only the version.
     ///
     /// # Errors
     /// [`RoomError::NotHost`] if this node is not the host in that epoch, and

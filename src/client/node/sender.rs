@@ -424,6 +424,16 @@ impl NodeSender {
         id_of(&self.status.borrow())
     }
 
+    /// Returns the name of this node's room, once the service has accepted the node.
+    ///
+    /// The name includes any [seats](crate::client::ChainBuilder::seats), and after a
+    /// [quick match](crate::client::ChainBuilder::quick_match) the room's number, as in
+    /// `duel~4~17`. Another node joins the same room with this name as its
+    /// [`room`](crate::client::ChainBuilder::room), and without those two options.
+    pub fn room(&self) -> Option<&str> {
+        self.shared().room.get().map(String::as_str)
+    }
+
     /// Returns this node's key, which other members see in its messages and in [`Member::key`].
     pub fn key(&self) -> MemberKey {
         self.shared().key

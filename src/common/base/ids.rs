@@ -11,6 +11,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::seats::ChainNameExt as _;
+
 /// One server process of the cluster; the same number as its raft node id.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -433,18 +435,19 @@ pub struct ChainName(pub Arc<str>);
 
 impl ChainName {
     /// The rule for valid names, as the rest of an error message that begins with a field's name.
-    pub const FORM: &str =
-        "must have 1 to 64 letters, digits, dots, dashes and underscores, or be left out";
+    pub const FORM: &str = "must have 1 to 64 ASCII letters, digits, dots, dashes and underscores, \
+                            or have seats as in duel~4, duel~4~ or duel~4~17, or be left out";
 
     /// The display name of the unnamed chain. No other chain can have this name.
     pub const DEFAULT: &str = "default";
 
     /// Parses a name from a client or an operator. Returns `None` if the name is invalid.
     pub fn parse(text: &str) -> Option<Self> {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-~".contains(&byte);
         let is_name =
             text.len() <= crate::base::limits::CHAIN_NAME_BYTES_MAX && text.bytes().all(is_allowed);
-        is_name.then(|| Self(if text == Self::DEFAULT { "" } else { text }.into()))
+        let name = is_name.then(|| Self(if text == Self::DEFAULT { "" } else { text }.into()));
+        name.filter(|name| !text.contains('~') || name.seats().is_some())
     }
 
     /// Returns the display name, which is `default` for the unnamed chain.

@@ -28,6 +28,13 @@ pub const TERMS_MAX: usize = 1000;
 /// The longest chain name.
 pub const CHAIN_NAME_BYTES_MAX: usize = 64;
 
+/// The longest name to which seats can be added. The rest of a chain name holds the seats and the
+/// number of a pool's room.
+pub const SEATED_NAME_BYTES_MAX: usize = 40;
+
+/// The most seats of a room. A newcomer that displaces a former member visits every client.
+pub const SEATS_MAX: u16 = 256;
+
 /// The longest display name of a protocol 2 client.
 pub const PROFILE_NAME_BYTES_MAX: usize = 32;
 

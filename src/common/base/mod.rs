@@ -25,6 +25,7 @@ pub mod room;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;
+pub mod seats;
 #[cfg(feature = "client")]
 pub mod turn;
 #[cfg(feature = "client")]

@@ -28,12 +28,16 @@ pub struct Grants {
     /// Whether the user is limited to a single seat in the chain, so that a newer node of the user
     /// replaces the older node.
     pub exclusive: bool,
+    /// Whether the member may write the room's state without being the host.
+    #[serde(default)]
+    #[cfg_attr(feature = "server", serde(with = "super::codec::Since::<13>"))]
+    pub write: bool,
 }
 
 impl Grants {
-    /// Creates grants with these values.
+    /// Creates grants with these values, and without [`Self::write`].
     pub fn new(moderate: Option<bool>, exclusive: bool) -> Self {
-        Self { moderate, exclusive }
+        Self { moderate, exclusive, write: false }
     }
 
     /// Returns whether these grants make the member a moderator.
@@ -50,7 +54,7 @@ pub enum MemberAction {
     SetData(String),
     /// Replaces the room's state.
     SetState {
-        /// The epoch in which the writer is the host.
+        /// The epoch in which the writer is the host. It is ignored with [`Grants::write`].
         epoch: u64,
         /// The version of the state that the writer last read.
         version: u64,

@@ -136,10 +136,11 @@ impl<'a> ListMessage<'a> {
                     data,
                     key,
                     user: object.text("user"),
-                    grants: Grants::new(
-                        object.truth("moderate"),
-                        object.truth("exclusive") == Some(true),
-                    ),
+                    grants: Grants {
+                        moderate: object.truth("moderate"),
+                        exclusive: object.truth("exclusive") == Some(true),
+                        write: object.truth("write") == Some(true),
+                    },
                     is_away: object.truth("away") == Some(true),
                 }
             }
@@ -178,6 +179,8 @@ impl<'a> ListMessage<'a> {
                 #[serde(skip_serializing_if = "std::ops::Not::not")]
                 exclusive: bool,
                 #[serde(skip_serializing_if = "std::ops::Not::not")]
+                write: bool,
+                #[serde(skip_serializing_if = "std::ops::Not::not")]
                 away: bool,
             },
             Left {
@@ -200,7 +203,7 @@ impl<'a> ListMessage<'a> {
         let id = |node: u64| format!("n{node}");
         let fields = match self {
             Self::Member { node, rank, name, data, key, user, grants, is_away } => {
-                let Grants { moderate, exclusive } = grants;
+                let Grants { moderate, exclusive, write } = grants;
                 let signing = key.map(|key| key.to_string());
                 Fields::Member {
                     node: id(node),
@@ -211,6 +214,7 @@ impl<'a> ListMessage<'a> {
                     user,
                     moderate,
                     exclusive,
+                    write,
                     away: is_away,
                 }
             }

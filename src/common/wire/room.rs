@@ -32,6 +32,9 @@ pub const REPLACED: &str = "REPLACED";
 /// The error code for a newcomer to a closed room.
 pub const ROOM_CLOSED: &str = "ROOM_CLOSED";
 
+/// The error code for a newcomer to a room whose seats are all taken.
+pub const ROOM_FULL: &str = "ROOM_FULL";
+
 /// The union of the fields of this module's messages.
 #[derive(Default, Serialize)]
 struct RoomFields<'a> {

@@ -4,7 +4,10 @@ use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf
 
 use super::ValueError;
 use crate::{
-    base::ids::{ChainName, InstanceId},
+    base::{
+        ids::{ChainName, InstanceId},
+        seats::ChainNameExt as _,
+    },
     ops::http::{HttpAddr, access::Open},
     storage::ClusterId,
     telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
@@ -78,8 +81,14 @@ impl Setting for ChainAddrs {
     fn parse(text: &str) -> Result<Self, ValueError> {
         let one = |text: &str| {
             let (address, name) = text.split_once('=').unwrap_or((text, ""));
-            let chain = ChainName::parse(name.trim());
-            let wrong = || ValueError(format!("{name:?}: a chain {}", ChainName::FORM));
+            // Plain JSON clients join this room, and cannot be told that it is full.
+            let chain = ChainName::parse(name.trim()).filter(|chain| chain.seats().is_none());
+            let wrong = || {
+                ValueError(format!(
+                    "{name:?}: a port's room must have 1 to 64 ASCII letters, digits, dots, dashes \
+                     and underscores, or be left out"
+                ))
+            };
             let chain = chain.ok_or_else(wrong)?;
             Ok((SocketAddr::parse(address.trim())?, chain))
         };

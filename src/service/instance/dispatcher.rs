@@ -68,6 +68,9 @@ impl Dispatcher {
 
     fn dispatch(&self, outcome: &ApplyOutcome) {
         counters::count(&outcome.applied.notes, &self.metrics);
+        for matched in &outcome.matches {
+            self.metrics.matches.with_label_values(&[matched.as_str()]).inc();
+        }
         dispatch_outcome(outcome, &self.outbox, &self.members);
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 /// How often free disk space is measured.
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The label for the sum of all chains that are too small for their own.
+/// The label for the sum of the rooms of pools, and of all chains that are too small for their own.
 const OTHER_CHAINS: &str = "_other";
 
 /// Sets the gauges that are derived from the registry and from raft.
@@ -36,32 +36,24 @@ pub(super) fn refresh_with(
     names_chains: bool,
 ) {
     // One read, so that all gauges describe the same log entry.
-    let (totals, census, policy, abandoned, (rooms, room_bytes), replaced, awaited, away) =
-        cluster.view().read(|registry| {
-            let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
-            (
-                registry.totals(),
-                census,
-                *registry.policy(),
-                registry.abandoned_clients(),
-                registry.room_totals(),
-                registry.replaced_nodes(),
-                registry.awaited_members(),
-                registry.away_members(),
-            )
-        });
+    let (totals, census, policy) = cluster.view().read(|registry| {
+        let (rooms, room_bytes) = registry.room_totals();
+        metrics.abandoned.set(signed(registry.abandoned_clients()));
+        metrics.members_awaited.set(signed(registry.awaited_members()));
+        metrics.members_away.set(signed(registry.away_members()));
+        metrics.rooms.set(signed(rooms));
+        metrics.room_bytes.set(signed(room_bytes));
+        metrics.offered_rooms.set(signed(registry.offered_rooms()));
+        metrics.replaced_nodes.set(signed(registry.replaced_nodes()));
+        let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
+        (registry.totals(), census, *registry.policy())
+    });
     metrics.clients.set(signed(totals.clients));
     metrics.chains.set(signed(totals.chains));
     metrics.asks.set(signed(totals.asks));
     metrics.links_now.set(signed(totals.links));
     metrics.broken_links.set(signed(totals.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
-    metrics.abandoned.set(signed(abandoned));
-    metrics.members_awaited.set(signed(awaited));
-    metrics.members_away.set(signed(away));
-    metrics.rooms.set(signed(rooms));
-    metrics.replaced_nodes.set(signed(replaced));
-    metrics.room_bytes.set(signed(room_bytes));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
     metrics.clients_max.set(signed(policy.clients_max));

@@ -55,8 +55,10 @@ pub fn issue(
             claims["sub"] = name.into();
             size.inspect(|size| claims["size"] = json!(size));
             grants.moderate.inspect(|may| claims["emnet"]["moderate"] = json!(may));
-            if grants.exclusive {
-                claims["emnet"]["exclusive"] = Value::Bool(true);
+            for (name, is_granted) in [("exclusive", grants.exclusive), ("write", grants.write)] {
+                if is_granted {
+                    claims["emnet"][name] = Value::Bool(true);
+                }
             }
         }
     }

@@ -142,7 +142,8 @@ pub enum ProbeState {
 }
 
 /// SHA-256 of a chain's name and a secret, so the same secret in another chain identifies another
-/// client. Lookup time depends on the hash, and leaks nothing about the secret.
+/// client. The rooms of a pool use the pool's name, so a secret has one client in all of them.
+/// Lookup time depends on the hash, and leaks nothing about the secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SecretHash(pub [u8; 32]);
 

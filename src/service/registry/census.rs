@@ -4,7 +4,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Registry, Serial, UnlinkedReason};
-use crate::base::ids::{ChainName, Part};
+use crate::base::{
+    ids::{ChainName, Part},
+    seats::ChainNameExt as _,
+};
 
 /// The totals of the largest chains, and the sum over all other chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,9 +93,11 @@ impl ChainTotals {
 
 impl Registry {
     /// Returns the totals of the `named_max` largest chains, and the sum over all other chains.
+    /// A pool's rooms always count among the other chains, because each match has a new name.
     /// Takes time in proportion to `named_max`.
     pub fn census(&self, named_max: usize) -> Census {
-        let largest = self.chains(ChainOrder::Size, named_max);
+        let mut largest = self.chains(ChainOrder::Size, named_max);
+        largest.retain(|(name, _)| name.numbered().is_none());
         let named = largest.iter().fold(ChainTotals::default(), |sum, (_, chain)| sum.plus(*chain));
         let all = ChainTotals {
             clients: self.index.clients(),
@@ -101,7 +106,7 @@ impl Registry {
             links: self.index.links,
             broken_links: self.index.gaps,
         };
-        let others = (self.index.chains.len() > named_max).then(|| all.minus(named));
+        let others = (self.index.chains.len() > largest.len()).then(|| all.minus(named));
         Census { largest, others }
     }
 

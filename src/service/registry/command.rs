@@ -7,9 +7,12 @@ use super::{
     IssuerSeed, JoinPolicy, LinkSignal, MemberAction, MemberCommand, OperatorCommand, PathReport,
     Policy, Rules, SecretHash, Serial, SignIn,
 };
-use crate::base::ids::{
-    ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
-    SessionId, Source, TailAddr, Timestamp,
+use crate::base::{
+    ids::{
+        ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId,
+        RepairId, SessionId, Source, TailAddr, Timestamp,
+    },
+    seats::ChainNameExt as _,
 };
 
 /// The commands of one Raft log entry, which are applied together and in order.
@@ -282,6 +285,11 @@ impl Command {
         if matches!(self, Self::Mark(_)) {
             return Rules(14);
         }
+        if self.chain().is_some_and(|chain| chain.seats().is_some())
+            || matches!(self, Self::SignInChecked(it) if it.grants.write)
+        {
+            return Rules::V13;
+        }
         if matches!(self, Self::Operate(_))
             || matches!(self, Self::SignInChecked(it) if it.relies_on_shared_token)
         {
@@ -328,6 +336,21 @@ impl Command {
                 | Self::SetAbandonedRetention(_)
         );
         if is_v3 { Rules::V3 } else { Rules::FIRST }
+    }
+
+    /// Returns the chain that a protocol 2 client, an operator or a back end has named.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "most commands name a session instead")]
+    fn chain(&self) -> Option<&ChainName> {
+        Some(match self {
+            Self::SignIn(request) => &request.chain,
+            Self::SignInWithKeys(it) => &it.request.chain,
+            Self::SignInChecked(it) => &it.request.chain,
+            Self::SetTerms(terms) => &terms.chain,
+            Self::DropTerms { chain } | Self::DropChain(chain) => chain,
+            Self::Order(order) => &order.chain,
+            Self::Operate(operation) => &operation.chain,
+            _ => return None,
+        })
     }
 
     /// Returns the size of the room's state that this writes; 0 if it writes none. All other

@@ -8,7 +8,7 @@ use super::{
     Account, Attributes, DepartureReason, Grants, Image, MemberChange, Record, Registry, Room,
     RoomChange, Serial,
 };
-use crate::base::{ids::ChainName, keys::MemberKey};
+use crate::base::{ids::ChainName, keys::MemberKey, seats::ChainNameExt as _};
 
 /// The chains that a watch or a permission covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ use crate::base::{ids::ChainName, keys::MemberKey};
 pub enum ChainScope {
     /// Every chain.
     All,
-    /// Only this chain.
+    /// Only this chain, or the rooms of this pool.
     One(ChainName),
 }
 
@@ -24,7 +24,7 @@ impl ChainScope {
     pub(crate) fn contains(&self, chain: &ChainName) -> bool {
         match self {
             Self::All => true,
-            Self::One(own) => own == chain,
+            Self::One(own) => own.covers(chain),
         }
     }
 }

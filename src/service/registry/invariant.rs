@@ -5,7 +5,7 @@ use super::{
     ConnectionState, Index, ProbeState, Record, Registry, Rules, Serial, Side, UnlinkedReason,
     index::sockets::Sockets,
 };
-use crate::base::ids::Part;
+use crate::base::{ids::Part, seats::ChainNameExt as _};
 
 /// A violated invariant. It indicates a damaged image, or a bug in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +28,7 @@ impl Registry {
     /// The first invariant that is violated.
     pub fn check(&self) -> Result<(), Violation> {
         self.check_records()?;
+        self.rooms_keep_to_their_seats()?;
         self.index_follows_records()
     }
 
@@ -61,6 +62,14 @@ impl Registry {
                 }
             });
             require(is_kept, "exactly the state of an empty chain expires", *serial)?;
+        }
+        Ok(())
+    }
+
+    fn rooms_keep_to_their_seats(&self) -> Result<(), Violation> {
+        let mut chains = self.index.chains.iter();
+        if chains.any(|(name, it)| name.is_pool() || name.seats().is_some_and(|n| it.len() > n)) {
+            return Err(Violation::new("a room has no more clients than seats, and a pool none"));
         }
         Ok(())
     }

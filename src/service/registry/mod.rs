@@ -109,6 +109,7 @@ pub use operation::{
     PolicyFields,
 };
 pub use order::{BackEndAction, BackEndCommand, BanTarget};
+pub(crate) use outcome::MatchOutcome;
 pub use outcome::{ApplyOutcome, SessionEffect};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
@@ -163,6 +164,7 @@ pub struct Registry {
     member_changes: Vec<MemberChange>,
     room_changes: Vec<RoomChange>,
     certifications: Vec<Certification>,
+    matches: Vec<MatchOutcome>,
     feed: feed::FeedDraft,
     order_results: Vec<(u64, Result<u64, RoomError>)>,
     operation_verdicts: Vec<(u64, OperationVerdict)>,
@@ -262,6 +264,7 @@ impl Registry {
             operation_verdicts: std::mem::take(&mut self.operation_verdicts),
             room_changes: std::mem::take(&mut self.room_changes),
             certifications: std::mem::take(&mut self.certifications),
+            matches: std::mem::take(&mut self.matches),
         }
     }
 

@@ -109,4 +109,6 @@ pub enum OperationRefusal {
     EmptyChain,
     /// The chain has no protocol 2 client with that id.
     NoSuchMember,
+    /// The chain is a room of a pool, so only the pool can have a join policy.
+    NumberedRoom,
 }

@@ -27,6 +27,29 @@ pub struct ApplyOutcome {
     pub(crate) room_changes: Vec<RoomChange>,
     /// The contents of the certificate for each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,
+    pub(crate) matches: Vec<MatchOutcome>,
+}
+
+/// Which room a CONNECT that names a pool was given (rule 44).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MatchOutcome {
+    /// A new room.
+    Created,
+    /// The oldest offered room.
+    Joined,
+    /// The room in which its secret already has a seat.
+    Returned,
+}
+
+impl MatchOutcome {
+    /// Returns its label in metrics.
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Joined => "joined",
+            Self::Returned => "returned",
+        }
+    }
 }
 
 /// An effect on a session that the released [`Effect`](super::Effect) has no variant for.

@@ -101,7 +101,8 @@ impl Rules {
     /// Checks the condition of an operator's change in the log, instead of on a replica, and holds
     /// no link down whose client had lost its session.
     pub const V12: Self = Self(12);
-    /// Deletes the cached responses of a client when it is removed.
+    /// Adds seats, pools and the grant `write`, and deletes the cached responses of a client when
+    /// it is removed.
     pub(crate) const V13: Self = Self(13);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
@@ -120,8 +121,6 @@ macro_rules! changes {
 changes! {
     /// Marks the end of a client's handshake.
     ends_handshakes: V8,
-    /// Stores the grants of an access token.
-    has_grants: V8,
     /// Marks the clients that are web pages.
     marks_pages: V8,
     /// Does not blame a member for a probe that its instance could not pass on.

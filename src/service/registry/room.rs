@@ -113,6 +113,9 @@ pub struct Removal {
     /// removal.
     #[serde(with = "codec::Since::<8>")]
     pub run: Option<ProgramRun>,
+    /// Whether nobody ordered the removal, and a newcomer has taken its seat (rule 43).
+    #[serde(with = "codec::Since::<13>")]
+    pub(crate) is_displacement: bool,
 }
 
 impl Room {
@@ -316,6 +319,13 @@ pub enum RoomNotice {
     },
     /// A newer node of the same user has replaced the session's client. The session ends.
     Replaced,
+    /// Every seat of the room is taken. The session ends.
+    Full,
+    /// The room belongs to a pool and has no member, so it takes no newcomer. The session ends.
+    Deserted,
+    /// The session's client was no member any more, and a newcomer has taken its seat. The session
+    /// ends.
+    Displaced,
 }
 
 /// Tells the watchers of a chain that a member or the room's state has changed.

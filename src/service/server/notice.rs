@@ -8,7 +8,9 @@ use crate::{
     registry::RoomNotice,
     wire::{
         extensions,
-        room::{BAD_ACCESS_TOKEN, REMOVED, REPLACED, ROOM_CLOSED, done_line, removed_lines},
+        room::{
+            BAD_ACCESS_TOKEN, REMOVED, REPLACED, ROOM_CLOSED, ROOM_FULL, done_line, removed_lines,
+        },
     },
 };
 
@@ -40,6 +42,13 @@ pub(super) fn final_error_of(notice: &RoomNotice) -> Option<(&'static str, Strin
             (REPLACED, "a newer node of the same user has taken this one's seat".to_owned())
         }
         RoomNotice::Closed => (ROOM_CLOSED, "this room is closed to newcomers".to_owned()),
+        RoomNotice::Deserted => {
+            (ROOM_CLOSED, "this room has no members; ask for a new match".to_owned())
+        }
+        RoomNotice::Full => (ROOM_FULL, "every seat of this room is taken".to_owned()),
+        RoomNotice::Displaced => {
+            (REMOVED, "this node was absent, and a newcomer has taken its seat".to_owned())
+        }
         RoomNotice::TokenRequired => {
             (BAD_ACCESS_TOKEN, "this client needs a valid access token to return".to_owned())
         }

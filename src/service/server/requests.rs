@@ -9,6 +9,7 @@ use crate::{
     base::{
         ids::{ChainName, PeerId, SessionId, Source},
         runtime,
+        seats::ChainNameExt as _,
     },
     registry::{Command, Message, Profile, SecretHash, SignIn},
     wire::{
@@ -97,10 +98,11 @@ pub(crate) fn sign_in(
 }
 
 /// Returns the hash under which the registry stores a secret or a token: the SHA-256 of the chain's
-/// name, a zero byte and the secret. A name contains no zero byte.
-pub fn hash_of(ChainName(chain): &ChainName, secret: &str) -> SecretHash {
+/// name, a zero byte and the secret. A name contains no zero byte. A numbered room uses the name of
+/// its pool, so that a secret is known whichever of the two its CONNECT names.
+pub fn hash_of(chain: &ChainName, secret: &str) -> SecretHash {
     let mut hash = Context::new(&SHA256);
-    for part in [chain.as_bytes(), &[0], secret.as_bytes()] {
+    for part in [chain.pool_or_self().as_bytes(), &[0], secret.as_bytes()] {
         hash.update(part);
     }
     SecretHash(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))

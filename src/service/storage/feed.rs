@@ -13,7 +13,11 @@ use std::{
 use tokio::sync::watch;
 
 use crate::{
-    base::{ids::HistoryId, mutex},
+    base::{
+        ids::{ChainName, HistoryId},
+        mutex,
+        seats::ChainNameExt as _,
+    },
     registry::{ApplyOutcome, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
 };
 
@@ -178,8 +182,9 @@ impl Feed {
             notifier.send_replace(());
         }
         for (ordinal, event) in (1..).zip(std::mem::take(&mut outcome.feed)) {
-            if let Some(notifier) = ring.notifiers.get(&ChainScope::One(event.chain.clone())) {
-                notifier.send_replace(());
+            let pool = event.chain.numbered().map(|(pool, _)| ChainName(pool.into()));
+            for scope in pool.into_iter().chain([event.chain.clone()]).map(ChainScope::One) {
+                ring.notifiers.get(&scope).inspect(|notifier| notifier.send_replace(()));
             }
             ring.heap_bytes += event.heap_bytes();
             while (ring.events.len() >= EVENTS_MAX || ring.heap_bytes > HEAP_BYTES_MAX)
@@ -219,7 +224,9 @@ impl Feed {
             Some(_) => Err(ResetCause::Expired),
         };
         let source = || match &scope {
-            ChainScope::One(chain) if registry.member_count(chain) <= STEP_MAX as u64 => {
+            ChainScope::One(chain)
+                if !chain.is_pool() && registry.member_count(chain) <= STEP_MAX as u64 =>
+            {
                 ListSource::Short(registry.list_chain(chain))
             }
             ChainScope::One(_) | ChainScope::All => {

@@ -192,6 +192,7 @@ impl StateMachine {
         self.options.guard.set_applied(Some(log_id));
         if is_counted {
             outcome.applied.notes.clear();
+            outcome.matches.clear();
         }
         let verdict = outcome.applied.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));

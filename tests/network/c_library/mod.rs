@@ -29,7 +29,7 @@ use crate::{
 
 const WARNINGS: &str = "-Wall -Wextra -Wpedantic -Werror";
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/c_library");
-const DOCS: &str = "emnetchain/share/doc/emnetchain";
+pub(crate) const DOCS: &str = "emnetchain/share/doc/emnetchain";
 const MONO: &str = "env LANG=C.UTF-8 LD_LIBRARY_PATH=emnetchain/lib mono";
 
 /// A second Rust library. It unwinds, so it needs runtime symbols that our library has too.
@@ -51,7 +51,7 @@ pub(crate) struct CProject(TempDir);
 
 impl CProject {
     /// Call this before creating the test network, where the build cannot reach a registry.
-    fn with_debug_build() -> Self {
+    pub(crate) fn with_debug_build() -> Self {
         static BUILT: LazyLock<PathBuf> =
             LazyLock::new(|| run_build(&Path::new(PAGES).join("c/build")).into());
         Self::new(&format!("cp -RP '{}' emnetchain", BUILT.display()))
@@ -89,7 +89,7 @@ impl CProject {
     }
 
     /// Builds a C# program for Mono, and returns its command.
-    fn build_csharp(&self, directory: &str, name: &str) -> String {
+    pub(crate) fn build_csharp(&self, directory: &str, name: &str) -> String {
         require(&["mcs", "mono"]);
         let sources = format!("'{directory}/{name}.cs' {DOCS}/EMNetChain.cs");
         self.run(&format!("mcs -warnaserror -codepage:utf8 -out:{name}.exe {sources}"));

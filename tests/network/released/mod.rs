@@ -7,6 +7,7 @@ use std::{
     process::Command,
 };
 
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::{
@@ -14,6 +15,7 @@ use crate::{
     manual::blocks,
     program,
     support::{
+        backend::{keys_file, sign},
         net::{Access, Host, Net},
         process::Terminal,
         python::run_build_command,
@@ -71,17 +73,23 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         let mut command = host.command(&server);
         command.args(["-dis-addr", "127.0.0.1:8080", "-chain-addr"]);
         command.arg(format!("127.0.0.1:8081,{public}:8081"));
-        let service = Terminal::spawn(command.arg("--data-dir").arg(data.path()));
+        command.args(["--access-keys-file", &keys_file(data.path())]);
+        let service = Terminal::spawn(command.arg("--data-dir").arg(data.path().join("data")));
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());
 
         // In this order, each package is once the head and once the tail of a mixed link.
         let tabs = ["old", "new", "old"].map(|package| {
             let mut tab = browser.open(&format!("{SITE}/{package}/test/"));
-            tab.join("ws://127.0.0.1:8081");
+            // The old pages also have a neighbour with a grant that they do not know.
+            let claims = json!({"chain": "default", "sub": "ada", "emnet": {"write": true}});
+            let is_granted = package == "new" && server != released;
+            let options = if is_granted { json!({"accessToken": sign(claims)}) } else { json!({}) };
+            tab.join_with("ws://127.0.0.1:8081", options);
             tab
         });
         tabs[1..].iter().for_each(|tab| tab.expect_path("tail", "direct"));
+        tabs.iter().for_each(|tab| tab.expect("node.members.size === 3"));
         for sender in &tabs {
             let line = sender.say();
             tabs.iter().filter(|tab| tab.name != sender.name).for_each(|tab| tab.hear(&line));

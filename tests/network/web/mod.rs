@@ -10,6 +10,7 @@ mod identity;
 pub(crate) mod life;
 mod loading;
 mod long;
+mod matches;
 mod native;
 pub(crate) mod nodejs;
 mod package;

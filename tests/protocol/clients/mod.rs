@@ -3,6 +3,8 @@
 
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
+#[cfg(all(target_os = "linux", feature = "extra-tests"))]
+mod broken_sockets;
 mod crash;
 mod delivery;
 mod log;
@@ -16,6 +18,7 @@ mod owed;
 mod queues;
 mod room_option;
 mod rooms;
+mod seats;
 mod tokens;
 mod verified;
 

@@ -1,10 +1,10 @@
-//! The option `room`, as the client reference states it.
+//! The option `room` and lists of URLs, as the client reference states them.
 
 use emnetchain::client::Node;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, Service};
+use crate::support::{PATIENCE, Service, free_address};
 
 #[tokio::test]
 async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
@@ -19,7 +19,7 @@ async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
         assert!(error(&url, room).await.contains("not a room's name"), "{room}");
     }
     assert!(error(&named, "notes").await.contains("so does the option"));
-    assert!(error(&format!("emnet+seed://{url}"), "notes").await.contains("legacy"));
+    assert!(error(&format!("emnet+seed://{url}"), "notes").await.contains("plain JSON"));
 
     let mut nodes = Vec::new();
     for (builder, members) in [
@@ -30,5 +30,21 @@ async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
         let node = builder.join().await.unwrap();
         assert_eq!(timeout(PATIENCE, node.members()).await.unwrap().unwrap().len(), members);
         nodes.push(node);
+    }
+}
+
+#[tokio::test]
+async fn a_node_joins_by_a_list_of_urls_whose_first_is_dead() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let alive = service.chain();
+    let mut nodes = Vec::new();
+    for dead in [free_address().to_string(), "localhost:9".to_owned()] {
+        let node = Node::builder(&format!("emnet://{dead}/blue, {alive}/blue")).join().await;
+        nodes.push(node.unwrap());
+    }
+    for node in &nodes {
+        timeout(PATIENCE, node.linked()).await.unwrap().unwrap();
+        assert_eq!(node.room(), Some("blue"));
     }
 }

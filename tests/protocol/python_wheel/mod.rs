@@ -27,6 +27,12 @@ fn nodes_work_with_asyncio() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn nodes_start_without_a_with_block_and_by_a_list_of_urls() {
+    run("test_starting");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn blocking_nodes_work_with_threads_and_signals() {
     run("test_blocking");
 }

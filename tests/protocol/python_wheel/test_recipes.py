@@ -1,9 +1,9 @@
 """The manual's recipes, with the programs of their pages."""
 
 import base64
+import json
 import os
 import re
-import shlex
 
 import emnetchain
 from harness import bounded, expect
@@ -48,15 +48,12 @@ class Matchmaking(WheelCase):
         keys = self.directory / "access.keys"
         keys.touch(mode=0o600)
         keys.write_bytes(base64.encodebytes(os.urandom(32)))
-        [commands] = blocks("matchmaking.md", "shell")
-        flags = commands[commands.index("--access-") :].replace("access.keys", str(keys))
-        self.url = await self.service(*shlex.split(flags))
-
-        matchmaker, player = blocks("matchmaking.md", "python")
-        matchmaker = matchmaker.replace("8000", "0").replace("access.keys", str(keys))
-        server = await self.spawn("python3-backend", "-I", "-c", matchmaker)
-        port = (await read_line(server.stdout)).split()[-1]
-        self.player = player.replace("8000", port).replace("emnet://127.0.0.1", self.url)
+        self.url = await self.service("--access-keys-file", str(keys))
+        address = self.url.partition("?")[0]
+        self.player, self.private, self.hall, self.back_end = (
+            source.replace("emnet://127.0.0.1", address).replace("emnetchain-dev/access.keys", str(keys))
+            for source in blocks("matchmaking.md", "python")
+        )
 
     async def play(self, *users):
         """Start a player for each user, and return the room in which they meet."""
@@ -66,7 +63,42 @@ class Matchmaking(WheelCase):
         self.assertEqual(names, " and ".join(users))
         return room
 
-    async def test_each_pair_gets_a_room_of_its_own_that_refuses_strangers(self):
+    async def test_each_pair_gets_a_room_of_its_own_that_refuses_a_third_player(self):
         room = await self.play("ada", "bob")
         self.assertNotEqual(await self.play("cy", "dee"), room)
-        await expect(await self.node(self.url, room=room), emnetchain.Refused)
+        refused = await expect(await self.node(self.url, room=room), emnetchain.Refused)
+        self.assertEqual(refused.code, "ROOM_FULL")
+
+    async def test_a_player_who_waits_in_vain_asks_again(self):
+        # Ada is matched with a nameless host that never plays, in a room that Bob cannot enter.
+        host = await self.node(self.url, room="duel-v3", seats=2, quick_match=True, watch_members=True)
+        await expect(host, emnetchain.Joined)
+        source = self.player.replace("len(names) < SEATS", "len(set(names.values()) - {''}) < SEATS")
+        ada = await self.script(source.replace("timeout=20", "timeout=2"), "ada")
+        await expect(host, emnetchain.Joined)
+        await host.set_closed()
+        bob = await self.script(source, "bob")
+        for player in (ada, bob):
+            self.assertRegex(await read_line(player.stdout), r"^ada and bob play in duel-v3~2~\d+$")
+
+    async def test_a_code_admits_a_friend_and_a_mistyped_code_is_noticed(self):
+        line = await read_line((await self.script(self.private)).stdout)
+        friend = await self.script(self.private, line.split()[-1])
+        self.assertEqual(await read_line(friend.stdout), line)
+        stranger = await self.script(self.private, "mistyped")
+        self.assertEqual(await read_line(stranger.stderr), "no game has this code\n")
+
+    async def test_a_game_is_listed_while_its_host_publishes_it(self):
+        use = "with publish('K7QF~6'): print(open_games())\nprint(open_games())"
+        program = await self.script(self.hall + use)
+        self.assertEqual(await bounded(program.stdout.read()), b"['K7QF~6']\n[]\n")
+
+    async def test_a_back_end_matches_players_of_one_league_without_a_warning(self):
+        use = "import json; print(json.dumps([ticket(*it) for it in zip('abc', (10, 900, 499))]))"
+        back_end = await self.spawn("python3-backend", "-IW", "error", "-c", self.back_end + use)
+        rooms = []
+        for ticket in json.loads(await read_line(back_end.stdout)):
+            node = await self.node(self.url, **ticket)
+            await bounded(node.joined())
+            rooms.append(node.room)
+        self.assertEqual([room == rooms[0] for room in rooms], [True, False, True])

@@ -57,8 +57,9 @@ class Lobby(WheelCase):
     async def test_a_player_ignores_what_is_not_a_message_of_the_game(self):
         url = await self.service()
         player = await self.python(CLIENTS / "examples/lobby.py", url, "ada")
+        room = (await bounded(player.stdout.readline())).decode().split()[-1]
         self.assertIn(b"the host is", await bounded(player.stdout.readline()))
-        stranger = await self.node(url, name="bob", watch_members=True)
+        stranger = await self.node(url, room=room, name="bob", watch_members=True)
         host = await expect(stranger, Host)
         for data in [b"", b"hi", b"\xff", b"[" * 100_000, b"7.5", b"-9", b'{"is_over": true}']:
             await stranger.broadcast(data)

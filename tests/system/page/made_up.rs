@@ -163,7 +163,8 @@ fn privileged_a_browser_member_is_shown_with_its_id_and_no_fault() {
     chain["pages"] = json!([14]);
     stage.play("api/v1/chain", 200, chain);
     let browser = Browser::open(&stage.url());
-    browser.until_text(".card", &["n14", "tail in browser", "head in browser"]);
+    browser.until_text(".card", &["n14", "tail", "head"]);
+    assert_eq!(browser.text("button.tail").trim(), "tail");
     assert_eq!(browser.text(".standing").trim(), "web page");
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
@@ -194,13 +195,14 @@ fn privileged_a_silent_member_an_election_a_learner_and_an_error_are_described()
     browser.until_text("#state", &["✕", "Not serving · no leader"]);
     browser
         .until_text("#trouble", &["clients: the cluster has no leader.", "may be stale", "since"]);
-    browser.until_text("#members", &["voter", "candidate", "?"]);
+    browser.until_text("#members", &["voter", "candidate"]);
     browser.assert_readable_everywhere("election");
 
     let learner = [member(1, true, None, Some(80)), member(2, false, None, None)];
     stage.play("status", 200, status("learner", json!(1), Value::Null, &learner));
     browser.until_text("#state", &["●", "Serving · leader is instance 1"]);
     browser.until_text("#lag-note", &["see the page of instance 1"]);
+    assert!(!browser.text("#members").contains('?'));
     browser.until("return document.getElementById('trouble').hidden", &json!(true));
     stage.play("status", 503, json!({ "error": "too much to do" }));
     browser.until_text("#stale", &["No response since"]);

@@ -134,6 +134,27 @@ export async function theHostKeepsTheRoom(url) {
   await late.leave();
 }
 
+export async function quickMatchFillsOneRoomAfterAnother(url) {
+  const options = { seats: 2, quickMatch: true };
+  const [[ada, bob], cy] = [await pair(url, options), await join(url, options)];
+  same([/~2~\d+$/.test(ada.room), bob.room === ada.room, cy.room === ada.room], [true, true, false]);
+  const service = url.replace(/\w+$/, "");
+  same(await failure(() => join(service, { room: ada.room })), "room_full");
+  const friend = await join(service, { room: cy.room });
+  same(friend.members.size, 2);
+  for (const wrong of [{ seats: 0 }, { seats: 1.5 }, { quickMatch: true }]) same(await failure(() => join(url, wrong)), "invalid");
+  await Promise.all([ada, bob, cy, friend].map((node) => node.leave()));
+}
+
+export async function aTextMayEndInHalfAnEmoji(url) {
+  const cut = "\u{1f600}\u{1f600}".slice(0, 3);
+  const node = await join(url, { name: cut });
+  await node.setData(cut);
+  const { name, data } = (await next(node, "updated")).member;
+  same([name, data], ["\u{1f600}\ufffd", "\u{1f600}\ufffd"]);
+  await node.leave();
+}
+
 export async function aDetachedNodeResumes(url) {
   const [ada, bob] = await pair(url);
   await ada.linked();

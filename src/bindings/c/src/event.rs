@@ -52,14 +52,15 @@ pub enum emnet_event_kind {
     /// - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
     /// - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
     /// - "ROOM_CLOSED": the room admits no newcomers.
-    /// - "REMOVED": the player was removed or is banned. `text` has the reason.
+    /// - "ROOM_FULL": every seat of the room is taken.
+    /// - "REMOVED": the player was removed, is banned, or has lost its seat. `text` has the reason.
     /// - "REPLACED", "TAKEN_OVER": a newer node has joined as the same user, or with the same
     ///   secret file.
     /// - "CHAIN_DROPPED": the service's operator has emptied the room.
     /// - "BAD_ADDRESS": the service refuses this node's address.
     /// - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
     /// - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
-    /// - "UNSUPPORTED": the service is too old for this URL or for EMNET_OPTION_STRICT.
+    /// - "UNSUPPORTED": the service is too old for this URL, for seats or for strict mode.
     ///
     /// The error that other languages call "CRASHED" is EMNET_INTERNAL.
     EMNET_EVENT_ENDED = 5,

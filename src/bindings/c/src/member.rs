@@ -47,6 +47,8 @@ pub struct emnet_member {
     is_exclusive: bool,
     /// Whether it is silent, and remains a member only because of its grace.
     is_away: bool,
+    /// Whether its token lets it write the room's state without being the host.
+    may_write: bool,
 }
 
 impl emnet_member {
@@ -60,6 +62,7 @@ impl emnet_member {
             moderate: member.grants.moderate.map_or(-1, i8::from),
             is_exclusive: member.grants.exclusive,
             is_away: member.is_away,
+            may_write: member.grants.write,
         })
     }
 }

@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, ffi::c_char, mem::MaybeUninit, path::PathBuf, time::Duration};
 
 use emnetchain_client::{
-    client::{ChainBuilder, CloseMode, GRACE_MAX, IpNetwork, Node, ServiceUrl},
-    limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX},
+    client::{ChainBuilder, CloseMode, GRACE_MAX, IpNetwork, Node},
+    limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SEATS_MAX},
 };
 
 use self::emnet_option::*;
@@ -20,7 +20,8 @@ use crate::{
 #[repr(i32)]
 pub enum emnet_option {
     /// Text: names the room in place of the URL, with 1 to 64 ASCII letters, digits, `-`, `.` and
-    /// `_`. Use it for a name that comes from a user, because emnet_join() rejects any other text.
+    /// `_`, or as emnet_get_room() names it. Use it for a name that comes from a user, because
+    /// emnet_join() rejects any other text.
     EMNET_OPTION_ROOM = 1,
     /// Text: a name of up to 32 bytes, which all members see.
     EMNET_OPTION_NAME = 2,
@@ -45,6 +46,9 @@ pub enum emnet_option {
     EMNET_OPTION_UNRELIABLE_RATE = 101,
     /// Number: the unread bytes at which senders have to wait. The default is 32 MiB.
     EMNET_OPTION_EVENT_QUEUE_BYTES = 102,
+    /// Number: limits the room to 1 to 256 members. The seats become part of its name, so nodes
+    /// meet only if they give the same number. Needs server 0.7.0.
+    EMNET_OPTION_SEATS = 103,
 
     /// Flag: adds the events JOINED, LEFT, HOST and WATCH_FAILED.
     EMNET_OPTION_WATCH_MEMBERS = 200,
@@ -63,6 +67,9 @@ pub enum emnet_option {
     EMNET_OPTION_DIRECT_LINKS = 206,
     /// Flag, 1 by default. With 0, the node gets no messages, and need not read its events.
     EMNET_OPTION_RECEIVE = 207,
+    /// Flag: joins the oldest open room of this name that has a free seat, or else a new room. It
+    /// needs EMNET_OPTION_SEATS.
+    EMNET_OPTION_QUICK_MATCH = 208,
 }
 
 type SetText = fn(ChainBuilder, &str) -> Result<ChainBuilder, Failure>;
@@ -94,13 +101,16 @@ const TEXTS: [(emnet_option, SetText); 8] = [
 ];
 
 /// The largest value of each numeric option, and how it is applied.
-const NUMBERS: [(emnet_option, u64, SetNumber); 11] = [
+const NUMBERS: [(emnet_option, u64, SetNumber); 13] = [
     (EMNET_OPTION_GRACE_MS, GRACE_MAX.as_millis() as u64, |builder, milliseconds| {
         builder.grace(Duration::from_millis(milliseconds))
     }),
     (EMNET_OPTION_UNRELIABLE_RATE, u64::MAX, ChainBuilder::unreliable_rate),
     (EMNET_OPTION_EVENT_QUEUE_BYTES, isize::MAX as u64, |builder, bytes| {
         builder.event_queue_bytes(bytes as usize)
+    }),
+    (EMNET_OPTION_SEATS, SEATS_MAX as u64, |builder, seats| {
+        if seats == 0 { builder } else { builder.seats(seats as u16) }
     }),
     (EMNET_OPTION_WATCH_MEMBERS, 1, |builder, flag| builder.watch_members(flag == 1)),
     (EMNET_OPTION_WATCH_ROOM, 1, |builder, flag| builder.watch_room(flag == 1)),
@@ -110,6 +120,7 @@ const NUMBERS: [(emnet_option, u64, SetNumber); 11] = [
     (EMNET_OPTION_REQUIRE_ENCRYPTION, 1, |builder, flag| builder.require_encryption(flag == 1)),
     (EMNET_OPTION_DIRECT_LINKS, 1, |builder, flag| builder.direct_links(flag == 1)),
     (EMNET_OPTION_RECEIVE, 1, |builder, flag| builder.receive(flag == 1)),
+    (EMNET_OPTION_QUICK_MATCH, 1, |builder, flag| builder.quick_match(flag == 1)),
 ];
 
 /// A set of options, which may serve any number of joins.
@@ -121,12 +132,15 @@ pub struct emnet_options {
 
 impl emnet_options {
     pub(crate) fn builder(&self, url: &str) -> Result<ChainBuilder, Failure> {
-        ServiceUrl::with_room(url, self.text(EMNET_OPTION_ROOM)).map_err(Failure::invalid)?;
         let mut builder = Node::builder(url);
         for (set, text) in self.texts.values() {
             builder = set(builder, text)?;
         }
-        Ok(self.numbers.values().fold(builder, |builder, (set, number)| set(builder, *number)))
+        for (set, number) in self.numbers.values() {
+            builder = set(builder, *number);
+        }
+        builder.check_url().map_err(Failure::invalid)?;
+        Ok(builder)
     }
 
     /// Leaving would discard the identity that a secret file is meant to keep.

@@ -68,7 +68,8 @@ pub extern "C" fn emnet_state(
 
 /// As the host of `epoch`, starts to replace `version` of the room's state by up to
 /// EMNET_STATE_BYTES_MAX. The answer has the new `version`. The call fails with EMNET_NOT_HOST if
-/// the epoch is over, and with EMNET_CONFLICT if the state has another version.
+/// the epoch is over, and with EMNET_CONFLICT if the state has another version. With the grant
+/// `write`, any member may call it, and `epoch` is ignored.
 ///
 /// Like every change of the room, it finishes once a majority of the service has stored it. A
 /// node's changes are made in order, at ten a second, where each 2 KiB of state counts as a change.

@@ -1,6 +1,6 @@
 //! What a node knows about itself, its room and its links without asking the network.
 
-use std::{mem::MaybeUninit, ptr};
+use std::{ffi::c_char, mem::MaybeUninit, ptr};
 
 use emnetchain_client::client::{MemberPath, NodeSender};
 
@@ -24,6 +24,37 @@ pub extern "C" fn emnet_get_id(
         let id = required("id", cleared(id))?;
         let own = required("node", node)?.life()?.sender_now().and_then(NodeSender::id);
         *id = emnet_id::new(own.ok_or(Failure::again("the service has not accepted the node"))?);
+        Ok(())
+    })
+}
+
+/// The size of a buffer that holds the name of any room, with its final zero byte.
+pub const EMNET_ROOM_SIZE: usize = 65;
+
+const _: () = assert!(EMNET_ROOM_SIZE > emnetchain_client::limits::CHAIN_NAME_BYTES_MAX);
+
+/// Copies the name of this node's room, such as "duel~4~17", into the `size` bytes at `room`.
+/// `size` must be at least EMNET_ROOM_SIZE. A friend joins with this name as EMNET_OPTION_ROOM, and
+/// without the options for seats and quick match. Until the service has accepted the node, it sets
+/// an empty text and returns EMNET_AGAIN.
+///
+/// Ownership: `room` is yours. Threads: any.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn emnet_get_room(
+    node: Option<&emnet_node>,
+    room: *mut c_char,
+    size: usize,
+) -> emnet_result {
+    guard(|| {
+        if room.is_null() || size < EMNET_ROOM_SIZE {
+            return Err(Failure::invalid("`room` must be a buffer of EMNET_ROOM_SIZE bytes"));
+        }
+        // SAFETY: the header demands `size` writable bytes.
+        unsafe { room.write_bytes(0, EMNET_ROOM_SIZE) };
+        let name = required("node", node)?.life()?.sender_now().and_then(NodeSender::room);
+        let name = name.ok_or(Failure::again("the service has not accepted the node"))?;
+        // SAFETY: as above, and the client accepts no name that is longer than the limit.
+        unsafe { room.copy_from_nonoverlapping(name.as_ptr().cast(), name.len()) };
         Ok(())
     })
 }

@@ -3,9 +3,7 @@
 use std::{fs::File, io::Read as _, path::PathBuf};
 
 use emnetchain_client::{
-    client::{
-        Chain, ChainBuilder, CloseMode, IpNetwork, MemberId, NodeOptions, Part, Scheme, ServiceUrl,
-    },
+    client::{ChainBuilder, CloseMode, IpNetwork, MemberId, Node, NodeOptions, Part, Scheme},
     limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES},
 };
 use pyo3::{
@@ -24,15 +22,15 @@ pub(crate) struct Options {
     pub(crate) node: NodeOptions,
     /// False for the legacy protocol, which has none of the options.
     are_sent: bool,
-    excluded: Vec<IpNetwork>,
-    room: Option<String>,
+    builder: ChainBuilder,
 }
 
 #[pymethods]
 impl Options {
     #[staticmethod]
     #[pyo3(signature = (
-        url, name, data, token, secret_file, ca, exclude_networks = Vec::new(), room = None
+        url, name, data, token, secret_file, ca, exclude_networks = Vec::new(), room = None,
+        seats = None, quick_match = false
     ))]
     #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
     fn parse(
@@ -44,10 +42,13 @@ impl Options {
         ca: Option<PathBuf>,
         exclude_networks: Vec<String>,
         room: Option<String>,
+        seats: Option<u16>,
+        quick_match: bool,
     ) -> PyResult<Self> {
-        let service = ServiceUrl::with_room(&url, room.as_deref());
-        let service = service.map_err(|error| PyValueError::new_err(error.to_string()))?;
-        let are_sent = service.scheme != Scheme::Legacy;
+        let builder = room.into_iter().fold(Node::builder(&url), ChainBuilder::room);
+        let builder = seats.into_iter().fold(builder, ChainBuilder::seats).quick_match(quick_match);
+        let scheme = builder.check_url().map_err(|it| PyValueError::new_err(it.to_string()))?;
+        let are_sent = scheme != Scheme::Legacy;
         if are_sent {
             check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;
             check_size("data", &data, PROFILE_DATA_BYTES_MAX)?;
@@ -57,18 +58,17 @@ impl Options {
         let [secret_file, ca] =
             [secret_file, ca].map(|path| path.filter(|path| !path.as_os_str().is_empty()));
         let excluded = exclude_networks.iter().map(|text| text.parse::<IpNetwork>());
-        let excluded = excluded.collect::<Result<_, _>>();
+        let excluded = excluded.collect::<Result<Vec<_>, _>>();
         let excluded = excluded.map_err(|error| PyValueError::new_err(error.to_string()))?;
         let node = NodeOptions { name, data, token, ca, secret_file };
-        Ok(Self { url, node, are_sent, excluded, room })
+        let builder = excluded.into_iter().fold(builder, ChainBuilder::exclude_network);
+        Ok(Self { url, builder: builder.options(node.clone()), node, are_sent })
     }
 }
 
 impl Options {
     pub(crate) fn builder(&self) -> ChainBuilder {
-        let builder = Chain::builder(&self.url).options(self.node.clone());
-        let builder = self.room.iter().fold(builder, ChainBuilder::room);
-        self.excluded.iter().copied().fold(builder, ChainBuilder::exclude_network)
+        self.builder.clone()
     }
 
     /// Returns how a node ends unless its program has chosen. Leaving would discard the identity

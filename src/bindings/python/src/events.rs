@@ -119,7 +119,8 @@ fn peer<'py>(py: Python<'py>, peer: &PeerInfo) -> Object<'py> {
 
 fn member<'py>(py: Python<'py>, member: &Member) -> Object<'py> {
     let key = member.key.map(|key| key.to_string());
-    let grants = new!(py, Grants(member.grants.moderate, member.grants.exclusive))?;
+    let grants = member.grants;
+    let grants = new!(py, Grants(grants.moderate, grants.exclusive, grants.write))?;
     let Member { id, name, data, user, is_away, .. } = member;
     new!(py, Member(id.to_string(), name, data, key, user, grants, is_away))
 }

@@ -27,6 +27,8 @@ mod _native {
     #[pymodule_export]
     const GRACE_MAX: u64 = emnetchain_client::client::GRACE_MAX.as_secs();
     #[pymodule_export]
+    const SEATS_MAX: u16 = limits::SEATS_MAX;
+    #[pymodule_export]
     const MESSAGE_BYTES_MAX: usize = limits::LINK_MESSAGE_BYTES_MAX;
     #[pymodule_export]
     const RELIABLE_BYTES_MAX: usize = limits::RELIABLE_BYTES_MAX;

@@ -253,6 +253,10 @@ impl NodeHandle {
         Ok(self.shared()?.sender.id().map(|id| id.to_string()))
     }
 
+    fn room(&self) -> PyResult<Option<String>> {
+        Ok(self.shared()?.sender.room().map(str::to_owned))
+    }
+
     fn key(&self) -> PyResult<String> {
         Ok(self.shared()?.sender.key().to_string())
     }

@@ -14,7 +14,7 @@ export interface Member {
   /** The user that its access token names, as the service has verified it. */
   readonly user: string | null;
   /** What that token says. With `moderate: null`, the member moderates while it is the host. */
-  readonly grants?: { readonly moderate: boolean | null; readonly exclusive: boolean };
+  readonly grants?: { readonly moderate: boolean | null; readonly exclusive: boolean; readonly write?: boolean };
 }
 
 /** The member that has been present the longest. All nodes get the same host for one epoch. */
@@ -87,7 +87,7 @@ interface EventFields {
   /** It follows each `up`, and each change of path. */
   link: { side: Side; path: Path };
   down: { side: Side; why: string };
-  status: { id: string | null; trouble: Trouble | null };
+  status: { id: string | null; room: string | null; trouble: Trouble | null };
   /** The last event. It has an error unless the page has left or detached. */
   close: { error: EMNetChainError | null };
 }

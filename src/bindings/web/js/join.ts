@@ -16,13 +16,25 @@ import { Warnings } from "./warnings.js";
 const JOIN_TIMEOUT_MS = 15_000;
 
 const GRACE_MAX_MS = 30_000;
+const SEATS_MAX = 256;
 
 export interface JoinOptions extends CallOptions {
   /**
    * Names the chain in place of the URL, which must then have no path or end in a slash. Use it for
-   * a name that comes from a user: it must be 1 to 64 ASCII letters, digits, `-`, `.` and `_`.
+   * a name that comes from a user: it must be 1 to 64 ASCII letters, digits, `-`, `.` and `_`, or
+   * another node's `room`.
    */
   room?: string;
+  /**
+   * Limits the room to 1 to 256 members. The seats become part of its name, so nodes meet only if
+   * they give the same number. A full room rejects with `room_full`. Needs server 0.7.0.
+   */
+  seats?: number;
+  /**
+   * Joins the oldest open room of this name that has a free seat, or else a new room. It needs
+   * `seats`. A reloaded page returns to its room.
+   */
+  quickMatch?: boolean;
   /** A display name of at most 32 bytes. */
   name?: string;
   /** Up to 256 bytes that all members see. */
@@ -50,6 +62,8 @@ export interface JoinOptions extends CallOptions {
 
 const OPTION_TYPES: Record<string, string | undefined> = {
   room: "string",
+  seats: "number",
+  quickMatch: "boolean",
   name: "string",
   data: "string",
   token: "string",
@@ -79,6 +93,18 @@ function checkGrace(graceMs = 0): number {
   throw new EMNetChainError({ code: "invalid", message: `graceMs is 0 to ${String(GRACE_MAX_MS)}, not ${String(graceMs)}` });
 }
 
+function checkSeats(seats = 1): void {
+  if (Number.isInteger(seats) && seats >= 1 && seats <= SEATS_MAX) return;
+  throw new EMNetChainError({ code: "invalid", message: `seats is 1 to ${String(SEATS_MAX)}, not ${String(seats)}` });
+}
+
+/** All rooms of a pool share an identity, so a page keeps its seat whether it names the pool or its room. */
+function identityName(urls: string[], { seats, quickMatch }: JoinOptions): string {
+  const suffix = seats === undefined ? "" : `~${String(seats)}${quickMatch ? "~" : ""}`;
+  const rooms = urls.map((url) => url.replace(/(~\d+~)\d+$/, "$1") + suffix);
+  return `emnetchain ${rooms.sort().join(" ")}`;
+}
+
 /** As for a WebSocket, a path is on the page's own server, and HTTP stands for its scheme. */
 function resolve(url: string | URL): string {
   const text = String(url).trim();
@@ -92,13 +118,13 @@ function resolve(url: string | URL): string {
  */
 function withRoom(url: string, room: string | undefined): string {
   if (room === undefined) return url;
-  if (!/^[\w.-]{1,64}$/.test(room)) {
-    const message = `${JSON.stringify(room.slice(0, 100))} is not a room's name (1 to 64 letters, digits, "-", "." and "_"); write it like ada.notes`;
+  if (!/^([\w.-]{1,64}|[\w.-]{1,40}~\d+(~\d*)?)$/.test(room)) {
+    const message = `${JSON.stringify(room.slice(0, 100))} is not a room's name (1 to 64 ASCII letters, digits, "-", "." and "_"); write it like ada.notes`;
     throw new EMNetChainError({ code: "invalid", message });
   }
   const [, service = "", path = "/", query = ""] = /^((?:[\w+]+:\/\/)?[^/?#]*)(\/[^?#]*)?(.*)$/s.exec(url) ?? [];
   if (!path.endsWith("/")) {
-    const message = "the URL names a chain, and so does the option room; if its path is that of a proxy, end it with a slash";
+    const message = "the URL names a room, and so does the option room; if its path is that of a proxy, end it with a slash";
     throw new EMNetChainError({ code: "invalid", message });
   }
   return service + path + room + query;
@@ -154,9 +180,10 @@ export async function join(
 ): Promise<Node> {
   signal?.throwIfAborted();
   checkOptions(options);
+  checkSeats(options.seats);
   const graceMs = checkGrace(options.graceMs);
   const urls = [url].flat().map((it) => withRoom(resolve(it), options.room));
-  const store = platform.identityStore(`emnetchain ${[...urls].sort().join(" ")}`, options.identityFile);
+  const store = platform.identityStore(identityName(urls, options), options.identityFile);
   const timeout = new AbortController();
   const limit = signal ?? timeout.signal;
   const parts = [platform.loadEngine(), platform.startThread(), claimIdentity(store, limit)] as const;

@@ -44,6 +44,7 @@ export class Node extends EventTarget {
   readonly #members = new Map<string, Member>();
   readonly #away = new Set<string>();
   #id = "";
+  #room = "";
   #key = "";
   #host: Host | null = null;
   #state = withBytes({ version: 0 }, new Uint8Array()) as RoomState;
@@ -76,6 +77,14 @@ export class Node extends EventTarget {
   /** The id that the service has assigned, such as `n17`. */
   get id(): string {
     return this.#id;
+  }
+
+  /**
+   * The name of the room, with its seats and its number, such as `duel~4~17`. A friend joins with
+   * this name as `room`, and without `seats` and `quickMatch`.
+   */
+  get room(): string {
+    return this.#room;
   }
 
   /** The key that other members see in this node's messages. */
@@ -165,7 +174,10 @@ export class Node extends EventTarget {
     await this.#connection.call({ setData: data }, signal);
   }
 
-  /** As the host of `epoch`, replaces `version` of the room's state. Returns the new version. */
+  /**
+   * As the host of `epoch`, replaces `version` of the room's state. Returns the new version. With
+   * the grant `write`, any member may call it, and `epoch` is ignored.
+   */
   async setState(
     epoch: number,
     version: number,
@@ -275,6 +287,7 @@ export class Node extends EventTarget {
       this.#state = withBytes({ version: event.version }, event.bytes) as RoomState;
     } else if (event.type === "status") {
       this.#id = event.id ?? this.#id;
+      this.#room = event.room ?? this.#room;
       this.#trouble = event.trouble;
     }
     this.#observe(event);

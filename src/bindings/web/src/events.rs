@@ -93,7 +93,7 @@ fn describe<'a>(event: &'a NodeEvent, node: &Node) -> Option<(Value, &'a [u8])> 
         NodeEvent::WatchFailed(error) => json!({"type": "watchfailed", "why": error.to_string()}),
         NodeEvent::Status(status) => {
             let trouble = status.trouble.as_deref().map(trouble);
-            json!({"type": "status", "id": status.id, "trouble": trouble})
+            json!({"type": "status", "id": status.id, "room": node.room(), "trouble": trouble})
         }
         NodeEvent::Refused(it) => json!({"type": "refused", "trouble": trouble(it)}),
         _ => return None,

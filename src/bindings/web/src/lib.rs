@@ -10,7 +10,7 @@ mod shell;
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
 use emnetchain::client::{
-    Node, NodeSender,
+    ChainBuilder, Node, NodeSender,
     browser::{PageInput, PageNode},
 };
 use serde::Deserialize;
@@ -34,6 +34,8 @@ struct Options {
     receive: Option<bool>,
     grace_ms: u64,
     watch_away: bool,
+    seats: Option<u16>,
+    quick_match: bool,
 }
 
 /// One node.
@@ -54,7 +56,9 @@ impl Engine {
     pub fn new(options: &str, identity: &[u8], shell: Shell) -> Result<Self, JsError> {
         std::panic::set_hook(Box::new(|panic| shell::log_error(&panic.to_string())));
         let options: Options = serde_json::from_str(options)?;
-        let PageNode { node, inputs, task } = Node::builder("")
+        let builder = options.seats.into_iter().fold(Node::builder(""), ChainBuilder::seats);
+        let PageNode { node, inputs, task } = builder
+            .quick_match(options.quick_match)
             .name(options.name)
             .data(options.data)
             .token(options.token)

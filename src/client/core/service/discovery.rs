@@ -89,6 +89,7 @@ impl ServiceClient {
 
     pub(crate) fn handle_rebound(&mut self, socket: SocketId, port: u16) {
         self.sides[socket].stun = StunClient::new(port);
+        self.sides[socket].is_rebound = true;
         self.discover_at = self.now;
     }
 

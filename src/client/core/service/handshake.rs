@@ -226,6 +226,14 @@ impl ServiceClient {
                     retry_after = Some(Duration::ZERO);
                 }
             }
+            // This node has checked the name, so only an older service can find fault with it.
+            Some(Code::BadMessage) if trouble.field == "chain" && self.url.name.contains('~') => {
+                trouble = Trouble::new(format!(
+                    "{} is too old for seats and quick match; its operator must upgrade it to \
+                     0.7.0 or later",
+                    self.url.chain
+                ));
+            }
             // The application may still supply a new token.
             None if session.was_established && trouble.is_about_access_token() => {
                 retry_after = Some(ACCESS_BACKOFF);

@@ -70,7 +70,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, Part, Sides},
+        ids::{ChainName, MemberId, Part, Sides},
         log,
         vicinity::Vicinity,
     },
@@ -245,7 +245,9 @@ pub(super) struct ServiceClient {
     identity: SessionIdentity,
     members: MemberTracker,
     room: RoomCalls,
+    /// The node's id and its room, as WELCOME has named them.
     id: Option<Arc<str>>,
+    room_name: Option<ChainName>,
     trouble: Option<Arc<Trouble>>,
     now: Instant,
     rng: RandomSource,
@@ -282,6 +284,7 @@ impl ServiceClient {
             ),
             room: RoomCalls::new(now),
             id: None,
+            room_name: None,
             trouble: None,
             now,
             rng,
@@ -305,6 +308,10 @@ impl ServiceClient {
     /// Returns the id and the trouble. The neighbours are not filled in.
     pub(super) fn status(&self) -> Status {
         Status { id: self.id.clone(), trouble: self.trouble.clone(), ..Status::default() }
+    }
+
+    pub(super) fn room_name(&self) -> Option<&str> {
+        self.room_name.as_ref().map(ChainName::shown)
     }
 
     /// Returns whether the node is in its chain by a protocol 2 session.

@@ -11,9 +11,10 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
-        ids::{Part, PartExt as _},
+        ids::{ChainName, Part, PartExt as _},
         log::{debug, info},
         sanitise::plain,
+        seats::ChainNameExt as _,
     },
     client::{
         core::{action::ConnectionId, channel::LinkRequest},
@@ -341,6 +342,11 @@ impl ServiceClient {
         if certified.is_none() && self.identity.is_strict {
             self.leave();
             return self.refuse_uncertified();
+        }
+        self.room_name = welcome.text("chain").and_then(ChainName::parse);
+        // Naming the pool again could put this node into another room, once its own has no member.
+        if let Some(room) = self.room_name.as_ref().filter(|room| room.numbered().is_some()) {
+            self.session.credentials.chain = room.0.to_string();
         }
         self.failover.succeeded();
         self.session.instance = self.failover.current();

@@ -27,6 +27,8 @@ pub(super) struct ServiceSide {
     path: Option<LinkPath>,
     /// Whether the link runs past the announced address, whose NAT mapping would then expire.
     is_bypassed: bool,
+    /// Whether the socket has got another port since the side's state last changed.
+    pub(super) is_rebound: bool,
     pub(super) beyond: Beyond,
     pub(super) stun: StunClient,
     /// The connection for legacy RECONNECT requests.
@@ -53,6 +55,7 @@ impl ServiceSide {
             state: SideState::Joining,
             path: None,
             is_bypassed: false,
+            is_rebound: false,
             beyond: Beyond::Nodes,
             stun: StunClient::new(port),
             connector: Connector::default(),
@@ -67,6 +70,7 @@ impl ServiceSide {
         self.state = state;
         self.path = None;
         self.is_bypassed = false;
+        self.is_rebound = false;
     }
 
     pub(super) fn is_linked(&self) -> bool {
@@ -77,9 +81,10 @@ impl ServiceSide {
         self.path.is_some()
     }
 
-    /// Returns whether STUN must keep the announced address fresh, because no link does.
+    /// Returns whether STUN must keep the announced address fresh, because no link does, or must
+    /// find the address of a new socket.
     pub(super) fn needs_discovery(&self) -> bool {
-        !self.is_linked() || self.is_bypassed
+        !self.is_linked() || self.is_bypassed || self.is_rebound
     }
 }
 

@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     proxy::{self, HttpProxy},
+    socket_health::SocketHealth,
     tls::TlsClient,
 };
 use crate::{base::turn::is_request, client::core::link::turn::RelayTransport};
@@ -159,16 +160,26 @@ impl RelayTask<'_> {
         socket.connect(self.server).await?;
         // The default size works too.
         let _ = SockRef::from(&socket).set_recv_buffer_size(UDP_RECEIVE_BUFFER_BYTES);
+        let health = SocketHealth::default();
         let write = async {
             while let Some(message) = queued.recv().await {
-                unless_transient(socket.send(&message).await)?;
+                let sent = socket.send(&message).await.inspect_err(|it| health.note_error(it));
+                unless_transient(sent, &health)?;
             }
             Ok(())
         };
         let read = async {
             let mut buffer = vec![0; READ_BYTES];
             loop {
-                if let Some(count) = unless_transient(socket.recv(&mut buffer).await)? {
+                // `recv` alone would spin on a broken socket, but only `recv` wakes up for an ICMP
+                // error.
+                let read = tokio::select! {
+                    biased;
+                    () = health.readable(&socket) => socket.try_recv(&mut buffer),
+                    read = socket.recv(&mut buffer) => read,
+                };
+                health.note_read(&read);
+                if let Some(count) = unless_transient(read, &health)? {
                     self.report(&buffer[..count]).await;
                 }
             }
@@ -216,12 +227,13 @@ impl RelayTask<'_> {
     }
 }
 
-/// Keeps the error of an ICMP port unreachable, which Windows reports as a reset. Any other error
-/// of a UDP socket, such as a full buffer or a route that is briefly gone, only loses a datagram.
-fn unless_transient<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Fails if the socket is broken, or on an ICMP port unreachable, which Windows reports as a reset.
+/// Any other error only loses a datagram.
+fn unless_transient<T>(result: io::Result<T>, health: &SocketHealth) -> io::Result<Option<T>> {
     use io::ErrorKind::{ConnectionRefused, ConnectionReset};
     match result {
         Err(error) if matches!(error.kind(), ConnectionRefused | ConnectionReset) => Err(error),
+        _ if health.is_broken() => Err(io::Error::other("the system has broken the socket")),
         result => Ok(result.ok()),
     }
 }

@@ -33,6 +33,9 @@ pub struct MemberGrants {
     /// Whether its user may have only one node in the room, so that a new node replaces the old
     /// node.
     pub(crate) exclusive: bool,
+    /// Whether it may write the room's state without being the host. It is left out if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) write: bool,
 }
 
 /// A user or member that is banned from a room.

@@ -50,6 +50,14 @@ pub struct ChainReport {
     /// they have crashed or are asleep.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<u64>,
+    /// The number of seats, if the chain's name has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub seats: Option<u64>,
+    /// The number of seats that members have taken. Present together with `seats`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[doc(hidden)]
+    pub seats_taken: Option<u64>,
 }
 
 /// The user that a client's access token has named.

@@ -15,6 +15,7 @@ use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _, Socket, Timestamp},
         limits::VIEW_ITEMS_MAX,
+        seats::ChainNameExt as _,
     },
     ops::api::{
         BanReport, Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport,
@@ -255,7 +256,7 @@ impl WindowQuery {
                 // The default chain and chains with a join policy or a room exist even when empty.
                 None if name.0.is_empty()
                     || look.registry.room(&name).is_some()
-                    || look.registry.terms_of(&name).is_some() =>
+                    || look.registry.terms_of(&name).is_some_and(|it| it.chain == name) =>
                 {
                     <_>::default()
                 }
@@ -306,6 +307,8 @@ impl ChainReport {
             room: RoomReport::of(look, name),
             pages: clients.iter().filter(is_page).map(|it| it.0).collect(),
             absent: clients.iter().filter(is_absent).map(|it| it.0).collect(),
+            seats: name.seats(),
+            seats_taken: name.seats().map(|_| registry.member_count(name)),
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::{
         log,
         room::ExpulsionExt as _,
         runtime,
+        seats::ChainNameExt as _,
     },
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
@@ -204,6 +205,8 @@ enum JoinPolicyError {
     LegacyWithStrict,
     #[error("a room {}", ChainName::FORM)]
     Name,
+    #[error("a room of a pool has the pool's join policy; name the pool {0:?}")]
+    Numbered(String),
     #[error("room {0} has no such member; `EMNetChain room show` lists the ids")]
     NoMember(String),
     #[error(
@@ -238,6 +241,7 @@ impl JoinPolicyError {
             OperationRefusal::LegacyWithStrict => Self::LegacyWithStrict,
             OperationRefusal::EmptyChain => Self::Empty(name),
             OperationRefusal::NoSuchMember => Self::NoMember(name),
+            OperationRefusal::NumberedRoom => Self::Numbered(chain.pool_or_self().to_owned()),
         }
     }
 }

@@ -25,6 +25,7 @@ use crate::{
         limits::{BANS_MAX, ROOM_STATE_BYTES_MAX, USER_BYTES_MAX, VIEW_ITEMS_MAX},
         room::ExpulsionExt as _,
         runtime,
+        seats::ChainNameExt as _,
     },
     ops::api::{
         ApiMessage, BanReport, BanRequest, MemberGrants, OneRoom, RoomMember, RoomPage,
@@ -280,14 +281,14 @@ pub(super) fn id_of(client: Serial) -> String {
 
 impl RoomMember {
     pub(super) fn of(facts: &MemberFacts) -> Self {
-        let Grants { moderate, exclusive, .. } = facts.grants;
+        let Grants { moderate, exclusive, write, .. } = facts.grants;
         Self {
             id: id_of(facts.client),
             user: facts.user.as_deref().map(str::to_owned),
             name: facts.name.to_string(),
             data: facts.data.to_string(),
             key: facts.key.map(|key| key.to_string()),
-            grants: MemberGrants { moderate, exclusive },
+            grants: MemberGrants { moderate, exclusive, write },
             away: facts.is_away,
         }
     }
@@ -298,7 +299,10 @@ impl RoomManager {
     pub(super) fn chain(&self, name: &str) -> Result<ChainName, ApiError> {
         // So that an unset variable cannot select the default chain.
         let chain = ChainName::parse(name).filter(|_| !name.is_empty()).ok_or_else(|| {
-            bad_request("`chain` must have 1 to 64 letters, digits, dots, dashes and underscores")
+            bad_request(
+                "`chain` must have 1 to 64 ASCII letters, digits, dots, dashes and underscores, or \
+                 have seats as in duel~4 or duel~4~17",
+            )
         })?;
         let foreign = || (StatusCode::FORBIDDEN, "the token manages another chain".to_owned());
         self.scope().contains(&chain).then_some(chain).ok_or_else(foreign)
@@ -342,6 +346,10 @@ impl HttpSources {
     }
 
     async fn order(&self, chain: &ChainName, action: BackEndAction) -> Result<u64, ApiError> {
+        if chain.is_pool() {
+            let why = format!("{} is a pool; name one of its rooms", quoted(chain));
+            return Err(bad_request(&why));
+        }
         let (view, id) =
             (self.replica_at(Rules::V8).await?, runtime::random().map_err(unavailable)? as u64);
         let command = Command::Order(Box::new(BackEndCommand::new(chain.clone(), id, action)));

@@ -8,6 +8,7 @@
 
 pub(super) mod link_paths;
 pub(super) mod path;
+mod pools;
 pub(super) mod quotas;
 pub(super) mod removal_order;
 mod rooms;
@@ -28,6 +29,7 @@ use super::{
     index::{
         link_paths::LinkPaths,
         path::{Chain, NamedChains},
+        pools::Pools,
         quotas::Quotas,
         rooms::RoomIndex,
         sockets::Sockets,
@@ -83,6 +85,7 @@ pub(super) struct Index {
     /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
     pub(super) rooms: RoomIndex,
+    pub(super) pools: Pools,
     /// The clients, by source.
     pub(super) client_quotas: Quotas,
     /// The abandoned clients, by source.

@@ -67,9 +67,12 @@ impl Index {
                 self.link_paths.change(old, new);
                 self.change_rank(old, new);
             }
-            Some(Record::Room(_)) => {
+            Some(Record::Room(room)) => {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::room));
                 self.rooms.change_room(serial, old, new);
+                self.pools.change_room(&room.chain, new);
+                let members = self.chains.get(&room.chain).map_or(0, |chain| chain.ranks.len());
+                self.pools.update(&room.chain, members);
             }
             Some(Record::Attributes(_)) => {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::attributes));
@@ -112,11 +115,15 @@ impl Index {
         let rank_of = |account: Option<&Account>| Some(account?.membership?.rank);
         let (was, is) = moved(rank_of(old), rank_of(new));
         if let Some((rank, account)) = was.zip(old) {
-            self.chains.get_or_make(&account.chain).ranks.remove(rank);
+            let ranks = &mut self.chains.get_or_make(&account.chain).ranks;
+            ranks.remove(rank);
+            self.pools.update(&account.chain, ranks.len());
             self.rejoined.remove(&rank);
         }
         if let Some((rank, account)) = is.zip(new) {
-            self.chains.get_or_make(&account.chain).ranks.insert(rank);
+            let ranks = &mut self.chains.get_or_make(&account.chain).ranks;
+            ranks.insert(rank);
+            self.pools.update(&account.chain, ranks.len());
             if rank != account.client {
                 self.rejoined.insert(rank, account.client);
             }

@@ -70,8 +70,8 @@ impl Registry {
     }
 
     /// Returns the notice that refuses a CONNECT because of a missing access token, a ban or a
-    /// closed room. `known` is the secret's client. `has_seat` is true if the CONNECT resumes a
-    /// client or replaces another client of its user; a closed room admits both.
+    /// closed room. `known` is the secret's client in this room. `has_seat` is true if the CONNECT
+    /// resumes a client or replaces another client of its user; a closed room admits both.
     pub(super) fn access_refusal(
         &self,
         request: &SignIn,
@@ -82,7 +82,7 @@ impl Registry {
         let is_moderator = grants.is_some_and(Grants::is_moderator);
         let had_user = known.and_then(|client| self.user_of(client));
         let lacks_token = user.is_none() && (checked.is_some() || had_user.is_some());
-        if lacks_token && !self.may_resume(&request.secret) {
+        if lacks_token && !(known.is_some() && self.may_resume(&request.secret)) {
             return Some(RoomNotice::TokenRequired);
         }
         let room = self.room(&request.chain)?;

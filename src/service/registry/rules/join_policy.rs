@@ -3,14 +3,20 @@
 //! and is open to all.
 
 use crate::{
-    base::{ids::ChainName, limits::TERMS_MAX},
+    base::{ids::ChainName, limits::TERMS_MAX, seats::ChainNameExt as _},
     registry::{JoinPolicy, Record, Refusal, Registry, SignIn},
 };
 
 impl Registry {
-    /// Returns the join policy of a chain, if an operator has created it.
+    /// Returns the join policy of a chain, if an operator has created it. A numbered room has the
+    /// policy of its pool.
     pub fn terms_of(&self, chain: &ChainName) -> Option<&JoinPolicy> {
-        let record = self.image.records.get(*self.index.terms.get(chain)?)?;
+        if self.index.terms.is_empty() {
+            return None;
+        }
+        let pool = chain.numbered().map(|(pool, _)| ChainName(pool.into()));
+        let record =
+            self.image.records.get(*self.index.terms.get(pool.as_ref().unwrap_or(chain))?)?;
         if let Record::Terms(terms) = record { Some(terms) } else { None }
     }
 
@@ -62,7 +68,9 @@ impl Registry {
 
     /// Returns whether legacy clients may not join a chain.
     pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
-        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy()) || self.is_closed(chain)
+        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy())
+            || self.is_closed(chain)
+            || chain.seats().is_some()
     }
 
     /// Returns whether only clients with keys may join a chain.

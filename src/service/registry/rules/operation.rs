@@ -1,7 +1,7 @@
 //! Decides and executes an operator's operations on a chain (rule 42).
 
 use crate::{
-    base::{ids::ChainName, limits::TERMS_MAX},
+    base::{ids::ChainName, limits::TERMS_MAX, seats::ChainNameExt as _},
     registry::{
         Command, JoinPolicy, OperationOutcome, OperationRefusal, OperatorAction, OperatorCommand,
         PolicyFields, Registry, Serial,
@@ -27,6 +27,13 @@ impl Registry {
     ) -> Result<(Command, OperationOutcome), OperationRefusal> {
         let policy = self.terms_of(chain);
         match action {
+            OperatorAction::CreatePolicy(_)
+            | OperatorAction::ChangePolicy(_)
+            | OperatorAction::DeletePolicy
+                if chain.numbered().is_some() =>
+            {
+                Err(OperationRefusal::NumberedRoom)
+            }
             OperatorAction::CreatePolicy(_) if policy.is_some() => {
                 Err(OperationRefusal::PolicyExists)
             }

@@ -83,8 +83,11 @@ impl Registry {
         let (target, secret) = self.resolve_target(chain, target).ok_or(RoomError::NoSuchMember)?;
         let present = match &target {
             BanTarget::User(user) => self.index.rooms.clients_of(chain, user).next(),
-            // The client may have rejoined under another id, so look it up by its secret.
-            BanTarget::Client(_) => secret.and_then(|it| self.index.accounts.with(&it)),
+            // The client may have rejoined under another id, so look it up by its secret. In a
+            // pool, the secret may also have moved on to another room.
+            BanTarget::Client(_) => secret
+                .and_then(|it| self.index.accounts.with(&it))
+                .filter(|it| self.account_of(*it).is_some_and(|it| it.chain == *chain)),
         };
         if ban_ms > 0 {
             let bans = self.room(chain).map_or(&[][..], |room| &room.bans);

@@ -62,15 +62,28 @@ impl Registry {
         order: &Expulsion,
         by: Option<Serial>,
     ) -> Option<RoomNotice> {
-        let account = self.account_of(client)?;
+        let chain = self.client(client)?.chain.clone();
         let source = self.client(by.unwrap_or(client))?.source;
-        let (chain, run) = (account.chain.clone(), account.run());
+        let removal = self.new_removal(client, order, by)?;
+        let notice = self.expulsion_notice(&removal);
+        self.store_removal(&chain, source, removal);
+        Some(notice)
+    }
+
+    pub(super) fn new_removal(
+        &self,
+        client: Serial,
+        order: &Expulsion,
+        by: Option<Serial>,
+    ) -> Option<Removal> {
+        let account = self.account_of(client)?;
+        let run = account.run();
         // A process that can be recognised is refused for as long as the removal is remembered. A
         // process that cannot is refused once, and only if it has no session on which to get the
         // notice now.
         let may_miss_it = run != ProgramRun::UNKNOWN || account.session.is_none();
         let banned_until = self.now().plus_ms(order.ban_ms);
-        let removal = Removal {
+        Some(Removal {
             client,
             secret: account.secret,
             user: self.user_of(client).cloned(),
@@ -80,22 +93,29 @@ impl Registry {
             until: banned_until.max(self.now().plus_ms(self.policy().retention_ms)),
             is_by_moderator: by.is_some_and(|by| self.grants_of(by).is_moderator()),
             run: (self.rules().remembers_removed_runs() && may_miss_it).then_some(run),
-        };
-        let notice = self.expulsion_notice(&removal);
-        self.edit_room(&chain, source, |room| {
+            is_displacement: false,
+        })
+    }
+
+    pub(super) fn store_removal(&mut self, chain: &ChainName, source: Source, removal: Removal) {
+        self.edit_room(chain, source, |room| {
             if room.removals.len() >= REMOVALS_MAX {
-                // Forget a host's removals first, so that a host cannot displace an operator's ban
-                // by removing many members.
-                let rank = |it: &Removal| (it.is_by_operator, it.is_by_moderator, it.until);
+                // Forget displacements first, and then a host's removals, so that a host cannot
+                // push out an operator's ban by removing many members.
+                let rank = |it: &Removal| {
+                    (!it.is_displacement, it.is_by_operator, it.is_by_moderator, it.until)
+                };
                 let first = (0..room.removals.len()).min_by_key(|at| rank(&room.removals[*at]));
                 room.removals.remove(first.unwrap_or_default());
             }
             room.removals.push(removal);
         });
-        Some(notice)
     }
 
     pub(super) fn expulsion_notice(&self, removal: &Removal) -> RoomNotice {
+        if removal.is_displacement {
+            return RoomNotice::Displaced;
+        }
         let (reason, ban_ms) = (removal.reason.clone(), removal.banned_until.ms_since(self.now()));
         if removal.is_by_moderator {
             return RoomNotice::ExpelledByModerator { reason, ban_ms };

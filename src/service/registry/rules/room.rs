@@ -1,15 +1,15 @@
 //! Handles members' requests about their room, and stores its record: member data, the room's state
 //! and its closing (rules 34 to 36).
 //!
-//! A write of the state must name the current version and, if it is a member's, the host's epoch.
-//! So a deposed host cannot overwrite newer state. Versions are serials, and are never reused. A
-//! room with nothing to store has no record.
+//! A write of the state must name the current version. Without the grant `write`, a member must
+//! also be the host and name its epoch, so a deposed host cannot overwrite newer state. Versions
+//! are serials, and are never reused. A room with nothing to store has no record.
 
 use crate::{
     base::{
         ids::{ChainName, QuotaKey, SessionId, Source},
         limits::{ROOM_BYTES_MAX, ROOM_BYTES_PER_SOURCE_MAX},
-        room::{MemberAction, RoomError, StateBytes},
+        room::{Grants, MemberAction, RoomError, StateBytes},
     },
     registry::{
         Attributes, FeedEvent, MemberCommand, Record, Registry, Room, RoomChange, RoomNotice,
@@ -47,7 +47,7 @@ impl Registry {
             return self.notify(*session, RoomNotice::Done { id: *id, result: Ok(version) });
         }
         let epoch = self.host_of(&chain).filter(|(host, _)| *host == client).map(|it| it.1);
-        let moderate = self.grants_of(client).moderate;
+        let Grants { moderate, write, .. } = self.grants_of(client);
         let is_held = self.room(&chain).is_some_and(|room| room.is_held);
         let state = self.room(&chain).map(|room| &room.state).filter(|state| state.version > 0);
         let result = match action {
@@ -61,7 +61,7 @@ impl Registry {
             {
                 Ok(state.map_or(0, |state| state.version))
             }
-            MemberAction::SetState { epoch: claimed, .. } if epoch != Some(*claimed) => {
+            MemberAction::SetState { epoch: claimed, .. } if !write && epoch != Some(*claimed) => {
                 Err(RoomError::NotHost)
             }
             MemberAction::SetState { version, .. }

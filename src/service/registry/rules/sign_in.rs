@@ -11,12 +11,15 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
-    base::ids::{ChainName, Part, SessionId, Source, Timestamp},
+    base::{
+        ids::{ChainName, Part, SessionId, Source, Timestamp},
+        seats::ChainNameExt as _,
+    },
     registry::{
         Account, AfterSend, Attributes, BoundKeys, Cause, CheckedSignIn, Client, CloseReason,
-        ConnectionState, EventKind, Grace, Grants, LastSent, LinkedBy, Message, Notification,
-        PartnerUpdate, PendingRef, ProbeState, Profile, Record, Refusal, Registry, Serial,
-        SessionEffect, Side, SignIn, UnlinkedReason, index::path::Chain,
+        ConnectionState, DepartureReason, EventKind, Grace, Grants, LastSent, LinkedBy, Message,
+        Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record, Refusal, Registry,
+        RoomNotice, Serial, SessionEffect, Side, SignIn, UnlinkedReason, index::path::Chain,
     },
 };
 
@@ -62,12 +65,21 @@ impl Registry {
         keys: Option<BoundKeys>,
         checked: Option<&CheckedSignIn>,
     ) {
-        let known = self.index.accounts.with(&request.secret);
-        let request = &*self.with_placeholders(request, known);
-        let SignIn { session, source, chain, head, tail, seq, .. } = request;
+        let owner = self.index.accounts.with(&request.secret);
+        let mut request = self.with_placeholders(request, owner);
+        let matched = request.chain.is_pool().then(|| {
+            let outcome;
+            (request.to_mut().chain, outcome) = self.match_room(&request.chain, owner);
+            outcome
+        });
+        let request = &*request;
+        let SignIn { session, chain, head, tail, seq, .. } = request;
         let sockets = [Some(&head.0), Some(&tail.0)];
-        let account = known.and_then(|client| self.account_of(client));
+        let account = owner.and_then(|client| self.account_of(client));
         let newest = account.map(|account| account.seq);
+        // A secret that has its seat in another room of the pool is a newcomer here (rule 44).
+        let moves = account.is_some_and(|it| it.chain != *chain) && chain.numbered().is_some();
+        let (known, elsewhere) = if moves { (None, owner) } else { (owner, None) };
         let user = checked.and_then(CheckedSignIn::holder);
         let rivals = user.map(|user| self.rivals_of(chain, user, known)).unwrap_or_default();
         // A client that resumes, or replaces another client of its user, adds nobody to the room.
@@ -76,7 +88,10 @@ impl Registry {
         let is_counted = predecessors.any(|it| it.session.is_some() || it.has_reserved_seat());
         let has_user = user.is_some() || known.is_some_and(|it| self.user_of(it).is_some());
         let is_full = || self.size_refusal(chain, &checked.filter(|_| !has_seat)?.access);
+        // A displaced process has only lost its seat. It may be matched anew, and then resume.
+        let is_seated_anew = matched.is_some() || known.is_some();
         let dismissal = self.dismissal_of(request, keys);
+        let dismissal = dismissal.filter(|it| !(is_seated_anew && *it == RoomNotice::Displaced));
         if let Some(notice) =
             dismissal.or_else(|| self.access_refusal(request, (known, has_seat), checked))
         {
@@ -98,21 +113,56 @@ impl Registry {
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
             return self.refuse(*session, Refusal::TakenOver { newest }, sockets);
         }
+        if !has_seat && let Some(notice) = self.seat_refusal(chain, matched.is_some()) {
+            self.note_refusal(*session, Refusal::ChainFull, sockets);
+            return self.notify(*session, notice);
+        }
         // A session represents one client, so it ends for any other client that it represented.
         if self.index.accounts.at(*session).is_some_and(|client| Some(client) != known) {
             self.disconnect(*session);
         }
         let known = known.or_else(|| self.adopt_legacy_client(request));
-        let mut replaced = BTreeSet::new();
+        let is_own = |it: Serial| Some(it) == known.or(elsewhere) || rivals.contains(&it);
+        let replaced = match self.socket_holders(request, is_own) {
+            Ok(holders) => holders,
+            Err(part) => return self.refuse(*session, Refusal::AddressTaken(part), sockets),
+        };
+        matched.into_iter().for_each(|outcome| self.note_match(chain, outcome));
+        elsewhere.into_iter().for_each(|client| self.move_out(client, *session));
+        self.admit(request, keys, user, known, rivals, replaced);
+    }
+
+    /// Returns the other clients that hold the sockets of a CONNECT, or the side whose socket is
+    /// not free.
+    fn socket_holders(
+        &self,
+        SignIn { source, head, tail, .. }: &SignIn,
+        is_own: impl Fn(Serial) -> bool,
+    ) -> Result<BTreeSet<Serial>, Part> {
+        let mut holders = BTreeSet::new();
         for (part, socket) in [(Part::Head, &head.0), (Part::Tail, &tail.0)] {
             let holder = self.find(socket.endpoint()).map(|(holder, _)| holder);
-            let is_stranger = |it: &Serial| Some(*it) != known && !rivals.contains(it);
-            let Some(holder) = holder.filter(is_stranger) else { continue };
+            let Some(holder) = holder.filter(|it| !is_own(*it)) else { continue };
             if !self.yields_sockets_to(holder, *source) {
-                return self.refuse(*session, Refusal::AddressTaken(part), sockets);
+                return Err(part);
             }
-            replaced.insert(holder);
+            holders.insert(holder);
         }
+        Ok(holders)
+    }
+
+    /// Carries out a CONNECT that has passed every check. It resumes the client `known` or adds a
+    /// client, in place of its user's `rivals` and of the `replaced` holders of its sockets.
+    fn admit(
+        &mut self,
+        request: &SignIn,
+        keys: Option<BoundKeys>,
+        user: Option<(&Arc<str>, Grants)>,
+        known: Option<Serial>,
+        rivals: Vec<Serial>,
+        replaced: BTreeSet<Serial>,
+    ) {
+        let SignIn { session, source, chain, .. } = request;
         if known.is_none() && rivals.is_empty() {
             self.open_deserted_room(chain);
             if replaced.is_empty() {
@@ -131,9 +181,20 @@ impl Registry {
                 self.resume_attributes(client, user, is_restarted);
                 self.resume_account(client, request);
             }
-            None => self.join_with_account(request, keys, user),
+            None => {
+                self.free_seat(chain);
+                self.join_with_account(request, keys, user);
+            }
         }
         self.list_dismissals(*session, chain);
+    }
+
+    /// Removes a client whose secret is joining another room of the pool on `session`.
+    fn move_out(&mut self, client: Serial, session: SessionId) {
+        let before = self.take_out(client, Cause::Left, DepartureReason::Left, Some(session));
+        for before in before.into_iter().filter(|before| *before != session) {
+            self.release(before, CloseReason::Superseded);
+        }
     }
 
     /// Returns whether the sockets of the client `holder` may be taken by a new client from

@@ -19,7 +19,9 @@ pub(super) fn access(
 /// `[moderate=true|false] [exclusive=true]`.
 pub(super) fn grants(args: &mut ArgumentConsumer<'_>) -> Result<Grants, Box<dyn Error>> {
     let moderate = args.take_key("moderate").map(str::parse).transpose()?;
-    Ok(Grants::new(moderate, args.take_key("exclusive").is_some()))
+    let mut grants = Grants::new(moderate, args.take_key("exclusive").is_some());
+    grants.write = args.take_key("write").is_some();
+    Ok(grants)
 }
 
 impl Script {

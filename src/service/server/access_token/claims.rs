@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::refusal::{AccessRefusal, BadClaim};
 use crate::{
-    base::{ids::ChainName, limits::USER_BYTES_MAX, sanitise::plain},
+    base::{ids::ChainName, limits::USER_BYTES_MAX, sanitise::plain, seats::ChainNameExt as _},
     registry::{ChainScope, Grants, TokenAccess},
 };
 
@@ -51,7 +51,8 @@ impl AccessClaims {
             return Err(BadClaim::Audience.into());
         }
         // Refuse unknown keys, so that a misspelt restriction is not silently ignored.
-        let is_known = |key: &String| ["moderate", "exclusive", "manage"].contains(&key.as_str());
+        let is_known =
+            |key: &String| ["moderate", "exclusive", "write", "manage"].contains(&key.as_str());
         let are_known = |it: &Value| it.as_object()?.keys().all(is_known).then_some(());
         optional(&self.0["emnet"], are_known, BadClaim::Grants)?;
         Ok(())
@@ -86,8 +87,10 @@ impl AccessClaims {
         }
         let user = self.0["sub"].as_str().filter(|it| is_user(it)).ok_or(BadClaim::User)?;
         let size = optional(&self.0["size"], |it| it.as_u64().filter(|n| *n > 0), BadClaim::Size)?;
-        let grants = Grants::new(self.grant("moderate")?, self.grant("exclusive")? == Some(true));
-        if ChainName::parse(self.chain()?).as_ref() != Some(chain) {
+        let mut grants =
+            Grants::new(self.grant("moderate")?, self.grant("exclusive")? == Some(true));
+        grants.write = self.grant("write")? == Some(true);
+        if !ChainName::parse(self.chain()?).is_some_and(|named| named.covers(chain)) {
             return Err(AccessRefusal::Chain);
         }
         Ok((TokenAccess::Granted { user: user.into(), size }, grants))

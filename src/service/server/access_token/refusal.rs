@@ -38,7 +38,7 @@ pub enum BadClaim {
     Audience,
     #[error("aud is missing, and must name this service's --access-audience")]
     NoAudience,
-    #[error("emnet must be an object with no keys but moderate, exclusive and manage")]
+    #[error("emnet must be an object with no keys but moderate, exclusive, write and manage")]
     Grants,
     #[error("emnet.{0} must be true or false")]
     Grant(&'static str),

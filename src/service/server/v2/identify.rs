@@ -6,6 +6,7 @@ use super::{
     state::{HeldConnect, V2Session},
 };
 use crate::{
+    base::seats::ChainNameExt as _,
     registry::{
         BoundKeys, CheckedSignIn, Command, Grants, IdentifiedSignIn, Rules, SignIn, TokenAccess,
     },
@@ -75,6 +76,7 @@ impl Session {
         let HeldConnect { request, capabilities, keys, token, .. } = *held;
         let rules = self.registration.rules();
         let (applicant, secret) = (self.applicant(&request), request.secret);
+        let has_seats = request.chain.seats().is_some();
         let relies_on_shared_token =
             rules.checks_shared_tokens() && token.is_none() && request.token.is_some();
         let command = match (self.check_access(&request, token, rules), keys) {
@@ -90,26 +92,32 @@ impl Session {
                     if why == AccessRefusal::Expired { TOKEN_EXPIRED } else { BAD_ACCESS_TOKEN };
                 return self.send_final_error(code, &why.to_string()).await;
             }
-            (Ok(Some((_, grants))), _) if grants != Grants::default() && !rules.has_grants() => {
-                let text = "the grants of this access token need rules version 8; the operator \
-                            must run `EMNetChain cluster upgrade`";
-                return self.reject_with(error_reply(Code::NotReady, None, text)).await;
-            }
-            (Ok(Some((access, grants))), keys) if rules >= Rules::V7 => {
+            (Ok(Some((access, grants))), keys)
+                if rules >= Rules::V7 || access != TokenAccess::ResumeOnly =>
+            {
                 let checked =
                     CheckedSignIn { request, keys, access, grants, relies_on_shared_token };
                 Command::SignInChecked(Box::new(checked))
-            }
-            (Ok(Some((TokenAccess::Granted { .. }, _))), _) => {
-                let text = "access tokens need rules version 7; the operator must run \
-                            `EMNetChain cluster upgrade`";
-                return self.reject_with(error_reply(Code::NotReady, None, text)).await;
             }
             (Ok(_), Some(keys)) => {
                 Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(request, keys)))
             }
             (Ok(_), None) => Command::SignIn(Box::new(request)),
         };
+        let needed = command.rules();
+        if needed > rules {
+            let feature = match needed {
+                _ if has_seats => "seats and quick match",
+                Rules::V7 => "access tokens",
+                _ => "the grants of this access token",
+            };
+            let text = format!(
+                "{feature} need rules version {}; the operator must run `EMNetChain cluster \
+                 upgrade`",
+                needed.0
+            );
+            return self.reject_with(error_reply(Code::NotReady, None, &text)).await;
+        }
         if !self.permit.take_slot(applicant) {
             return self.turn_away(secret).await;
         }

@@ -243,6 +243,45 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_13() {
+    use crate::registry::{Attributes, CheckedSignIn, Grants, Removal, Room, TokenAccess};
+
+    let mut page = crate::golden::Page::open("../rules-13/storage.txt");
+    let (chain, client) = (ChainName("duel~4~17".into()), Serial(12));
+    let removal = Removal {
+        client,
+        secret: sign_in().secret,
+        user: None,
+        reason: String::new(),
+        is_by_operator: false,
+        banned_until: Timestamp(60_000),
+        until: Timestamp(600_000),
+        is_by_moderator: false,
+        run: None,
+        is_displacement: true,
+    };
+    let room = Room {
+        chain: chain.clone(),
+        source: source(),
+        state: <_>::default(),
+        is_closed: false,
+        removals: vec![removal],
+        empty_until: None,
+        is_held: false,
+        bans: Vec::new(),
+    };
+    page.holds("record-room", &(Serial(300), Record::Room(Box::new(room))));
+    let mut grants = Grants::default();
+    grants.write = true;
+    let attributes = Attributes { grants, ..Attributes::blank(client, chain) };
+    page.holds("record-attributes", &(Serial(301), Record::Attributes(Box::new(attributes))));
+    let access = TokenAccess::Granted { user: "ada".into(), size: None };
+    let request = CheckedSignIn { grants, ..CheckedSignIn::new(sign_in(), None, access) };
+    page.holds("sign-in-with-write", &Command::SignInChecked(Box::new(request)));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_12() {
     use crate::registry::{
         CheckedSignIn, Expulsion, OperatorAction, OperatorCommand, PolicyFields, TokenAccess,
@@ -343,6 +382,7 @@ fn golden_bytes_of_version_8() {
         until,
         is_by_moderator: true,
         run: Some(run),
+        is_displacement: false,
     };
     let ban =
         Ban { target: BanTarget::Client(client), secret: Some(secret), reason: reason(), until };
@@ -425,6 +465,7 @@ fn golden_bytes_of_rooms() {
         banned_until: Timestamp(60_000),
         is_by_moderator: false,
         run: None,
+        is_displacement: false,
         until: Timestamp(600_000),
     };
     let room = Room {

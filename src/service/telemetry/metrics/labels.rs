@@ -80,6 +80,7 @@ pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "REMOVED",
     "REPLACED",
     "ROOM_CLOSED",
+    "ROOM_FULL",
     "TAKEN_OVER",
     "TOKEN_EXPIRED",
     "TOO_LARGE",
@@ -170,6 +171,7 @@ impl Metrics {
             (&self.identifications, &["bad_proof", "overdue", "proven", "unexpected"]),
             (&self.access_tokens, ACCESS_OUTCOMES),
             (&self.room_requests, ROOM_OUTCOMES),
+            (&self.matches, &["created", "joined", "returned"]),
             (&self.watch_requests, &["expired", "full", "new", "restored", "resumed"]),
             (&self.member_requests, &["accepted", "rate"]),
             (

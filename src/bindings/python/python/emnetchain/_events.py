@@ -141,6 +141,8 @@ class Grants:
     moderate: bool | None = None
     #: Whether its user may have only one node in the chain, so that a newer node replaces it.
     exclusive: bool = False
+    #: Whether it may write the room's state without being the host.
+    write: bool = False
 
 
 @dataclass(frozen=True)

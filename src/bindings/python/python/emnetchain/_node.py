@@ -13,7 +13,7 @@ from ._errors import Crashed, DeliveryError
 from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 from ._exit import note_closed, note_opened
 from ._monitor import LOG, Monitor
-from ._native import GRACE_MAX, NodeHandle, Operation, Options
+from ._native import GRACE_MAX, SEATS_MAX, NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
 
 Data = Union[bytes, bytearray, memoryview]
@@ -24,7 +24,7 @@ class _NodeBase:
 
     def __init__(
         self,
-        url: str,
+        url: str | Sequence[str],
         *,
         room: str | None = None,
         name: str = "",
@@ -45,13 +45,20 @@ class _NodeBase:
         watch_room: bool = False,
         grace: float = 0,
         watch_away: bool = False,
+        seats: int | None = None,
+        quick_match: bool = False,
     ) -> None:
-        """Set the node's options. It joins the chain when its `with` block is entered.
+        """Set the node's options. It joins when its `with` block is entered, or on `start`.
 
-        - `url` is `emnet://HOST[:PORT][/CHAIN]`. Use `emnets://` to reach the service over TLS.
+        - `url` is `emnet://HOST[:PORT][/ROOM]`. Use `emnets://` to reach the service over TLS. If
+          the instances have no common DNS name, pass a list of their URLs.
         - `room` names the chain, as an alternative to naming it in the URL. It takes 1 to 64 ASCII
-          letters, digits, `-`, `.` and `_`, and any other text raises `ValueError`. So use it for
-          a name that comes from a user.
+          letters, digits, `-`, `.` and `_`, or another node's `room`. Any other text raises
+          `ValueError`, so use it for a name that comes from a user.
+        - `seats` limits the room to 1 to 256 members. The seats become part of its name, so nodes
+          meet only if they give the same number. It needs server 0.7.0.
+        - `quick_match` joins the oldest open room of this name that has a free seat, or else a new
+          room. It needs `seats`.
         - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
         - `token` is the shared token of a private chain, of up to 128 bytes.
         - `access_token` is a JWT from your back end, which admits one user to one chain.
@@ -84,12 +91,20 @@ class _NodeBase:
             raise TypeError(f"grace is a number of seconds, not {grace!r}")
         if not 0 <= grace <= GRACE_MAX:
             raise ValueError(f"grace is 0 to {GRACE_MAX} seconds, not {grace}")
+        if seats is not None and not isinstance(seats, int):
+            raise TypeError(f"seats is a whole number, not {seats!r}")
+        if seats is not None and not 1 <= seats <= SEATS_MAX:
+            raise ValueError(f"seats is 1 to {SEATS_MAX}, not {seats}")
         if not 0 <= unreliable_rate < 2**64:
             raise ValueError(f"unreliable_rate is in bits per second, not {unreliable_rate}")
         if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
             raise ValueError(f"event_queue_bytes is a size, not {event_queue_bytes}")
+        if isinstance(url, (list, tuple)):
+            url = ",".join(url)
+        if not isinstance(url, str):
+            raise TypeError(f"url is a str or a list of them, not {type(url).__name__}")
         self._options = Options.parse(
-            url, name, data, token, secret_file, ca, exclude_networks, room
+            url, name, data, token, secret_file, ca, exclude_networks, room, seats, bool(quick_match)
         )
         self._settings = (
             bool(require_encryption),
@@ -112,6 +127,14 @@ class _NodeBase:
     def id(self) -> str | None:
         """This node's id, such as "n17", once the service has accepted it: see `joined`."""
         return self._handle.id() if self._handle else None
+
+    @property
+    def room(self) -> str | None:
+        """The room's name, such as "duel~4~17", once the service has accepted this node.
+
+        A friend joins with this name as `room`, and without `seats` and `quick_match`.
+        """
+        return self._handle.room() if self._handle else None
 
     def key(self) -> str:
         """Return this node's public key, which other members see in `Member` and `Received`."""
@@ -155,7 +178,7 @@ class _NodeBase:
 
     def _joined(self) -> NodeHandle:
         if self._handle is None:
-            raise RuntimeError("the node has not joined yet: use it in a `with` statement")
+            raise RuntimeError("the node has not joined yet: use it in a `with` statement, or call `start`")
         return self._handle
 
     @contextlib.contextmanager
@@ -211,10 +234,18 @@ class Node(_NodeBase):
     The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
     """
 
-    async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
+    async def start(self) -> Node:
+        """Start the node without `async with`, as in a notebook, and return it.
+
+        End it with `leave` or `detach`. Otherwise it ends when it is garbage-collected, or when the
+        interpreter exits.
+        """
         self._handle = await complete(self._join())
         note_opened(self._handle, Monitor(self._handle))
         return self
+
+    async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
+        return await self.start()
 
     async def __aexit__(self, kind: object, *_: object) -> None:
         if not self._joined().is_inherited():
@@ -328,7 +359,8 @@ class Node(_NodeBase):
         """As the host, replace the room's state (up to 16 KiB), and return its new version.
 
         `epoch` comes from the `Host` event that named this node, and `version` from the last
-        `State` that it has read. The call raises `RoomError` if either is out of date.
+        `State` that it has read. The call raises `RoomError` if either is out of date. With the
+        grant `write`, any member may call it, and `epoch` is ignored.
         """
         return await complete(self._joined().set_state(data, epoch, version))
 
@@ -369,10 +401,14 @@ class BlockingNode(_NodeBase):
     until that returns None, and sends with `reliable=False` or `timeout=0`.
     """
 
-    def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
+    def start(self) -> BlockingNode:
+        """Start the node without `with`, as in a GUI, and return it. See `Node.start`."""
         self._handle = block_on(self._join())
         note_opened(self._handle, Monitor(self._handle))
         return self
+
+    def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
+        return self.start()
 
     def __exit__(self, kind: object, *_: object) -> None:
         if not self._joined().is_inherited():

@@ -358,9 +358,14 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
 
 /// Describes an event if it is a refusal by a room.
 pub(super) fn of_room_refusal(look: RegistryAndLog<'_>, note: &RegistryEvent) -> Option<String> {
-    let session = note.session.filter(|_| note.what == EventKind::Refused(Refusal::BadToken))?;
+    let session = note.session.filter(|_| {
+        matches!(note.what, EventKind::Refused(Refusal::BadToken | Refusal::ChainFull))
+    })?;
     let why = match look.history.room_refusal(session)? {
         RoomNotice::Closed => "the room is closed",
+        RoomNotice::Deserted => "the room belongs to a pool, and has no members",
+        RoomNotice::Full => "every seat of the room is taken",
+        RoomNotice::Displaced => "a newcomer has taken its seat while it was absent",
         RoomNotice::Expelled { .. } | RoomNotice::ExpelledByModerator { .. } => {
             "it was removed or banned"
         }

@@ -100,6 +100,8 @@ function members(status) {
     say(row.querySelector(".heard"), heardWords(member, isThis));
     row.classList.toggle("warn", member.silent_ms !== null && !words.isHeard(member));
   });
+  // Only the leader has these figures for all instances.
+  for (const cell of byId("members").parentNode.querySelectorAll(".number")) show(cell, status.role === "leader");
   const isLeaderElsewhere = status.role !== "leader" && status.leader !== null && status.trouble === null;
   sayOrHide(byId("lag-note"), isLeaderElsewhere &&
     `Only the leader knows the lag: see the page of instance ${status.leader}.`);
@@ -161,6 +163,7 @@ export function chain(chain, known) {
     words.counted(chain.clients, "member"), words.counted(chain.links, "link"),
     chain.broken_links === 0 ? "no gaps" : words.counted(chain.broken_links, "gap"),
     ...(chain.cut_off === 0 ? [] : [`${words.counted(chain.cut_off, "member")} cut off`]),
+    ...(chain.seats ? [`${chain.seats_taken} of ${words.counted(chain.seats, "seat")} taken`] : []),
   ].join(" · "));
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
   room(chain.room);

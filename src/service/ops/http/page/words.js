@@ -35,7 +35,7 @@ const isPlaceholder = (address) => address.startsWith("[100::");
 /** A web page always has placeholders, so for a page they must not read like a fault. */
 export function socketWords(address, isPage) {
   if (!isPlaceholder(address)) return address;
-  return isPage ? "in browser" : "address not verified";
+  return isPage ? "" : "address not verified";
 }
 
 export function socketHint(address, isPage) {

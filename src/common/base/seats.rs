@@ -1,0 +1,139 @@
+//! The names of rooms that have seats (rules 43 and 44).
+//!
+//! | name | meaning |
+//! |---|---|
+//! | `K7QF~6` | a room with six seats |
+//! | `duel~4~` | a *pool*, which stands for any of its rooms |
+//! | `duel~4~17` | a *numbered room* of that pool, with four seats |
+//!
+//! The seats are part of the name, because an older service refuses a `~`. It would ignore a new
+//! field, and put all players into one room.
+
+use super::{
+    ids::ChainName,
+    limits::{SEATED_NAME_BYTES_MAX, SEATS_MAX},
+};
+
+/// The parts of a name that has seats.
+struct SeatedName<'a> {
+    seats: u64,
+    /// The name of the pool, if this is a pool or a numbered room.
+    pool: Option<&'a str>,
+    number: Option<u64>,
+}
+
+impl<'a> SeatedName<'a> {
+    fn parse(name: &'a str) -> Option<Self> {
+        let (stem, rest) = name.split_once('~')?;
+        let (seats, number) = rest.split_once('~').map_or((rest, None), |(a, b)| (a, Some(b)));
+        let seats = decimal(seats).filter(|seats| (1..=SEATS_MAX.into()).contains(seats))?;
+        if !(1..=SEATED_NAME_BYTES_MAX).contains(&stem.len()) {
+            return None;
+        }
+        let pool = number.map(|number| &name[..name.len() - number.len()]);
+        let number = match number {
+            None | Some("") => None,
+            Some(number) => Some(decimal(number)?),
+        };
+        Some(Self { seats, pool, number })
+    }
+}
+
+/// Parses a number without a sign or leading zeros, so that each room has one spelling.
+fn decimal(text: &str) -> Option<u64> {
+    let is_canonical = text == "0" || !text.starts_with(['0', '+']);
+    text.parse().ok().filter(|_| is_canonical)
+}
+
+/// The seats and the pool of a [`ChainName`]. These methods are not public API.
+pub trait ChainNameExt {
+    /// Returns the seats of a room, or of each room of a pool.
+    fn seats(&self) -> Option<u64>;
+
+    fn is_pool(&self) -> bool;
+
+    /// Returns the pool and the number of a numbered room.
+    fn numbered(&self) -> Option<(&str, u64)>;
+
+    /// Returns the pool of a numbered room, and any other name unchanged. Secrets, shared tokens
+    /// and join policies belong to this name.
+    fn pool_or_self(&self) -> &str;
+
+    /// Returns whether `room` is this room, or a room of this pool.
+    fn covers(&self, room: &Self) -> bool;
+}
+
+impl ChainNameExt for ChainName {
+    fn seats(&self) -> Option<u64> {
+        Some(SeatedName::parse(&self.0)?.seats)
+    }
+
+    fn is_pool(&self) -> bool {
+        self.0.ends_with('~') && SeatedName::parse(&self.0).is_some_and(|it| it.pool.is_some())
+    }
+
+    fn numbered(&self) -> Option<(&str, u64)> {
+        let name = SeatedName::parse(&self.0)?;
+        name.pool.zip(name.number)
+    }
+
+    fn pool_or_self(&self) -> &str {
+        self.numbered().map_or(&self.0, |(pool, _)| pool)
+    }
+
+    fn covers(&self, room: &Self) -> bool {
+        self == room || *self.0 == *room.pool_or_self()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(text: &str) -> ChainName {
+        ChainName::parse(text).expect(text)
+    }
+
+    #[test]
+    fn a_name_says_its_seats_and_its_pool() {
+        let longest = format!("{}~256~{}", "x".repeat(40), (1_u64 << 53) - 1);
+        for (text, seats, is_pool, number) in [
+            ("blue", None, false, None),
+            ("K7QF~1", Some(1), false, None),
+            ("default~6", Some(6), false, None),
+            ("duel-v3~4~", Some(4), true, None),
+            ("duel-v3~4~0", Some(4), false, Some(0)),
+            (&longest, Some(256), false, Some((1 << 53) - 1)),
+        ] {
+            let name = name(text);
+            let parsed = (name.seats(), name.is_pool(), name.numbered().map(|it| it.1));
+            assert_eq!(parsed, (seats, is_pool, number), "{text}");
+        }
+    }
+
+    #[test]
+    fn any_other_use_of_a_tilde_is_invalid() {
+        let long = format!("{}~4", "x".repeat(41));
+        let short = "~ ~4 a~ a~~ a~0 a~257 a~04 a~+4 a~-4 a~x a~4~x a~4~07 a~4~+7 a~4~7~ a~4~~ é~4";
+        for text in short.split(' ').chain([&*long, "a~4~99999999999999999999"]) {
+            assert_eq!(ChainName::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_pool_covers_its_own_rooms_only() {
+        for (scope, room, covers) in [
+            ("a~4~", "a~4~", true),
+            ("a~4~", "a~4~7", true),
+            ("a~4~7", "a~4~7", true),
+            ("a~4~7", "a~4~", false),
+            ("a~4~7", "a~4~70", false),
+            ("a~4~", "a~4", false),
+            ("a~4~", "a~40~7", false),
+            ("a~4", "a~4~7", false),
+            ("a", "a~4", false),
+        ] {
+            assert_eq!(name(scope).covers(&name(room)), covers, "{scope} {room}");
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! A model of seats and quick match: a second implementation of rules 43 and 44. It takes from the
+//! registry only which clients are members, because the main model checks that. It predicts the
+//! room or the refusal of every CONNECT, and the clients of every room.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stderr,
+    clippy::wildcard_enum_match_arm,
+    reason = "a test fails by panicking, and names its seed"
+)]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use emnetchain::{
+    ids::{
+        ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr,
+        Timestamp,
+    },
+    registry::{
+        ApplyOutcome, BanTarget, BoundKeys, CheckedSignIn, Command, Effect, Expulsion, IceEffect,
+        Message, Notification, OrderAction, Policy, Profile, Proposal, Registry, RoomAction,
+        RoomCommand, RoomNotice, RoomOrder, Rules, SecretHash, Serial, SignIn, TokenAccess,
+    },
+};
+
+use crate::{TestRng, mirror::Mirror};
+
+const RETENTION_MS: u64 = 20_000;
+const BAN_MS: u64 = 30_000;
+
+/// Each player has one secret, and is one user.
+const PLAYERS: usize = 12;
+
+struct Client {
+    id: u64,
+    room: String,
+    session: Option<SessionId>,
+    /// The process that sent the client's last CONNECT.
+    run: u64,
+}
+
+/// Something by which a room keeps a player out.
+struct Exclusion {
+    room: String,
+    player: usize,
+    /// The refused process, or `None` for a ban of all the player's processes.
+    run: Option<u64>,
+    until: u64,
+    is_displacement: bool,
+}
+
+#[derive(Default)]
+struct World {
+    registry: Registry,
+    mirror: Mirror,
+    now: u64,
+    counter: u64,
+    incarnation: u64,
+    seats: usize,
+    pool: String,
+    /// Every room that the pool has had, the oldest first.
+    rooms: Vec<String>,
+    closed: BTreeSet<String>,
+    exclusions: Vec<Exclusion>,
+    clients: BTreeMap<usize, Client>,
+    runs: [u64; PLAYERS],
+    /// How often each outcome of a CONNECT has occurred.
+    outcomes: BTreeMap<&'static str, u64>,
+}
+
+impl World {
+    fn apply(&mut self, command: Command) -> ApplyOutcome {
+        let (at, commands) = (Timestamp(self.now), vec![command]);
+        let outcome = self.registry.apply_all(&Proposal { at, batch: None, commands });
+        outcome.feed.iter().for_each(|event| self.mirror.follow(event).unwrap());
+        outcome
+    }
+
+    /// Returns the ids of a room's members, the host first.
+    fn members(&self, room: &str) -> Vec<u64> {
+        let room = ChainName(room.into());
+        self.registry.chain_members(&room, Serial(0)).map(|(_, it)| it.client.0).collect()
+    }
+
+    fn is_offered(&self, room: &str) -> bool {
+        (1..self.seats).contains(&self.members(room).len())
+            && !self.closed.contains(room)
+            && self.exclusions.iter().all(|it| it.room != room || it.is_displacement)
+    }
+
+    /// Returns the outcome of a CONNECT, and its room unless that is new.
+    fn predict(&self, player: usize, named: &str) -> (&'static str, Option<String>) {
+        let own = self.clients.get(&player).map(|it| it.room.clone());
+        if named == self.pool {
+            let offered = self.rooms.iter().find(|room| self.is_offered(room));
+            return match (own.filter(|room| !self.members(room).is_empty()), offered) {
+                (Some(room), _) => ("returned", Some(room)),
+                (None, Some(room)) => ("joined", Some(room.clone())),
+                (None, None) => ("created", None),
+            };
+        }
+        let find = |run| {
+            self.exclusions
+                .iter()
+                .rfind(|it| (&*it.room, it.player, it.run) == (named, player, run))
+        };
+        let members = self.members(named).len();
+        let outcome = match find(Some(self.runs[player])).or_else(|| find(None)) {
+            _ if own.as_deref() == Some(named) => "resumed",
+            Some(exclusion) if exclusion.is_displacement => "displaced",
+            Some(_) => "removed",
+            None if members == 0 || self.closed.contains(named) => "closed",
+            None if members == self.seats => "full",
+            None => "invited",
+        };
+        (outcome, Some(named.to_owned()))
+    }
+
+    fn request(&mut self, player: usize, named: &str, grace_ms: u16) -> CheckedSignIn {
+        self.counter += 1;
+        let (instance, incarnation) = (InstanceId(1), Incarnation(self.incarnation));
+        let host = player as u8 + 1;
+        let socket = |port| Socket::parse(&format!("10.0.0.{host}:{port}")).unwrap();
+        let request = SignIn {
+            session: SessionId { instance, incarnation, connection: self.counter },
+            source: Source::of([10, 0, 0, host].into()),
+            chain: ChainName(named.into()),
+            token: None,
+            needs_terms: false,
+            head: HeadAddr(socket(1)),
+            tail: TailAddr(socket(2)),
+            secret: SecretHash([host; 32]),
+            seq: self.counter,
+            profile: Profile::default(),
+        };
+        let keys = BoundKeys::new([host; 32], self.runs[player] + 1, true).with_grace_ms(grace_ms);
+        let access = TokenAccess::Granted { user: player.to_string().into(), size: None };
+        CheckedSignIn::new(request, Some(keys), access)
+    }
+
+    fn sign_in(&mut self, player: usize, named: &str, random: &mut TestRng) {
+        let (expected, room) = self.predict(player, named);
+        *self.outcomes.entry(expected).or_default() += 1;
+        let members = room.as_ref().map(|room| self.members(room)).unwrap_or_default();
+        let request = self.request(player, named, random.pick(&[0, 0, 5_000]));
+        let session = request.request.session;
+        let outcome = self.apply(Command::SignInChecked(Box::new(request)));
+        let Some((id, given)) = welcome_in(&outcome) else {
+            return assert_eq!(refusal_in(&outcome), expected);
+        };
+        assert!(["created", "invited", "joined", "resumed", "returned"].contains(&expected));
+        match room {
+            Some(room) => assert_eq!(given, room),
+            None => {
+                let number = |room: &str| room[self.pool.len()..].parse::<u64>().unwrap();
+                assert!(self.rooms.iter().all(|earlier| number(earlier) < number(&given)));
+                self.rooms.push(given.clone());
+            }
+        }
+        let before = self.clients.remove(&player);
+        assert_eq!(before.as_ref().is_some_and(|it| it.id == id), expected.starts_with("re"));
+        let others = Vec::from_iter(self.clients.iter().filter(|(_, it)| it.room == given));
+        if others.len() == self.seats {
+            let former = others.into_iter().filter(|(_, it)| !members.contains(&it.id));
+            let oldest = *former.min_by_key(|(_, it)| it.id).unwrap().0;
+            self.remove(oldest, RETENTION_MS, true);
+        }
+        let (session, run) = (Some(session), self.runs[player]);
+        self.clients.insert(player, Client { id, room: given, session, run });
+    }
+
+    fn remove(&mut self, player: usize, remembered_ms: u64, is_displacement: bool) {
+        let Client { room, run, .. } = self.clients.remove(&player).unwrap();
+        let (run, until) = (Some(run), self.now + remembered_ms);
+        self.exclusions.push(Exclusion { room, player, run, until, is_displacement });
+    }
+
+    fn ban(&mut self, player: usize, room: String) {
+        if self.clients.get(&player).is_some_and(|it| it.room == room) {
+            self.remove(player, BAN_MS, false);
+        }
+        let until = self.now + BAN_MS;
+        self.exclusions.push(Exclusion { room, player, run: None, until, is_displacement: false });
+    }
+
+    /// Lets the host of a room close it, open it, or remove a client.
+    fn moderate(&mut self, room: String, random: &mut TestRng) {
+        let host = self.members(&room).first().copied();
+        let host = self.clients.values().find(|it| Some(it.id) == host);
+        let Some((host, Some(session))) = host.map(|it| (it.id, it.session)) else { return };
+        let other = self.clients.iter().find(|(_, it)| it.room == room && it.id != host);
+        let action = match other.map(|(player, it)| (*player, it.id)) {
+            Some((player, id)) if random.percent(40) => {
+                let ban_ms = random.pick(&[0, BAN_MS]);
+                match ban_ms {
+                    0 => self.remove(player, RETENTION_MS, false),
+                    _ => self.ban(player, room),
+                }
+                RoomAction::Remove(Expulsion::new(id, String::new(), ban_ms))
+            }
+            _ => RoomAction::SetClosed(!self.closed.remove(&room) && self.closed.insert(room)),
+        };
+        self.counter += 1;
+        self.apply(Command::Room(Box::new(RoomCommand::new(session, self.counter, action))));
+    }
+
+    fn step(&mut self, random: &mut TestRng) {
+        let player = random.under(PLAYERS as u64) as usize;
+        let session = self.clients.get(&player).and_then(|it| it.session);
+        let recent = self.rooms.iter().rev().take(6).nth(random.under(6) as usize).cloned();
+        match (random.under(20), session, recent) {
+            (0..3, Some(session), _) => {
+                self.apply(Command::Disconnect { session });
+                self.clients.get_mut(&player).unwrap().session = None;
+            }
+            (3, Some(session), _) => {
+                self.apply(Command::Leave { session });
+                self.clients.remove(&player);
+            }
+            (4..7, ..) => {
+                self.now += random.pick(&[1_000, 4_000, 4_000, 13_000]);
+                self.exclusions.retain(|it| self.now < it.until);
+                self.apply(Command::Tick);
+            }
+            (7, ..) if random.percent(20) => {
+                self.incarnation += 1;
+                let incarnation = Incarnation(self.incarnation);
+                self.apply(Command::Start { instance: InstanceId(1), incarnation });
+                self.clients.values_mut().for_each(|it| it.session = None);
+            }
+            (8, _, Some(room)) => self.moderate(room, random),
+            (9, _, Some(room)) if random.percent(20) => {
+                let (target, reason) = (BanTarget::User(player.to_string().into()), String::new());
+                let action = OrderAction::Ban { target, reason, ban_ms: BAN_MS };
+                let order = RoomOrder::new(ChainName(room.as_str().into()), 0, action);
+                self.apply(Command::Order(Box::new(order)));
+                self.ban(player, room);
+            }
+            (kind, _, recent) => {
+                self.runs[player] += u64::from(random.percent(15));
+                let own = self.clients.get(&player).map(|it| &it.room);
+                let last =
+                    self.exclusions.iter().rfind(|it| it.player == player).map(|it| &it.room);
+                let named = match kind {
+                    10..13 => own.or(last).cloned(),
+                    13..15 => recent,
+                    _ => None,
+                };
+                self.sign_in(player, &named.unwrap_or_else(|| self.pool.clone()), random);
+            }
+        }
+    }
+
+    fn compare(&self) {
+        assert_eq!(self.registry.totals().clients, self.clients.len() as u64);
+        for Client { id, room, .. } in self.clients.values() {
+            assert_eq!(*self.registry.account_of(Serial(*id)).unwrap().chain.0, **room);
+            assert!(self.members(room).len() <= self.seats);
+        }
+        assert_eq!(self.mirror, Mirror::of(&self.registry));
+        self.registry.check().unwrap();
+    }
+}
+
+fn welcome_in(outcome: &ApplyOutcome) -> Option<(u64, String)> {
+    outcome.applied.effects.iter().find_map(|effect| match effect {
+        Effect::Tell {
+            message: Message::News(Notification::Welcome { node, chain, .. }), ..
+        } => Some((node.0, chain.0.to_string())),
+        _ => None,
+    })
+}
+
+fn refusal_in(outcome: &ApplyOutcome) -> &'static str {
+    match &outcome.ice_effects[..] {
+        [IceEffect::Room(_, RoomNotice::Displaced)] => "displaced",
+        [IceEffect::Room(_, RoomNotice::Expelled { .. })] => "removed",
+        [IceEffect::Room(_, RoomNotice::Closed | RoomNotice::Deserted)] => "closed",
+        [IceEffect::Room(_, RoomNotice::Full)] => "full",
+        _ => panic!("{outcome:?}"),
+    }
+}
+
+/// Returns how often each outcome of a CONNECT has occurred.
+pub(crate) fn assert_agrees(seed: u64) -> BTreeMap<&'static str, u64> {
+    eprintln!("EMNETCHAIN_TEST_SEED={seed}");
+    let mut random = TestRng::from_seed(seed);
+    let seats = random.pick(&[1, 2, 2, 3, 4]);
+    let mut world = World { seats, pool: format!("duel~{seats}~"), ..World::default() };
+    world.apply(Command::Raise { rules: Rules::NEWEST });
+    world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
+    for _ in 0..300 {
+        world.step(&mut random);
+        world.compare();
+        if random.percent(5) {
+            world.registry = Registry::from_image(world.registry.image().clone()).unwrap();
+        }
+    }
+    world.outcomes
+}
+
+#[test]
+fn the_sequences_reach_every_outcome() {
+    let reached = BTreeSet::from_iter((0..10).flat_map(|seed| assert_agrees(seed).into_keys()));
+    let all = "closed created displaced full invited joined removed resumed returned";
+    assert_eq!(reached, all.split(' ').collect());
+}
