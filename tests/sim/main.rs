@@ -42,6 +42,7 @@ mod log_store;
 mod lost_disks;
 mod mailbox;
 mod manual;
+mod matches;
 mod members;
 #[path = "../model/mirror.rs"]
 mod mirror;
@@ -384,6 +385,19 @@ fn room_state_survives_changes_of_leader_and_host() {
 #[ignore = "long"]
 fn room_state_survives_changes_of_leader_and_host_with_many_seeds() {
     assert_scenario_passes(Scenario::Rooms, 1..12);
+}
+
+#[test]
+#[ignore = "slow"]
+fn quick_match_neither_overfills_nor_wastes_a_room() {
+    let seed = TestRng::given_seed().unwrap_or_default();
+    assert_scenario_passes(Scenario::Matches, seed..seed + given_count().unwrap_or(1));
+}
+
+#[test]
+#[ignore = "long"]
+fn quick_match_neither_overfills_nor_wastes_a_room_with_many_seeds() {
+    assert_scenario_passes(Scenario::Matches, 1..12);
 }
 
 #[test]

@@ -28,6 +28,7 @@ use crate::{
     disk::Disk,
     leaders::{Boot, Leaders},
     mailbox::{Mailbox, Notice},
+    matches::PoolCheck,
     members::Members,
     trace::{Trace, digest},
     watcher::Watcher,
@@ -108,6 +109,7 @@ struct State {
     /// The sockets of the clients in `single`, each with the source that owns it.
     sockets: Vec<(Endpoint, Source)>,
     told: Told,
+    pools: PoolCheck,
     watcher: Watcher,
     leaders: Leaders,
     members: Members,
@@ -502,6 +504,7 @@ impl State {
                 self.trace.note(format!("  {command:?} -> {:?}", applied.effects));
             }
             self.told.see(seen).map_err(|failure| format!("{failure}: {command:?}"))?;
+            self.pools.see(&self.single, command, &applied)?;
             self.sockets = known;
             effects.extend(applied.effects);
         }

@@ -32,6 +32,13 @@ pub(crate) struct Inbox {
     pub(crate) is_closed: bool,
 }
 
+impl Inbox {
+    pub(crate) fn next_message(&mut self) -> Option<Value> {
+        let end = self.bytes.iter().position(|byte| *byte == b'\n')?;
+        Some(serde_json::from_slice(&Vec::from_iter(self.bytes.drain(..=end))).unwrap())
+    }
+}
+
 /// One end of a link.
 #[derive(Clone, Copy, Debug)]
 struct LinkEnd {
@@ -104,9 +111,7 @@ impl Node {
     }
 
     fn next_message(&self, world: &mut World) -> Option<Value> {
-        let bytes = &mut world.inboxes.get_mut(&self.connection.as_ref()?.0)?.bytes;
-        let end = bytes.iter().position(|byte| *byte == b'\n')?;
-        Some(serde_json::from_slice(&Vec::from_iter(bytes.drain(..=end))).unwrap())
+        world.inboxes.get_mut(&self.connection.as_ref()?.0)?.next_message()
     }
 
     fn handle(&mut self, message: &Value, world: &mut World) {

@@ -17,7 +17,7 @@ use crate::{
     instance::Shared,
     lost_disks::{self, Case},
     mailbox::Mailbox,
-    mixed,
+    matches, mixed,
     network::Network,
     now, now_ms,
     oracle::{Oracle, Stats},
@@ -90,6 +90,8 @@ pub(crate) enum Scenario {
     Outages,
     /// Hosts write their room's state, while hosts are paused and leaders die.
     Rooms,
+    /// Players ask for quick matches, while they and the instances fail.
+    Matches,
     /// All instances are lost, and a backup is restored.
     Restore,
     /// One follower changes its address and another is drained. Each wakes several tasks.
@@ -180,6 +182,7 @@ async fn simulate(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
         Scenario::Mixed => mixed::play(&mut world).await,
         Scenario::Outages => outages::play(&mut world).await,
         Scenario::Rooms => rooms::play(&mut world).await,
+        Scenario::Matches => matches::play(&mut world).await,
         Scenario::Restore => restore::play(&mut world).await,
         Scenario::WakeTogether => replay::play(&mut world).await,
         Scenario::ThinLine | Scenario::SlowSnapshot | Scenario::Twin | Scenario::Clone
