@@ -49,7 +49,8 @@ impl fmt::Debug for TlsClient {
 }
 
 impl TlsClient {
-    /// Trusts the certificates in the file `ca`, or else the system's.
+    /// Trusts the certificates in the file `ca`, or else the system's. On Android and iOS, Mozilla's
+    /// list takes the place of the system's.
     pub fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
         let mut roots = RootCertStore::empty();
         match ca {
@@ -61,6 +62,10 @@ impl TlsClient {
                     roots.add(certificate).map_err(|error| unusable(&error))?;
                 }
             }
+            // These systems do not keep their certificate authorities in files.
+            #[cfg(any(target_os = "android", target_os = "ios"))]
+            None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
+            #[cfg(not(any(target_os = "android", target_os = "ios")))]
             None => {
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 if roots.is_empty() {

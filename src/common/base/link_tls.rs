@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use noq_proto::rustls::{
-    Error, SignatureScheme,
+    Error, SignatureScheme, SupportedCipherSuite,
     crypto::{
         CryptoProvider, GetRandomFailed, KeyProvider, SecureRandom, WebPkiSupportedAlgorithms,
         ring::{cipher_suite, kx_group, sign::any_eddsa_type},
@@ -17,10 +17,23 @@ use noq_proto::rustls::{
 };
 use ring::signature::{ED25519, UnparsedPublicKey};
 
-/// Whether ring has hardware AES on this architecture. On other targets, such as a browser, ring
-/// computes AES in software, and ChaCha20 is twice as fast.
-pub const HAS_FAST_AES: bool =
-    cfg!(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64"));
+/// Returns whether ring has hardware AES on this processor. Elsewhere, as in a browser or on a
+/// Raspberry Pi 4, ring computes AES in software, and ChaCha20 is at least twice as fast.
+pub fn has_fast_aes() -> bool {
+    cfg_select! {
+        any(target_arch = "x86", target_arch = "x86_64") => { is_x86_feature_detected!("aes") }
+        target_arch = "aarch64" => { std::arch::is_aarch64_feature_detected!("aes") }
+        _ => { false }
+    }
+}
+
+/// Moves ChaCha20 to the front of a list of cipher suites, unless AES is faster here.
+pub fn prefer_fastest_cipher(suites: &mut [SupportedCipherSuite]) {
+    let chacha = suites.iter().position(|it| *it == cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
+    if let Some(at) = chacha.filter(|_| !has_fast_aes()) {
+        suites[..=at].rotate_right(1);
+    }
+}
 
 /// Returns the algorithms of links, with the cheapest cipher first.
 pub fn provider() -> Arc<CryptoProvider> {
@@ -29,9 +42,7 @@ pub fn provider() -> Arc<CryptoProvider> {
         cipher_suite::TLS13_AES_256_GCM_SHA384,
         cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
     ];
-    if !HAS_FAST_AES {
-        cipher_suites.rotate_right(1);
-    }
+    prefer_fastest_cipher(&mut cipher_suites);
     Arc::new(CryptoProvider {
         cipher_suites,
         kx_groups: vec![kx_group::X25519],

@@ -23,7 +23,7 @@ use noq_proto::{
 };
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
-use crate::base::link_tls::{HAS_FAST_AES, SIGNATURES, provider};
+use crate::base::link_tls::{SIGNATURES, has_fast_aes, provider};
 
 const ALPN: &[u8] = b"emnet-link/1";
 
@@ -90,7 +90,7 @@ impl IdentityKey {
             .with_cert_resolver(Arc::new(own));
         tls.alpn_protocols = vec![ALPN.to_vec()];
         tls.send_tls13_tickets = 0;
-        tls.ignore_client_order = !HAS_FAST_AES;
+        tls.ignore_client_order = !has_fast_aes();
         tls.session_storage = Arc::new(NoServerSessionStorage {});
         tls.try_into().expect("the provider has QUIC's initial cipher suite")
     }
