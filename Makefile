@@ -32,7 +32,8 @@ Tools
   make fix           format, apply clippy's fixes, and regenerate the example configuration and the
                      manual's pages of commands and configuration keys
   make header        regenerate the C header (needs cbindgen 0.29)
-  make dist          build the program, wheel, npm package and C library, in target/artifacts
+  make dist          build the program, wheel, npm package and C library, in target/artifacts;
+                     with ARCH=aarch64, for 64-bit ARM Linux
   make advisories    check the dependencies for known vulnerabilities (needs the internet)
   make mutants       run mutation tests on a 20 % sample; PIECE=0/8 runs the first eighth of the sample
   make bench         run all benchmarks

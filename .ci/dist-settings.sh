@@ -27,4 +27,13 @@ avoid_urandom() {
     [[ ! $1 =~ ^(x86_64|aarch64)-.*-linux-gnu$ ]] || add_rust_flag '--cfg=getrandom_backend="linux_raw"'
 }
 
+# use_toolchain_for TARGET: if the toolchain lacks that target's standard library, selects the toolchain
+# of `.ci/install cross-rust`. It has the library's source, which RUSTC_BOOTSTRAP lets it build.
+use_toolchain_for() {
+    [ ! -d "$(rustc --print sysroot)/lib/rustlib/$1" ] || return 0
+    local bin=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/cross-rust/bin
+    need "$bin/cargo" "cross-rust, or rustup target add $1"
+    export PATH=$bin:$PATH CARGO=$bin/cargo RUSTC_BOOTSTRAP=1 CARGO_UNSTABLE_BUILD_STD=std
+}
+
 need() { command -v "$1" >/dev/null || { echo "$1 is needed: run .ci/install $2" >&2; exit 1; }; }

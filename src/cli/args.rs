@@ -159,7 +159,7 @@ pub(super) struct JoinArgs {
     #[command(flatten)]
     pub(super) access: AccessArgs,
     /// Refuse links that would not be encrypted
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     pub(super) require_encryption: bool,
     /// Refuse unverified messages, and unencrypted addressed messages
     #[arg(long)]
@@ -202,7 +202,7 @@ pub(super) struct NodeArgs {
     #[arg(allow_negative_numbers = true)]
     pub(super) grace: Option<Duration>,
     /// Also print links, keys, paths to members, and rejected frames
-    #[arg(long, long_help = help::DETAILS)]
+    #[arg(long, long_help = help::DETAILS, hide_short_help = true)]
     pub(super) details: bool,
     /// Print one JSON object per event, for scripts
     #[arg(long)]

@@ -2,8 +2,7 @@
 
 use super::{
     ChainBuilder,
-    core::service::ADDRESSES_MAX,
-    url::{Scheme, ServiceUrl, UrlError, UrlErrorKind},
+    url::{ADDRESSES_MAX, Scheme, ServiceUrl, UrlError, UrlErrorKind},
 };
 use crate::base::{
     ids::ChainName,

@@ -6,13 +6,15 @@ use std::{
     str::FromStr,
 };
 
-use super::core::service::ADDRESSES_MAX;
 use crate::base::{
     host_port::{self, HostPortError},
     ids::ChainName,
     limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX},
     sanitise::shorten,
 };
+
+/// The most URLs in a list, and the most addresses that one connection attempt dials.
+pub(crate) const ADDRESSES_MAX: usize = 32;
 
 /// Default ports.
 const CHAIN_PORT: u16 = 8081;
@@ -134,7 +136,8 @@ pub(super) enum UrlErrorKind {
     #[error("already has seats, so leave out the options for seats and quick match, or the `~`")]
     SeatsTwice,
     #[error(
-        "is too long for a room with seats, whose name has at most {SEATED_NAME_BYTES_MAX} characters"
+        "is too long for a room with seats, whose name has at most {SEATED_NAME_BYTES_MAX} \
+         characters"
     )]
     LongWithSeats,
     #[error("is too long for a grace, which is at most {} s", GRACE_MAX.as_secs())]

@@ -23,7 +23,8 @@ STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox inst
 STAGES+=(packages platforms api-reference long-{links,web,crowds,partial,back-end})
 
 # The stages of `make release`. CI runs all others, new ones included.
-# `ignored-system-recipes` is the stage that runs the recipes under Docker and systemd.
+# `ignored-system-recipes` runs the recipes under Docker and systemd, and `ignored-system-arm` runs the
+# builds for ARM under an emulator.
 RELEASE_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long' 'long-*'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
@@ -35,6 +36,7 @@ LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,u
 stage() {
     if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
     if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_program; fi
+    [ "$1" != ignored-system-arm ] || tests/platforms/arm
     case $1 in
         ignored-*) run_ignored "${1#ignored-}" ;;
         *) "stage_$1" ;;
@@ -255,5 +257,5 @@ stage_dependent() { bounded tests/packages/run dependent; }
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }
 
-# A type check for macOS, and the Windows builds of the program and the C library under Wine.
+# Type checks for macOS, Android and iOS, and the Windows builds of the program and the C library under Wine.
 stage_platforms() { tests/platforms/run; }

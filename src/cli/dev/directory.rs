@@ -122,12 +122,13 @@ mod tests {
     }
 
     #[test]
-    #[cfg(unix)]
     fn a_key_that_others_can_read_is_not_used() {
         let directory = tempfile::tempdir().unwrap();
         let path = access_keys(directory.path()).unwrap().unwrap();
         emnetchain_common::platform::files::set_mode(&path, 0o644);
-        assert_eq!(access_keys(directory.path()).unwrap(), None);
+        // Windows has no modes.
+        let is_exposed = exposure(&fs::metadata(path).unwrap()).is_some();
+        assert_eq!(access_keys(directory.path()).unwrap().is_none(), is_exposed);
     }
 
     #[test]

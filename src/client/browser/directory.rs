@@ -10,8 +10,8 @@ use std::{
 use crate::{
     base::web_url::WebSocketUrl,
     client::{
-        core::{network::PageNetwork, service::ADDRESSES_MAX},
-        url::{HostPort, Scheme, ServiceUrl},
+        core::network::PageNetwork,
+        url::{ADDRESSES_MAX, HostPort, Scheme, ServiceUrl},
     },
     wire::v2::client::ServerUpdate,
 };

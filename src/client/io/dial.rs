@@ -20,13 +20,9 @@ use super::{handshakes::SlowHandshakes, proxy::HttpProxy, resolver::Resolver, tl
 use crate::{
     base::{clock, limits::JUNK_BYTES_MAX},
     client::{
-        core::{
-            Input,
-            action::ConnectionId,
-            service::{ADDRESSES_MAX, Alternatives},
-        },
+        core::{Input, action::ConnectionId, service::Alternatives},
         event::Trouble,
-        url::HostPort,
+        url::{ADDRESSES_MAX, HostPort},
     },
     wire::{Decoder, Dialect},
 };

@@ -13,9 +13,9 @@ use tokio_rustls::{
 };
 
 use crate::{
-    base::sanitise::shorten,
+    base::{link_tls::prefer_fastest_cipher, sanitise::shorten},
     client::JoinFailed,
-    platform::{text::read_pem_certificates, tls_provider::tls_provider},
+    platform::{text::read_pem_certificates, tls_provider::tls_provider, trust::default_roots},
 };
 
 /// Hints for failed handshakes, keyed by the name of the rustls error.
@@ -49,8 +49,7 @@ impl fmt::Debug for TlsClient {
 }
 
 impl TlsClient {
-    /// Trusts the certificates in the file `ca`, or else the system's. On Android and iOS, Mozilla's
-    /// list takes the place of the system's.
+    /// Trusts the certificates in the file `ca`, or else the system's.
     pub fn new(ca: Option<&Path>) -> Result<Self, JoinFailed> {
         let mut roots = RootCertStore::empty();
         match ca {
@@ -62,12 +61,8 @@ impl TlsClient {
                     roots.add(certificate).map_err(|error| unusable(&error))?;
                 }
             }
-            // These systems do not keep their certificate authorities in files.
-            #[cfg(any(target_os = "android", target_os = "ios"))]
-            None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
-            #[cfg(not(any(target_os = "android", target_os = "ios")))]
             None => {
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                roots = default_roots();
                 if roots.is_empty() {
                     let text = "no system CA certificates found; install the package \
                                 ca-certificates, or give a file as `ca`";
@@ -75,7 +70,9 @@ impl TlsClient {
                 }
             }
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()))
+        let mut provider = tls_provider();
+        prefer_fastest_cipher(&mut provider.cipher_suites);
+        let config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&[&TLS13])
             .expect("ring has TLS 1.3")
             .with_root_certificates(roots)

@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::seats::ChainNameExt as _;
+use super::seated_name::SeatedName;
 
 /// One server process of the cluster; the same number as its raft node id.
 #[derive(
@@ -444,10 +444,10 @@ impl ChainName {
     /// Parses a name from a client or an operator. Returns `None` if the name is invalid.
     pub fn parse(text: &str) -> Option<Self> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-~".contains(&byte);
-        let is_name =
-            text.len() <= crate::base::limits::CHAIN_NAME_BYTES_MAX && text.bytes().all(is_allowed);
-        let name = is_name.then(|| Self(if text == Self::DEFAULT { "" } else { text }.into()));
-        name.filter(|name| !text.contains('~') || name.seats().is_some())
+        let is_name = text.len() <= crate::base::limits::CHAIN_NAME_BYTES_MAX
+            && text.bytes().all(is_allowed)
+            && (!text.contains('~') || SeatedName::parse(text).is_some());
+        is_name.then(|| Self(if text == Self::DEFAULT { "" } else { text }.into()))
     }
 
     /// Returns the display name, which is `default` for the unnamed chain.

@@ -25,6 +25,7 @@ pub mod room;
 #[cfg(feature = "server")]
 pub mod runtime;
 pub mod sanitise;
+mod seated_name;
 pub mod seats;
 #[cfg(feature = "client")]
 pub mod turn;

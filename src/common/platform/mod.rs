@@ -49,3 +49,4 @@ pub mod suspend;
 pub mod sync;
 pub mod text;
 pub mod tls_provider;
+pub mod trust;

@@ -8,8 +8,6 @@ use tokio_rustls::rustls::crypto::{
     },
 };
 
-use crate::base::link_tls::prefer_fastest_cipher;
-
 /// Returns rustls's provider that is built on ring. rustls prefers aws-lc for its post-quantum key
 /// exchange, but aws-lc needs cmake on some systems.
 ///
@@ -17,9 +15,7 @@ use crate::base::link_tls::prefer_fastest_cipher;
 /// computes so slowly that a whole join takes over twice the CPU time.
 #[allow(deprecated, reason = "ring builds on every system without further tools")]
 pub fn tls_provider() -> CryptoProvider {
-    let mut provider = ring::default_provider();
-    prefer_fastest_cipher(&mut provider.cipher_suites);
-    CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..provider }
+    CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..ring::default_provider() }
 }
 
 /// Returns [`tls_provider`] without the P-384 key exchange. A rustls server that has P-384 chooses

@@ -39,7 +39,9 @@ fn meet(has_tokens: bool) {
     let (python, project) = (wheel_python(), CProject::with_debug_build());
     if has_tokens {
         // The example has no arguments for these options.
-        let options = r#"Set(EmnetOption.Strict, true).Set(EmnetOption.AccessToken, Environment.GetEnvironmentVariable("TOKEN"))"#;
+        let token = r#"Environment.GetEnvironmentVariable("TOKEN")"#;
+        let options =
+            format!("Set(EmnetOption.Strict, true).Set(EmnetOption.AccessToken, {token})");
         project.run(&format!(
             "sed -i 's/Set(EmnetOption.GraceMs, 10000)/&.{options}/' {DOCS}/Game.cs"
         ));
@@ -90,7 +92,7 @@ fn meet(has_tokens: bool) {
     tab.ask("reload", ());
     assert_eq!((tab.join_with(urls, options), tab.run("node.room")), (id, json!(room)));
 
-    // After its restart the program is the youngest member. The page is the host once the game ends.
+    // The page becomes the host, because the program restarts and the game ends.
     first.signal("KILL");
     csharp.type_line("");
     csharp.succeed();

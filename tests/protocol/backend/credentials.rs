@@ -80,6 +80,7 @@ fn each_credential_may_do_what_the_manual_says_and_no_more() {
         ("a user's token", user(json!({}))),
         ("`moderate: true`", user(json!({"moderate": true}))),
         ("`moderate: false`", user(json!({"moderate": false}))),
+        ("`write: true`", user(json!({"write": true}))),
         ("`manage`, one room", json!({"chain": "blue", "emnet": {"manage": true}})),
         ("`manage`, `*`", json!({"chain": "*", "emnet": {"manage": true}})),
     ];

@@ -29,9 +29,6 @@ const RECONNECT_JITTER: Duration = Duration::from_secs(1);
 /// A dial that fails sooner was refused by some host.
 const UNANSWERED_AFTER: Duration = Duration::from_millis(1500);
 
-/// Addresses that one connection attempt dials at most.
-pub(crate) const ADDRESSES_MAX: usize = 32;
-
 /// The addresses of the service besides the one that accepted a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Alternatives {

@@ -7,7 +7,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::connector::{ADDRESSES_MAX, Alternatives};
+use super::connector::Alternatives;
+use crate::client::url::ADDRESSES_MAX;
 
 /// HELLO takes one round trip, two with TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(400);

@@ -45,6 +45,7 @@ use std::{
     time::Duration,
 };
 
+pub(crate) use self::{connector::Alternatives, members::MemberQueryKind, stun::ServiceRoute};
 use self::{
     connector::Connector,
     failover::Failover,
@@ -55,11 +56,6 @@ use self::{
     room::RoomCalls,
     session::ClientSession,
     side::{ServiceSide, SideState},
-};
-pub(crate) use self::{
-    connector::{ADDRESSES_MAX, Alternatives},
-    members::MemberQueryKind,
-    stun::ServiceRoute,
 };
 use super::{
     action::{Action, MemberQueryId},
