@@ -13,7 +13,7 @@ use emnetchain_common::{
 };
 use emnetchain_service::ops::api::{
     ChainList, ChainReport, Client, Explanation, JoinPolicyReport, RoomReport, Side,
-    TransportReport,
+    TransportReport, seats_of,
 };
 use serde::de::DeserializeOwned;
 
@@ -145,7 +145,7 @@ fn format_chain(report: &ChainReport) -> String {
 }
 
 /// Returns a line with the room's totals and its host.
-fn summary(ChainReport { window: shown, host, seats, seats_taken, .. }: &ChainReport) -> String {
+fn summary(report @ ChainReport { window: shown, host, .. }: &ChainReport) -> String {
     let totals = &shown.totals;
     let mut text = format!(
         "room {}: {}, {}, {} broken",
@@ -157,8 +157,10 @@ fn summary(ChainReport { window: shown, host, seats, seats_taken, .. }: &ChainRe
     if totals.cut_off > 0 {
         let _ = write!(text, ", {} cut off", totals.cut_off);
     }
-    if let (Some(seats), Some(taken)) = (seats, seats_taken) {
-        let _ = write!(text, "; {taken} of {} taken", counted(*seats, "seat"));
+    if let Some((taken, seats)) = seats_of(report) {
+        let _ = write!(text, "; {taken} of {} taken", counted(seats, "seat"));
+    } else if shown.name.ends_with('~') {
+        text += "; this is a pool, whose players are in its rooms (see `EMNetChain room list`)";
     }
     if let Some(host) = host {
         // The host may lie outside the window.

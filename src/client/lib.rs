@@ -14,6 +14,7 @@ pub mod client;
 
 // For the bindings.
 pub use base::{clock, limits};
+pub use client::target::check_url;
 // For the command line. They are exported here because all of `client` is public API.
 #[cfg(feature = "tools")]
 pub use client::{

@@ -116,7 +116,7 @@ mod node;
 mod node_event;
 mod options;
 mod send_error;
-mod target;
+pub(crate) mod target;
 mod url;
 #[cfg(feature = "webrtc")]
 mod webrtc;

@@ -9,14 +9,13 @@ use crate::base::{
     limits::{SEATED_NAME_BYTES_MAX, SEATS_MAX},
 };
 
-impl ChainBuilder {
-    /// Checks the URL and the room's options, and returns the URL's scheme. This is for the
-    /// bindings, which report an invalid argument before they start a node.
-    #[doc(hidden)]
-    pub fn check_url(&self) -> Result<Scheme, UrlError> {
-        Ok(self.urls()?[0].scheme)
-    }
+/// Checks a builder's URLs and the options of its room, and returns the URLs' scheme. This is for
+/// the bindings, which report an invalid argument before they start a node.
+pub fn check_url(builder: &ChainBuilder) -> Result<Scheme, UrlError> {
+    Ok(builder.urls()?[0].scheme)
+}
 
+impl ChainBuilder {
     /// Returns at least one URL, each with the name that CONNECT asks for.
     pub(super) fn urls(&self) -> Result<Vec<ServiceUrl>, UrlError> {
         // User info is an error. It may have a comma, and the error must not quote a part of it.
@@ -41,6 +40,7 @@ impl ChainBuilder {
     pub(super) fn with_seats(&self, service: ServiceUrl) -> Result<ServiceUrl, UrlError> {
         let name = if service.name.is_empty() { ChainName::DEFAULT } else { &service.name };
         let fault = match self.seats {
+            None if self.is_quick_match && name.contains('~') => UrlErrorKind::SeatsTwice,
             None if self.is_quick_match => UrlErrorKind::MatchWithoutSeats,
             None => return Ok(service),
             Some(seats) if !(1..=SEATS_MAX).contains(&seats) => {
@@ -101,6 +101,7 @@ mod tests {
             ("a/duel", Some(0), false, "1 to 256"),
             ("a/duel", Some(257), true, "1 to 256"),
             ("a/duel~4~17", Some(4), true, "leave out the options"),
+            ("a/duel~4~", None, true, "leave out the options"),
             (&long, Some(2), false, "at most 40 characters"),
             ("emnet+seed://a", Some(2), false, "plain JSON protocol"),
         ] {

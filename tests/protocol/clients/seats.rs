@@ -133,8 +133,17 @@ async fn a_pools_join_policy_applies_to_each_of_its_rooms() {
     let room = room_of(&ada);
     assert_eq!(refusal_of(builder().room(&room)).await.code, "BAD_TOKEN");
     stage.join_with(|it| it.room(&room).token("a-shared-token")).await;
-    let (code, text) = run(&stage.service, &["room", "create", &room]);
-    assert!(code != 0 && text.contains("name the pool"), "{text}");
+    for (words, advice) in [
+        (&["create", &room][..], "name the pool"),
+        (&["change", "duel~2~", "--max", "1"], "fewer seats"),
+        (&["drop", "duel~2~"], "name one of its rooms"),
+        (&["members", "duel~2~"], "name one of its rooms"),
+        (&["show", "other~2~"], "name one of its rooms"),
+    ] {
+        let (code, text) = run(&stage.service, &[&["room"], words].concat());
+        assert!(code != 0 && text.contains(advice), "{words:?}: {text}");
+    }
+    assert!(run(&stage.service, &["room", "show", "duel~2~"]).1.contains("this is a pool"));
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import re
+import signal
 
 import emnetchain
 from harness import bounded, expect
@@ -70,16 +71,29 @@ class Matchmaking(WheelCase):
         self.assertEqual(refused.code, "ROOM_FULL")
 
     async def test_a_player_who_waits_in_vain_asks_again(self):
-        # Ada is matched with a nameless host that never plays, in a room that Bob cannot enter.
+        # Ada is matched with a host that never greets her, in a room that Bob cannot enter.
         host = await self.node(self.url, room="duel-v3", seats=2, quick_match=True, watch_members=True)
         await expect(host, emnetchain.Joined)
-        source = self.player.replace("len(names) < SEATS", "len(set(names.values()) - {''}) < SEATS")
-        ada = await self.script(source.replace("timeout=20", "timeout=2"), "ada")
+        ada = await self.script(self.player.replace("else 20", "else 2"), "ada")
         await expect(host, emnetchain.Joined)
         await host.set_closed()
-        bob = await self.script(source, "bob")
+        bob = await self.script(self.player, "bob")
         for player in (ada, bob):
             self.assertRegex(await read_line(player.stdout), r"^ada and bob play in duel-v3~2~\d+$")
+
+    async def test_no_game_begins_with_a_player_that_has_crashed_or_frozen(self):
+        watcher = await self.node(self.url, room="duel-v3", seats=2, quick_match=True, watch_members=True)
+        await expect(watcher, emnetchain.Joined)
+        ghost = await self.script(self.player, "ghost")
+        await expect(watcher, emnetchain.Received)
+        await bounded(watcher.leave())
+        ghost.send_signal(signal.SIGSTOP)
+        self.addCleanup(ghost.send_signal, signal.SIGKILL)
+        # Bob is matched while the ghost still has its seat, so both players may have to ask again.
+        source = self.player.replace("else 20", "else 7")
+        players = [await self.script(source, user) for user in ("ada", "bob")]
+        for player in players:
+            self.assertRegex(await read_line(player.stdout), r"^ada and bob play in ")
 
     async def test_a_code_admits_a_friend_and_a_mistyped_code_is_noticed(self):
         line = await read_line((await self.script(self.private)).stdout)

@@ -139,7 +139,7 @@ impl emnet_options {
         for (set, number) in self.numbers.values() {
             builder = set(builder, *number);
         }
-        builder.check_url().map_err(Failure::invalid)?;
+        emnetchain_client::check_url(&builder).map_err(Failure::invalid)?;
         Ok(builder)
     }
 

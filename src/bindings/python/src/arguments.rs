@@ -47,7 +47,8 @@ impl Options {
     ) -> PyResult<Self> {
         let builder = room.into_iter().fold(Node::builder(&url), ChainBuilder::room);
         let builder = seats.into_iter().fold(builder, ChainBuilder::seats).quick_match(quick_match);
-        let scheme = builder.check_url().map_err(|it| PyValueError::new_err(it.to_string()))?;
+        let scheme = emnetchain_client::check_url(&builder)
+            .map_err(|it| PyValueError::new_err(it.to_string()))?;
         let are_sent = scheme != Scheme::Legacy;
         if are_sent {
             check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;

@@ -27,7 +27,9 @@ pub use self::{
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     room::BanReport,
     status::{Chains, Digest, Member, Status},
-    transport::{ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport},
+    transport::{
+        ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport, seats_of,
+    },
     views::{
         Account, Chain, ChainList, Client, LastSent, PendingRequest, Run, Side, Totals, Window,
     },

@@ -52,12 +52,15 @@ pub struct ChainReport {
     pub absent: Vec<u64>,
     /// The number of seats, if the chain's name has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
-    pub seats: Option<u64>,
+    pub(crate) seats: Option<u64>,
     /// The number of seats that members have taken. Present together with `seats`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[doc(hidden)]
-    pub seats_taken: Option<u64>,
+    pub(crate) seats_taken: Option<u64>,
+}
+
+/// Returns how many seats of a room are taken, and how many it has. This is not public API.
+pub fn seats_of(report: &ChainReport) -> Option<(u64, u64)> {
+    report.seats_taken.zip(report.seats)
 }
 
 /// The user that a client's access token has named.

@@ -260,6 +260,7 @@ impl WindowQuery {
                 {
                     <_>::default()
                 }
+                None if name.is_pool() => return Err(not_found(not_a_room(&name))),
                 None => {
                     let why = format!(
                         "there is no room {}; `EMNetChain room list` (/api/v1/chains) lists the \
@@ -290,6 +291,11 @@ impl WindowQuery {
     }
 }
 
+/// Returns the error's text for a pool's name in the place of a room's.
+pub(super) fn not_a_room(pool: &ChainName) -> String {
+    format!("{} is a pool; name one of its rooms, which `EMNetChain room list` lists", quoted(pool))
+}
+
 impl ChainReport {
     fn of(look: RegistryAndLog<'_>, name: &ChainName, window: Window, clients: &[Serial]) -> Self {
         let registry = look.registry;
@@ -298,6 +304,7 @@ impl ChainReport {
             registry.rules() >= Rules::V5
                 && registry.account_of(**it).is_some_and(|it| !it.is_present())
         };
+        let seats = name.seats().filter(|_| !name.is_pool());
         Self {
             window,
             host: registry.host_of(name).map(|(host, _)| host.0),
@@ -307,8 +314,8 @@ impl ChainReport {
             room: RoomReport::of(look, name),
             pages: clients.iter().filter(is_page).map(|it| it.0).collect(),
             absent: clients.iter().filter(is_absent).map(|it| it.0).collect(),
-            seats: name.seats(),
-            seats_taken: name.seats().map(|_| registry.member_count(name)),
+            seats,
+            seats_taken: seats.map(|_| registry.member_count(name)),
         }
     }
 }

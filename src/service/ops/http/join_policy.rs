@@ -9,7 +9,7 @@ use axum::{extract::State, http::StatusCode, response::Response};
 use super::{
     HttpSources,
     admin::{audit_line, command_failure, with_change_errors},
-    chains::{ApiError, quoted},
+    chains::{ApiError, not_a_room, quoted},
     json::{JsonBody, done, error_response},
     room::unavailable,
     route::ApiRoute,
@@ -192,6 +192,8 @@ fn check_rules(action: &OperatorAction, in_force: Rules) -> Result<(), JoinPolic
 enum JoinPolicyError {
     #[error("room {0} has no clients; `EMNetChain room list` lists the rooms")]
     Empty(String),
+    #[error("quick match would offer rooms that this limit keeps closed; use fewer seats instead")]
+    FewerThanSeats,
     #[error("the limit of {TERMS_MAX} join policies is reached; delete one first")]
     Full,
     #[error("room {0} already has a join policy; use `EMNetChain room change`")]
@@ -216,6 +218,8 @@ enum JoinPolicyError {
     Removal,
     #[error("room {0} has no join policy to delete; `EMNetChain room drop` removes its clients")]
     NotMade(String),
+    #[error("{}", not_a_room(.0))]
+    Pool(ChainName),
     #[error("{0} needs rules version {1}; run `EMNetChain cluster upgrade` first")]
     OldRules(&'static str, u32),
     #[error(
@@ -239,6 +243,9 @@ impl JoinPolicyError {
             OperationRefusal::TooManyPolicies => Self::Full,
             OperationRefusal::LegacyWithEncryption => Self::LegacyWithEncryption,
             OperationRefusal::LegacyWithStrict => Self::LegacyWithStrict,
+            OperationRefusal::EmptyChain | OperationRefusal::NoSuchMember if chain.is_pool() => {
+                Self::Pool(chain.clone())
+            }
             OperationRefusal::EmptyChain => Self::Empty(name),
             OperationRefusal::NoSuchMember => Self::NoMember(name),
             OperationRefusal::NumberedRoom => Self::Numbered(chain.pool_or_self().to_owned()),
@@ -272,6 +279,9 @@ impl JoinPolicyRequest {
             Some(token) if is_token(token) => Some(Some(hash_of(chain, token))),
             Some(_) => return Err(JoinPolicyError::Token),
         };
+        if chain.is_pool() && self.max.is_some_and(|max| max > 0 && Some(max) < chain.seats()) {
+            return Err(JoinPolicyError::FewerThanSeats);
+        }
         Ok(PolicyFields {
             token,
             connected_max: self.max.map(|max| Some(max).filter(|max| *max > 0)),
@@ -306,10 +316,10 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
     match outcome {
         OperationOutcome::PolicySet(policy) => describe_policy(&policy),
         OperationOutcome::PolicyDeleted(policy) => {
+            let room = if chain.is_pool() { "ROOM" } else { chain.shown() };
             let mut done = format!(
                 "deleted the join policy of room {name}; its clients stay in it (`EMNetChain \
-                 room drop {}` removes them)",
-                chain.shown()
+                 room drop {room}` removes them)"
             );
             if policy.token.is_some() {
                 done += "; WARNING: the room is public now: anyone can join it without the \

@@ -14,7 +14,7 @@ use super::{
     HttpSources,
     access::RoomManager,
     admin::command_failure,
-    chains::{ApiError, bad_request, limit, quoted},
+    chains::{ApiError, bad_request, limit, not_a_room, quoted},
     json::{JsonBody, error_response},
     no_store,
     route::ApiRoute,
@@ -119,7 +119,7 @@ async fn read_room(
     Query(query): Query<PageQuery>,
 ) -> Response {
     answer(async {
-        let (chain, limit) = (manager.chain(&query.chain)?, limit(query.limit, VIEW_ITEMS_MAX)?);
+        let (chain, limit) = (manager.room(&query.chain)?, limit(query.limit, VIEW_ITEMS_MAX)?);
         Ok(sources.caught_up().await?.read(|registry| {
             let mut members = registry.chain_members(&chain, Serial(query.from.unwrap_or(0)));
             let page = members.by_ref().take(limit);
@@ -144,7 +144,7 @@ async fn read_state(
     Query(query): Query<StateQuery>,
 ) -> Response {
     answer(async {
-        let chain = manager.chain(&query.chain)?;
+        let chain = manager.room(&query.chain)?;
         sources.expect_state()?;
         let state = sources.caught_up().await?.read(|it| Some(it.room(&chain)?.state.clone()));
         let state = state.unwrap_or_default();
@@ -159,7 +159,7 @@ async fn write_state(
     JsonBody(body): JsonBody<StateWrite>,
 ) -> Response {
     answer(async {
-        let chain = manager.chain(&body.chain)?;
+        let chain = manager.room(&body.chain)?;
         sources.expect_state()?;
         let data = BASE64_STANDARD.decode(&body.data);
         let data = data.map_err(|_| bad_request("`data` must be padded base64"))?;
@@ -179,7 +179,7 @@ async fn close(
     JsonBody(body): JsonBody<OneRoom>,
 ) -> Response {
     answer(async {
-        let chain = manager.chain(&body.chain)?;
+        let chain = manager.room(&body.chain)?;
         sources.order(&chain, BackEndAction::SetClosed(true)).await?;
         Ok(ApiMessage::Done(format!("room {} is closed to newcomers", quoted(&chain))))
     })
@@ -192,7 +192,7 @@ async fn open(
     JsonBody(body): JsonBody<OneRoom>,
 ) -> Response {
     answer(async {
-        let chain = manager.chain(&body.chain)?;
+        let chain = manager.room(&body.chain)?;
         sources.order(&chain, BackEndAction::SetClosed(false)).await?;
         Ok(ApiMessage::Done(format!("room {} is open", quoted(&chain))))
     })
@@ -205,7 +205,7 @@ async fn ban(
     JsonBody(BanRequest { chain, user, member, reason, seconds }): JsonBody<BanRequest>,
 ) -> Response {
     answer(async {
-        let (chain, (target, who)) = (manager.chain(&chain)?, target_of(user, member)?);
+        let (chain, (target, who)) = (manager.room(&chain)?, target_of(user, member)?);
         let ban_ms = seconds.saturating_mul(1000);
         if !Expulsion::new(0, reason.clone(), ban_ms).is_within_limits() {
             return Err(refusal(RoomError::TooLarge));
@@ -223,7 +223,7 @@ async fn unban(
     JsonBody(UnbanRequest { chain, user, member }): JsonBody<UnbanRequest>,
 ) -> Response {
     answer(async {
-        let (chain, (target, who)) = (manager.chain(&chain)?, target_of(user, member)?);
+        let (chain, (target, who)) = (manager.room(&chain)?, target_of(user, member)?);
         sources.order(&chain, BackEndAction::Unban(target)).await?;
         Ok(ApiMessage::Done(format!("any ban of {who} from room {} is lifted", quoted(&chain))))
     })
@@ -307,6 +307,12 @@ impl RoomManager {
         let foreign = || (StatusCode::FORBIDDEN, "the token manages another chain".to_owned());
         self.scope().contains(&chain).then_some(chain).ok_or_else(foreign)
     }
+
+    /// Like [`Self::chain`], but refuses a pool.
+    fn room(&self, name: &str) -> Result<ChainName, ApiError> {
+        let chain = self.chain(name)?;
+        if chain.is_pool() { Err(bad_request(&not_a_room(&chain))) } else { Ok(chain) }
+    }
 }
 
 impl HttpSources {
@@ -346,10 +352,6 @@ impl HttpSources {
     }
 
     async fn order(&self, chain: &ChainName, action: BackEndAction) -> Result<u64, ApiError> {
-        if chain.is_pool() {
-            let why = format!("{} is a pool; name one of its rooms", quoted(chain));
-            return Err(bad_request(&why));
-        }
         let (view, id) =
             (self.replica_at(Rules::V8).await?, runtime::random().map_err(unavailable)? as u64);
         let command = Command::Order(Box::new(BackEndCommand::new(chain.clone(), id, action)));
