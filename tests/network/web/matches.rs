@@ -50,7 +50,7 @@ fn meet(has_tokens: bool) {
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Home);
     let dev = open_shell(host, dir.path(), "EMNetChain dev");
-    dev.expect("EMNetChain token chat ada --access-keys-file emnetchain-dev/access.keys");
+    dev.expect("EMNetChain token chat ada --access-keys-file ./emnetchain-dev/access.keys");
     let token = |words: &str| {
         let mut command = Command::new(program());
         command.current_dir(&dir).args(["token", "arena~3~"]).args(words.split(' '));

@@ -111,6 +111,18 @@ fn an_unlisted_origin_is_refused_with_the_name_of_the_setting() {
 }
 
 #[test]
+fn a_page_from_a_file_gets_advice_that_works() {
+    let (strict, _dir) = start(&["--web-origins", "loopback,app://game"]);
+    let (lax, _dir) = start(&["--web-origins", "*"]);
+    for origin in ["null", "file://"] {
+        let refusal = closed(&mut open(&strict, &[("origin", origin)]));
+        assert!(refusal.ends_with("--web-origins '*'"), "{refusal}");
+        assert_eq!(hello(&mut open(&lax, &[("origin", origin)]))["msg"], "HELLO");
+    }
+    assert_eq!(hello(&mut open(&strict, &[("origin", "app://game")]))["msg"], "HELLO");
+}
+
+#[test]
 fn x_forwarded_for_is_accepted_only_from_a_listed_proxy() {
     let forwarded = [("x-forwarded-for", "10.0.0.1, 192.0.2.7")];
     let (service, _dir) = start(&[]);
