@@ -148,7 +148,7 @@ pub(super) struct AccessArgs {
 /// The arguments of every command that joins a room.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
-    /// URL of the service, such as emnet://chain.example/lobby; or several, separated by commas
+    /// URL of the service, such as emnet://chain.example/lobby; or a list with commas
     pub(super) url: OsString,
     /// Room to join, if the URL names none [default: the unnamed room]
     #[arg(long, alias = "chain", value_name = "NAME")]

@@ -67,8 +67,8 @@ struct Player {
     run: u64,
     /// The room that WELCOME has named to this process.
     room: Option<String>,
-    /// The latest link, as the fields of a LOST, and the id of the neighbour.
-    link: Option<(Value, Value)>,
+    /// The latest introduction of a neighbour. It has the fields that LOST and REMOVE need.
+    link: Option<Value>,
     connection: Option<(u64, ClientEnd)>,
     is_welcomed: bool,
     frozen_until: u64,
@@ -132,10 +132,7 @@ impl Player {
                 }
                 self.is_welcomed = true;
             }
-            "CONNECT" => {
-                let lost = json!({"msg": "LOST", "part": message["part"], "link": message["link"]});
-                self.link = Some((lost, message["node"].clone()));
-            }
+            "CONNECT" => self.link = Some(message.clone()),
             "PROBE" => self.send(&json!({"msg": "PING"})),
             "MOVE" => self.hang_up(world),
             "ERROR" if message["retry"] == true => self.hang_up(world),
@@ -159,13 +156,16 @@ impl Player {
             }
             (4, _) => self.send(&json!({"msg": "CLOSE", "id": id, "closed": id.is_multiple_of(3)})),
             // A reason tells the removal from a displacement.
-            (5, Some((_, node))) => {
-                self.send(
-                    &json!({"msg": "REMOVE", "id": id, "node": node, "reason": "x", "ban": 9}),
-                );
+            (5, Some(mut link)) => {
+                (link["msg"], link["id"]) = (json!("REMOVE"), json!(id));
+                (link["reason"], link["ban"]) = (json!("x"), json!(9));
+                self.send(&link);
             }
             // The service then probes the neighbour, which may be frozen.
-            (6..9, Some((lost, _))) => self.send(&lost),
+            (6..9, Some(mut link)) => {
+                link["msg"] = json!("LOST");
+                self.send(&link);
+            }
             _ => self.send(&json!({"msg": "PING"})),
         }
     }
@@ -219,7 +219,7 @@ pub(crate) async fn play(world: &mut World) {
             fault.take_if(|_| heal_at <= now_ms()).into_iter().for_each(|it| world.heal(it));
         }
     }
-    let expected = ["WELCOME", "PROBE", "BYE", "DONE", "displaced"];
+    let expected = ["WELCOME", "PROBE", "BYE", "DONE", "REMOVED", "displaced"];
     if world.oracle.failure().is_none() && !expected.iter().all(|it| heard.contains(*it)) {
         world.oracle.fail(format!("too little has happened: {heard:?}"));
     }

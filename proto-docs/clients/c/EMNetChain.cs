@@ -167,7 +167,7 @@ namespace EMNetChain {
             get {
                 var name = new byte[Emnet.RoomSize];
                 var length = Read(name, (NodeHandle node, byte[] buffer, out int count) => {
-                    var result = emnet_get_room(node, ref buffer[0], (UIntPtr)buffer.Length);
+                    var result = emnet_get_room(node, buffer, (UIntPtr)buffer.Length);
                     count = Array.IndexOf(buffer, (byte)0);
                     return result;
                 });
@@ -723,7 +723,7 @@ namespace EMNetChain {
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_get_id(NodeHandle node, out ulong id);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
-        public static extern EmnetResult emnet_get_room(NodeHandle node, ref byte room, UIntPtr size);
+        public static extern EmnetResult emnet_get_room(NodeHandle node, byte[] room, UIntPtr size);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_get_host(NodeHandle node, out ulong id, out ulong epoch);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]

@@ -4,7 +4,7 @@ use emnetchain::client::Node;
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{PATIENCE, Service, free_address};
+use crate::support::{PATIENCE, Service, free_address, proofs::make_certificate};
 
 #[tokio::test]
 async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
@@ -47,4 +47,16 @@ async fn a_node_joins_by_a_list_of_urls_whose_first_is_dead() {
         timeout(PATIENCE, node.linked()).await.unwrap().unwrap();
         assert_eq!(node.room(), Some("blue"));
     }
+}
+
+/// The certificate is for `localhost`, and not for the first URL's host.
+#[tokio::test]
+async fn an_instance_is_verified_against_the_name_in_its_own_url() {
+    let dir = TempDir::new().unwrap();
+    let [certificate, key] = make_certificate(dir.path()).map(|it| it.display().to_string());
+    let flags = ["--client-tls-cert", &certificate, "--client-tls-key", &key];
+    let service = Service::start(&dir.path().join("data"), &flags);
+    let urls = format!("emnets://{},emnets://localhost:{}", free_address(), service.chain().port());
+    let node = Node::builder(&urls).ca(&certificate).join().await.unwrap();
+    timeout(PATIENCE, node.joined()).await.unwrap().unwrap();
 }
