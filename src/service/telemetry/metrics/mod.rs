@@ -286,10 +286,10 @@ metrics! {
     room_requests: IntCounterVec = "emnetchain_room_requests_total" ["outcome"];
     /// Quick matches in the whole cluster, by outcome: created (the node got a new room), joined
     /// (it got an offered room) or returned (it already had a seat).
-    matches: IntCounterVec = "emnetchain_matches_total" ["outcome"];
+    @crate matches: IntCounterVec = "emnetchain_matches_total" ["outcome"];
     /// Rooms that quick match offers to newcomers, over all pools. Such a room has a member and a
     /// free seat, is open, and keeps nobody out.
-    offered_rooms: IntGauge = "emnetchain_offered_rooms";
+    @crate offered_rooms: IntGauge = "emnetchain_offered_rooms";
     /// Open event streams of the HTTP watch API.
     watch_streams: IntGauge = "emnetchain_watch_streams";
     /// Requests to the HTTP watch API, by outcome: resumed (the reader has missed no event), or
