@@ -100,8 +100,8 @@ function members(status) {
     say(row.querySelector(".heard"), heardWords(member, isThis));
     row.classList.toggle("warn", member.silent_ms !== null && !words.isHeard(member));
   });
-  // Only the leader has these figures for all instances.
-  for (const cell of byId("members").parentNode.querySelectorAll(".number")) show(cell, status.role === "leader");
+  // Only the leader knows the lag.
+  for (const cell of document.querySelectorAll("table .lag")) show(cell, status.role === "leader");
   const isLeaderElsewhere = status.role !== "leader" && status.leader !== null && status.trouble === null;
   sayOrHide(byId("lag-note"), isLeaderElsewhere &&
     `Only the leader knows the lag: see the page of instance ${status.leader}.`);
@@ -109,7 +109,7 @@ function members(status) {
 
 function heardWords(member, isThis) {
   if (isThis) return "this instance";
-  return member.silent_ms === null ? "?" : `${words.duration(member.silent_ms)} ago`;
+  return member.silent_ms === null ? "–" : `${words.duration(member.silent_ms)} ago`;
 }
 
 /** The list of chains; `hrefOf` makes the link to one. */
