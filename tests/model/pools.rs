@@ -17,13 +17,13 @@ use emnetchain::{
         Timestamp,
     },
     registry::{
-        ApplyOutcome, BanTarget, BoundKeys, CheckedSignIn, Command, Effect, Expulsion, IceEffect,
-        Message, Notification, OrderAction, Policy, Profile, Proposal, Registry, RoomAction,
-        RoomCommand, RoomNotice, RoomOrder, Rules, SecretHash, Serial, SignIn, TokenAccess,
+        ApplyOutcome, BanTarget, BoundKeys, CheckedSignIn, Command, Expulsion, IceEffect,
+        OrderAction, Policy, Profile, Proposal, Registry, RoomAction, RoomCommand, RoomNotice,
+        RoomOrder, Rules, SecretHash, Serial, SignIn, TokenAccess,
     },
 };
 
-use crate::{TestRng, mirror::Mirror};
+use crate::{TestRng, mirror::Mirror, rooms::welcome_in};
 
 const RETENTION_MS: u64 = 20_000;
 const BAN_MS: u64 = 30_000;
@@ -260,15 +260,6 @@ impl World {
         assert_eq!(self.mirror, Mirror::of(&self.registry));
         self.registry.check().unwrap();
     }
-}
-
-fn welcome_in(outcome: &ApplyOutcome) -> Option<(u64, String)> {
-    outcome.applied.effects.iter().find_map(|effect| match effect {
-        Effect::Tell {
-            message: Message::News(Notification::Welcome { node, chain, .. }), ..
-        } => Some((node.0, chain.0.to_string())),
-        _ => None,
-    })
 }
 
 fn refusal_in(outcome: &ApplyOutcome) -> &'static str {

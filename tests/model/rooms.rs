@@ -294,7 +294,7 @@ impl World {
             None => Command::SignIn(Box::new(request)),
         });
         let id = match (outcome.ice_effects.first(), welcome_in(&outcome)) {
-            (_, Some(id)) => Ok(id),
+            (_, Some((id, _))) => Ok(id),
             (Some(IceEffect::Room(_, RoomNotice::TokenRequired)), _) => Err("token"),
             (Some(IceEffect::Room(_, notice)), _) if is_expulsion(notice) => Err("banned"),
             (Some(IceEffect::Room(_, RoomNotice::Replaced)), _) => Err("replaced"),
@@ -528,11 +528,12 @@ fn is_expulsion(notice: &RoomNotice) -> bool {
     matches!(notice, RoomNotice::Expelled { .. } | RoomNotice::ExpelledByModerator { .. })
 }
 
-fn welcome_in(outcome: &ApplyOutcome) -> Option<u64> {
+/// Returns the id and the room that a WELCOME names.
+pub(crate) fn welcome_in(outcome: &ApplyOutcome) -> Option<(u64, String)> {
     outcome.applied.effects.iter().find_map(|effect| match effect {
-        Effect::Tell { message: Message::News(Notification::Welcome { node, .. }), .. } => {
-            Some(node.0)
-        }
+        Effect::Tell {
+            message: Message::News(Notification::Welcome { node, chain, .. }), ..
+        } => Some((node.0, chain.0.to_string())),
         _ => None,
     })
 }
