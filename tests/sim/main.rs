@@ -155,6 +155,7 @@ fn seeds() {
 #[ignore = "slow"]
 fn the_seeds_that_once_failed_pass() {
     const SEEDS: &[u64] = &[
+        200_911,
         1_000_541_389_496_278_612,
         7_458_591_612_617_877_125,
         7_837_173_826_466_493_779,

@@ -101,8 +101,8 @@ impl Rules {
     /// Checks the condition of an operator's change in the log, instead of on a replica, and holds
     /// no link down whose client had lost its session.
     pub const V12: Self = Self(12);
-    /// Adds seats, pools and the grant `write`, and deletes the cached responses of a client when
-    /// it is removed.
+    /// Adds seats, pools and the grant `write`. It deletes the cached responses of a client when it
+    /// is removed, and leaves the timeout of an offer to the recipient's instance.
     pub(crate) const V13: Self = Self(13);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
@@ -179,8 +179,8 @@ pub(super) const SHORT_LINK_V2_MS: u32 = 10_000;
 /// How much longer a hold-down lasts than the link that caused it (rule 7), in milliseconds.
 pub(super) const HOLD_DOWN_MS: u32 = 5_000;
 
-/// How long a half-closed client's kernel has to acknowledge an offer (rule 15), in milliseconds.
-/// This depends on network latency, so it is independent of the gather window.
+/// How long an offer to a silent host stands (rule 15), in milliseconds: the instance's timeout for
+/// the acknowledgement, and then [`OFFER_AFTER_RESET_MS`].
 pub(super) const OFFER_MS: u32 = 5_000;
 
 /// How long an offer stands after its recipient's connection was reset (rule 15), in milliseconds.

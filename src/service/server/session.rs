@@ -65,6 +65,10 @@ use crate::{
 const CONFIRM_BACKOFF: (Duration, Duration) =
     (Duration::from_millis(1), Duration::from_millis(100));
 
+/// How long a half-closed client's kernel has to acknowledge an offer (chain rule 15). On a line
+/// with a short round trip, TCP sends the offer four times meanwhile.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The state that all sessions of a listener share.
 #[derive(Clone, Debug)]
 pub(super) struct ServerContext {
@@ -501,33 +505,29 @@ impl Session {
     /// Waits until a half-closed client's kernel acknowledges the message, which shows that a
     /// process can still read it, and reports the delivery to the registry.
     async fn confirm(&self) -> Next {
-        let poll_ack = async {
-            let mut pause = CONFIRM_BACKOFF.0;
-            while !self.connection.stream().is_acknowledged()? {
-                // The registry has stopped waiting for this acknowledgement (chain rule 15), so
-                // reset the connection. Delivered later, the message would name a partner that is
-                // linked to another client by then.
-                if self.connection.is_released() {
-                    self.connection.stream().abort();
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-                if self.connection.is_stopping() {
-                    return Ok(false);
-                }
-                sleep(pause).await;
-                pause = (pause * 2).min(CONFIRM_BACKOFF.1);
+        let stream = self.connection.stream();
+        let deadline = clock::now() + CONFIRM_TIMEOUT;
+        let mut pause = CONFIRM_BACKOFF.0;
+        loop {
+            match stream.is_acknowledged() {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(_) => return Next::Lost,
             }
-            Ok::<_, io::Error>(true)
-        };
-        let deadline = self.server.options.borrow().user_timeout;
-        match timeout(deadline, poll_ack).await {
-            Ok(Ok(true)) => {
-                self.submit(Command::Delivered { session: self.session() }.into()).await;
-                Next::Continue
+            // Reset the connection. Delivered later, the message would name a partner that is
+            // linked to another client by then.
+            if self.connection.is_released() || clock::now() >= deadline {
+                stream.abort();
+                return Next::Lost;
             }
-            Ok(Ok(false)) => Next::Continue, // `Stop` or `Evict` is queued
-            Ok(Err(_)) | Err(_) => Next::Lost,
+            if self.connection.is_stopping() {
+                return Next::Continue; // `Stop` or `Evict` is queued
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(CONFIRM_BACKOFF.1);
         }
+        self.submit(Command::Delivered { session: self.session() }.into()).await;
+        Next::Continue
     }
 
     /// Closes gracefully: sends the FIN, then lingers for the client's. `take` receives the input

@@ -756,7 +756,7 @@ impl Model {
         };
         self.tell_partner(&first, &self.socket(&other.by), Then::Confirm); // rule 15
         let lasts_ms = if self.planted == Planted::OffersLast { 60_000 } else { OFFER_MS };
-        let ends = self.now.plus_ms(lasts_ms);
+        let ends = if self.times_offers() { self.now.plus_ms(lasts_ms) } else { first.until };
         let ask = self.asks.iter_mut().find(|ask| ask.name == first.name).expect("just found");
         (ask.offered, ask.until) = (Some(other.name), ask.until.min(ends));
         true

@@ -1,4 +1,5 @@
-//! What rules version 13 adds: a removed client's cached answers are deleted (rule 14).
+//! What rules version 13 adds: a removed client's cached answers are deleted (rule 14), and an offer
+//! has no timeout of its own (rule 15).
 
 use emnetchain::registry::Rules;
 
@@ -7,6 +8,11 @@ use super::{Answer, Model, Name, Planted, same};
 const V13: Rules = Rules(13);
 
 impl Model {
+    /// Whether an offer expires although the recipient's instance has reported nothing.
+    pub(super) fn times_offers(&self) -> bool {
+        self.rules < V13
+    }
+
     /// Deletes the cached answers to or about a client before its removal.
     pub(super) fn delete_answers_of(&mut self, name: Name) {
         if self.rules < V13 {

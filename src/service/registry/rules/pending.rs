@@ -185,10 +185,12 @@ impl Registry {
         };
         let message = message_for(&ask.request, to, socket.clone());
         let session = ask.session;
-        let ends = self.now().plus_ms(OFFER_MS.into());
+        // Only the recipient's instance sees the acknowledgement, and its report may be late. So
+        // from version 13 on the instance has the timeout, and reports it as a disconnect.
+        let ends = (self.rules() < Rules::V13).then(|| self.now().plus_ms(OFFER_MS.into()));
         self.edit_request(to, |ask| {
             ask.line = ConnectionState::Offered(partner);
-            ask.until = ask.until.min(ends);
+            ask.until = ask.until.min(ends.unwrap_or(ask.until));
         });
         self.tell(session, message, AfterSend::Confirm);
     }

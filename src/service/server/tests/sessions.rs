@@ -169,24 +169,18 @@ async fn delivery_to_a_half_closed_client_is_confirmed() {
 }
 
 #[tokio::test]
-async fn nothing_is_reported_while_the_clients_kernel_has_not_taken_the_bytes() {
-    let mut bench = Bench::start(ServerOptions::default());
+async fn bytes_are_acknowledged_only_when_the_clients_kernel_has_taken_them() {
+    let port = Port::open();
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(1).unwrap(); // the least that the kernel allows
-    let mut client = socket.connect(bench.addresses.chains[0].0).await.unwrap();
-    client.write_all(CONNECT).await.unwrap();
-    let session = bench.connected().await;
-    client.shutdown().await.unwrap();
-    assert_eq!(bench.command().await, Command::HalfClose { session });
-    let before = 200;
-    for _ in 0..before {
-        bench.tell(session, Part::Head, AfterSend::Stay);
-    }
-    bench.tell(session, Part::Head, AfterSend::Confirm);
-    let early = timeout(Duration::from_millis(200), bench.commands.recv()).await;
-    assert!(early.is_err(), "{early:?}");
-    assert_eq!(read(&mut client, (before + 1) * HEAD.len()).await, HEAD.repeat(before + 1));
-    assert_eq!(bench.command().await, Command::Delivered { session });
+    let mut client = socket.connect(port.0.local_addr().unwrap()).await.unwrap();
+    let (mut stream, _) = port.0.accept().await.unwrap();
+    let bytes = HEAD.repeat(200);
+    stream.write_all(&bytes).await.unwrap();
+    sleep(Duration::from_millis(200)).await;
+    assert!(!stream.is_acknowledged().unwrap());
+    assert_eq!(read(&mut client, bytes.len()).await, bytes);
+    eventually("acknowledged", || stream.is_acknowledged().unwrap()).await;
 }
 
 #[tokio::test]
@@ -463,6 +457,15 @@ impl ClientStream for DiscardingStream {
 /// offered partner has been linked to another client (rule 15).
 #[tokio::test]
 async fn an_expired_offer_resets_the_connection() {
+    expect_reset_after_an_offer(Some(CloseReason::Expired)).await;
+}
+
+#[tokio::test]
+async fn an_offer_that_is_never_acknowledged_resets_the_connection() {
+    expect_reset_after_an_offer(None).await;
+}
+
+async fn expect_reset_after_an_offer(released: Option<CloseReason>) {
     let (mut client, stream) = Port::open().connect().await;
     let peer = client.local_addr().unwrap();
     let (commands, mut queue) = mpsc::channel(8);
@@ -478,8 +481,11 @@ async fn an_expired_offer_resets_the_connection() {
     client.shutdown().await.unwrap();
     let id = queue.recv().await.unwrap().command.session().unwrap();
     outbox.dispatch(&[link(id, Part::Head, AfterSend::Confirm)]);
-    outbox.dispatch(&[Effect::Release { session: id, why: CloseReason::Expired }]);
+    outbox.dispatch(released.map(|why| Effect::Release { session: id, why }).as_slice());
     timeout(PATIENCE, session).await.unwrap().unwrap();
     assert!(is_aborted.load(Ordering::Relaxed));
+    let commands = Vec::from_iter(std::iter::from_fn(|| Some(queue.try_recv().ok()?.command)));
+    assert!(!commands.contains(&Command::Delivered { session: id }));
+    assert!(released.is_some() || commands.contains(&Command::Disconnect { session: id }));
     assert!(client.read(&mut [0]).await.is_err(), "it is reset");
 }
