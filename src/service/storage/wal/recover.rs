@@ -199,7 +199,7 @@ impl Replay<'_> {
                 Ok(None) => return Ok(0),
                 Err(LogFrameError::Disk(fault)) => return Err(fault.into()),
                 Err(LogFrameError::Bad(what)) => {
-                    let mut rest = vec![0; usize::try_from(size - offset).expect("64-bit machine")];
+                    let mut rest = vec![0; usize::try_from(size - offset).expect("fits in memory")];
                     file.read_at(&mut rest, offset)?;
                     // This part of the log was acknowledged, so the bad frame is corruption and not
                     // a torn write.

@@ -175,7 +175,7 @@ impl LogFrameReader<'_> {
         if left < header.frame_bytes() {
             return Err(LogFrameError::Bad("a frame's entries are cut off"));
         }
-        let mut body = vec![0; usize::try_from(header.body_bytes).expect("64-bit machine")];
+        let mut body = vec![0; usize::try_from(header.body_bytes).expect("fits in memory")];
         self.file.read_at(&mut body, self.offset + FRAME_HEADER_BYTES as u64)?;
         if self.seal.sum(&body) != header.body_sum {
             return Err(LogFrameError::Bad("a frame's entries are damaged"));
