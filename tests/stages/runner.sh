@@ -73,8 +73,6 @@ start_stages() {
         (
             set +m
             renice -n 19 -p "$BASHPID" >/dev/null
-            # shellcheck disable=SC2317,SC2329 # called by the stages
-            bounded() { "$@"; } # `timeout` would leave the process group
             run_stage "$name"
             echo "$status $seconds" >"$log.result"
         ) >"$log" 2>&1 </dev/null &

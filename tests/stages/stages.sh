@@ -20,7 +20,7 @@ for program in "${PROGRAMS[@]}"; do
     mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
 done
 STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox instructions notices)
-STAGES+=(packages platforms api-reference long-{links,web,crowds,partial,back-end})
+STAGES+=(arm packages platforms api-reference long-{links,web,crowds,partial,back-end})
 
 # The stages of `make release`. CI runs all others, new ones included.
 # `ignored-system-recipes` runs the recipes under Docker and systemd, and `ignored-system-arm` runs the
@@ -28,7 +28,7 @@ STAGES+=(packages platforms api-reference long-{links,web,crowds,partial,back-en
 RELEASE_STAGES=(
     ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long' 'long-*'
     ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
-    api-reference compat-earlier dist features firefox instructions notices packages platforms
+    api-reference arm compat-earlier dist features firefox instructions notices packages platforms
 )
 # These suites run only in their long form, which checks the times that the manual promises.
 LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,uses})
@@ -36,19 +36,19 @@ LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,u
 stage() {
     if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
     if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_program; fi
-    [ "$1" != ignored-system-arm ] || tests/platforms/arm
     case $1 in
         ignored-*) run_ignored "${1#ignored-}" ;;
         *) "stage_$1" ;;
     esac
 }
 
-# Waits in tests have their own bounds; this one is for an unattended run that hangs all the same.
-# On a terminal, `timeout` would keep Ctrl-C from the tests.
+# Waits in tests have their own bounds; this bound is for an unattended run that hangs all the same.
+# `timeout` leaves the process group, so it would keep a terminal's Ctrl-C from the tests, and
+# `stop_stages` from a stage in the background.
 bounded() {
     local limit=30m
     [ -z "${EMNETCHAIN_SOAK:-}" ] || limit=45m # a long form alone can take half an hour
-    if [ -t 0 ]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
+    if [[ -t 0 || $(nice) = 19 ]]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
 }
 
 # The network tests of a release run the program that the stage `dist` has built.
@@ -58,6 +58,12 @@ use_shipped_program() {
 }
 
 harness() { bounded cargo harness --locked --no-fail-fast "$@"; }
+
+# These builds let later stages start at once.
+stage_build-harness() { harness --quiet --no-run --tests; }
+stage_build-wheel() { proto-docs/clients/native/build; }
+stage_build-baseline() { tests/releases/run baseline; }
+stage_build-crowd() { cargo build --locked --quiet --release --example crowd; }
 
 stage_fmt() { cargo fmt --all --check; }
 
@@ -177,7 +183,7 @@ stage_long-web() { long_form 1 web::{paths,figures}::; }
 
 # An unoptimised crowd could not reconnect its members in time.
 stage_long-crowds() {
-    cargo build --locked --quiet --release --example crowd
+    stage_build-crowd
     EMNETCHAIN_TEST_CROWD=$(realpath "${CARGO_TARGET_DIR:-target}/release/examples/crowd") long_form 1 crowds::
 }
 
@@ -185,8 +191,8 @@ stage_long-crowds() {
 stage_long-partial() { long_form 18 partial::{,long::}tls::; }
 
 stage_long-back-end() {
-    tests/releases/run baseline
-    harness --test releases --test protocol -- --ignored --nocapture --test-threads 1 counter:: backend::load::
+    stage_build-baseline
+    harness --test releases --test protocol -- --include-ignored --nocapture --test-threads 1 counter:: backend::load:: broken_sockets::
 }
 
 # A folder of its own, so that target/debug/EMNetChain never has the made-up rules.
@@ -247,6 +253,9 @@ stage_compat-earlier() {
 
 # `make dist`, whose files `ignored-network-dist` uses.
 stage_dist() { .ci/dist; }
+
+# The builds for ARM, which `ignored-system-arm` uses, and their unit tests.
+stage_arm() { tests/platforms/arm; }
 
 # The licence notices that those files ship must be up to date.
 stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
