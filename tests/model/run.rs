@@ -70,6 +70,11 @@ impl Run {
         let outcome = self.registry.apply_all(&proposal);
         self.follow_hosts(&outcome.member_changes)?;
         let applied = outcome.applied.clone();
+        let answers = self.registry.image().records.iter().filter_map(|(_, record)| {
+            let Record::Answer(answer) = record else { return None };
+            Some((answer.id.clone(), answer.socket, answer.source))
+        });
+        self.model.kept_answers = answers.collect();
         let mut expected = self.model.apply(at, &self.with_model_numbers(&step.command));
         self.rename(&applied.effects, &mut expected.effects).map_err(|why| {
             format!("{why}\nthe registry: {:?}\nthe model: {:?}", applied.effects, expected.effects)

@@ -8,7 +8,7 @@ use emnetchain::{
     registry::Why,
 };
 
-use super::{Ask, Asker, Client, Model, Name, Partner, Past, Planted};
+use super::{Answer, Ask, Asker, Client, Model, Name, Partner, Past, Planted};
 
 /// The limit that a newcomer would exceed: its source's quota, its IPv6 /48's quota, or the table's
 /// size.
@@ -153,10 +153,17 @@ impl Model {
     /// Evicts cached answers until their table is within its limit.
     pub(super) fn trim_answers(&mut self) {
         while self.answers.len() as u64 > self.policy.repairs_max.max(1) {
-            let answers = self.answers.iter().map(|answer| (answer.name, answer.source));
-            let answers: Vec<(Name, Source)> = answers.collect();
-            let victim = self.oldest_in_largest(&answers, None).expect("there are some");
-            let victim = if self.planted == Planted::AnswersByAge { answers[0].0 } else { victim };
+            let sources = Vec::from_iter(self.answers.iter().map(|answer| answer.source));
+            let largest = self.largest_networks(&sources, None, |_| false);
+            let mut candidates = self.answers.iter().filter(|answer| {
+                largest.contains(&answer.source.network()) || self.planted == Planted::AnswersByAge
+            });
+            let oldest = candidates.clone().next().expect("there are some");
+            let is_dropped = |it: &Answer| {
+                !self.kept_answers.contains(&(it.id.clone(), it.socket.endpoint(), it.source))
+            };
+            let dropped = candidates.find(|it| it.until == oldest.until && is_dropped(it));
+            let victim = dropped.unwrap_or(oldest).name;
             self.answers.retain(|answer| answer.name != victim);
         }
     }
@@ -253,4 +260,28 @@ impl Model {
 
 fn oldest(entries: &[(Name, Source)], is_theirs: impl Fn(Source) -> bool) -> Option<Name> {
     entries.iter().filter(|(_, source)| is_theirs(*source)).map(|(name, _)| *name).min()
+}
+
+#[test]
+fn the_registry_chooses_only_among_the_oldest_answers() {
+    use emnetchain::ids::{RepairId, Socket, Timestamp};
+
+    let socket = Socket::parse("10.0.0.1:1").unwrap();
+    let source = Source::from(std::net::IpAddr::from([10, 0, 0, 1]));
+    let answers = [(0, 5), (1, 5), (2, 6)].map(|(name, until)| Answer {
+        name,
+        id: RepairId(name.to_string().into()),
+        socket: socket.clone(),
+        source,
+        partner: socket.clone(),
+        until: Timestamp(until),
+    });
+    for (dropped, expected) in [(0, [1, 2]), (1, [0, 2]), (2, [1, 2])] {
+        let mut model = Model { answers: answers.to_vec(), ..Model::default() };
+        model.policy.repairs_max = 2;
+        let kept = answers.iter().filter(|it| it.name != dropped);
+        model.kept_answers = kept.map(|it| (it.id.clone(), socket.endpoint(), source)).collect();
+        model.trim_answers();
+        assert_eq!(Vec::from_iter(model.answers.iter().map(|it| it.name)), expected);
+    }
 }

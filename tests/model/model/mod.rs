@@ -159,6 +159,9 @@ pub(crate) struct Model {
     runs: Vec<Run>,
     asks: Vec<Ask>,
     answers: Vec<Answer>,
+    /// The answers that the registry still has after the current command. They only decide between
+    /// equally old answers, whose order of eviction is unspecified (rule 19).
+    pub(crate) kept_answers: Vec<(RepairId, Endpoint, Source)>,
     peers: BTreeMap<PeerId, (Name, Source, String, Timestamp)>,
     incarnations: BTreeMap<InstanceId, Incarnation>,
     terms: BTreeMap<ChainName, Terms>,
