@@ -26,8 +26,11 @@ mod restore;
 mod rooms;
 mod run;
 
-use client_sim::Scenario;
-use emnetchain::registry::{Registry, Rules};
+use client_sim::{Scenario, Service as _};
+use emnetchain::{
+    ids::Timestamp,
+    registry::{Command, Registry, Rules},
+};
 use emnetchain_fuzz::TestRng;
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, LEGACY_MIXES, OUTAGES, PROTOCOL_2,
@@ -57,6 +60,8 @@ macro_rules! properties {
     )*};
 }
 
+// `make search` plays only the properties under the newest rules. Released rules are frozen with
+// their quirks, so a new failure under them could not be mended.
 properties! {
     clients_that_live_and_die: 5_000, |seed| assert_agrees(seed, HONEST);
     clients_that_do_anything: 5_000, |seed| assert_agrees(seed, ANYTHING);
@@ -74,16 +79,18 @@ properties! {
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     rooms_with_an_operator: 1_000, |seed| rooms::assert_agrees(seed, Rules::V12);
     rooms_under_the_newest_rules: 1_000, |seed| rooms::assert_agrees(seed, Rules::NEWEST);
-    seats_and_quick_match: 1_000, |seed| drop(pools::assert_agrees(seed));
+    seats_under_the_newest_rules: 1_000, |seed| drop(pools::assert_agrees(seed));
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);
     neighbours_that_hold_each_other_down: 1_500, |seed| assert_agrees(seed, HOLD_DOWNS);
     survivors_of_many_runs_become_one_path: 1_000, |seed| assert_heals(seed, RUNS);
     survivors_become_one_path: 1_000, |seed| assert_heals(seed, HONEST);
     survivors_of_a_crowd_become_one_path: 1_000, |seed| assert_heals(seed, CROWD);
     survivors_of_anything_become_one_path: 1_000, |seed| assert_heals(seed, ANYTHING);
+    survivors_under_the_newest_rules: 1_000, assert_newest_heals;
     restored_registries_run_on: 500, |seed| restore::assert_runs_on(seed, KEYS);
     a_chain_of_200_loses_a_third: 20, liveness::a_third_is_killed_at_once;
-    honest_clients_live_together: 60, assert_scenarios_pass;
+    honest_clients_live_together: 60, |seed| assert_scenarios_pass(seed, Rules::FIRST);
+    honest_clients_under_the_newest_rules: 30, |seed| assert_scenarios_pass(seed, Rules::NEWEST);
 }
 
 /// The ends of a gap are linked when its window ends, before either is cut off as an obstacle.
@@ -208,9 +215,15 @@ fn assert_newest_agrees(seed: u64, mixes: &[Weights]) {
     assert_agrees(seed, under_newest_rules(seed, mixes));
 }
 
-fn assert_scenarios_pass(seed: u64) {
+fn assert_newest_heals(seed: u64) {
+    assert_heals(seed, under_newest_rules(seed, &[RUNS, HONEST, CROWD, ANYTHING]));
+}
+
+fn assert_scenarios_pass(seed: u64, rules: Rules) {
     for scenario in Scenario::ALL {
-        if let Err(failure) = client_sim::run_scenario(Registry::default(), seed, scenario) {
+        let mut registry = Registry::default();
+        registry.serve(Timestamp(0), Command::Raise { rules });
+        if let Err(failure) = client_sim::run_scenario(registry, seed, scenario) {
             panic!("seed {seed} of {scenario:?}: {failure}");
         }
     }
