@@ -26,11 +26,8 @@ mod restore;
 mod rooms;
 mod run;
 
-use client_sim::{Scenario, Service as _};
-use emnetchain::{
-    ids::Timestamp,
-    registry::{Command, Registry, Rules},
-};
+use client_sim::Scenario;
+use emnetchain::registry::{Registry, Rules};
 use emnetchain_fuzz::TestRng;
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, LEGACY_MIXES, OUTAGES, PROTOCOL_2,
@@ -89,7 +86,7 @@ properties! {
     survivors_under_the_newest_rules: 1_000, assert_newest_heals;
     restored_registries_run_on: 500, |seed| restore::assert_runs_on(seed, KEYS);
     a_chain_of_200_loses_a_third: 20, liveness::a_third_is_killed_at_once;
-    honest_clients_live_together: 60, |seed| assert_scenarios_pass(seed, Rules::FIRST);
+    honest_clients_live_together: 60, |seed| assert_scenarios_pass(seed, oldest_rules(seed));
     honest_clients_under_the_newest_rules: 30, |seed| assert_scenarios_pass(seed, Rules::NEWEST);
 }
 
@@ -184,8 +181,10 @@ fn planted_answers_that_outlive_their_clients_are_detected() {
 #[ignore = "long"]
 fn planted_bugs_that_harm_honest_clients_are_detected() {
     let finds = |planted: &Planted, seed| {
-        let hurts =
-            |scenario| client_sim::run_scenario(Model::with(*planted), seed, scenario).is_err();
+        let hurts = |scenario| {
+            client_sim::run_scenario(Model::with(*planted), oldest_rules(seed), seed, scenario)
+                .is_err()
+        };
         Scenario::ALL.into_iter().any(hurts)
     };
     let found = |planted| (0..60).find(|seed| finds(planted, *seed));
@@ -219,11 +218,14 @@ fn assert_newest_heals(seed: u64) {
     assert_heals(seed, under_newest_rules(seed, &[RUNS, HONEST, CROWD, ANYTHING]));
 }
 
+/// The defences against hostile clients must hold under rules versions 2 and 3 too.
+fn oldest_rules(seed: u64) -> Rules {
+    if seed.is_multiple_of(2) { Rules::FIRST } else { Rules::V3 }
+}
+
 fn assert_scenarios_pass(seed: u64, rules: Rules) {
     for scenario in Scenario::ALL {
-        let mut registry = Registry::default();
-        registry.serve(Timestamp(0), Command::Raise { rules });
-        if let Err(failure) = client_sim::run_scenario(registry, seed, scenario) {
+        if let Err(failure) = client_sim::run_scenario(Registry::default(), rules, seed, scenario) {
             panic!("seed {seed} of {scenario:?}: {failure}");
         }
     }

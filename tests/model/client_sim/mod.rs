@@ -56,8 +56,11 @@ impl Service for Model {
     }
 }
 
-/// How long a dead connection stays open before TCP gives up on it.
-const HANGS_MS: u64 = 60_000;
+/// Returns how long an instance waits for the acknowledgement of an offer (rule 15). An instance
+/// that lacks rules version 13 waits until TCP gives up.
+fn acknowledgement_timeout_ms(rules: Rules) -> u64 {
+    if rules >= Rules(13) { 3_000 } else { 60_000 }
+}
 
 /// The length of a scenario. The chain must have healed by its end.
 const END_MS: u64 = 400_000;
@@ -67,6 +70,7 @@ const STEP_MS: u64 = 1_000;
 /// One run of a scenario: the service, its clients, and the first failure.
 struct World<S> {
     service: S,
+    rules: Rules,
     scenario: Scenario,
     now: u64,
     clients: Vec<SimClient>,
@@ -83,12 +87,14 @@ struct World<S> {
 /// Runs a scenario, and returns the first violation together with a text diagram of the chain.
 pub(crate) fn run_scenario(
     service: impl Service,
+    rules: Rules,
     seed: u64,
     scenario: Scenario,
 ) -> Result<(), String> {
     let mut random = TestRng::from_seed(seed);
     let mut world = World {
         service,
+        rules,
         scenario,
         now: 0,
         clients: generate_clients(&mut random, scenario),
@@ -98,10 +104,7 @@ pub(crate) fn run_scenario(
         log: Vec::new(),
         failure: None,
     };
-    // The defences against hostile clients must hold under rules versions 2 and 3.
-    if seed % 2 == 1 {
-        world.apply(Command::Raise { rules: Rules::V3 });
-    }
+    world.apply(Command::Raise { rules });
     while world.now < END_MS && world.failure.is_none() {
         world.step();
     }
@@ -291,7 +294,8 @@ impl<S: Service> World<S> {
         let (now, is_deaf) = (self.now, self.clients[who].behaviour == Behaviour::AsksDeaf);
         let is_gone = self.clients[who].exits <= now;
         if then == Then::Confirm && (is_deaf || is_gone) {
-            return self.later.push((now + HANGS_MS, Command::Disconnect { session }));
+            let timeout_ms = acknowledgement_timeout_ms(self.rules);
+            return self.later.push((now + timeout_ms, Command::Disconnect { session }));
         }
         let side = self.clients[who].sides[part].clone();
         let other = |known: Option<Endpoint>| known.is_some_and(|known| known != ip);
