@@ -26,10 +26,6 @@ use crate::{
 
 const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;
 
-/// The bandwidth, in bytes per second, that is set aside for heartbeats, probes and announcements.
-/// The large probe alone takes 2,048.
-const UPKEEP: u64 = 3_500;
-
 /// A transfer may use up to this percentage of the bytes and the time that it strictly needs.
 const PERCENT_MAX: u64 = 130;
 
@@ -125,10 +121,18 @@ impl Transfer {
         }
     }
 
+    /// Returns the bytes per second that are set aside for heartbeats, probes and announcements. A
+    /// new instance needs about 900, and a larger allowance would hide a snapshot that is resent.
+    /// A voter also gets the large probe, which alone takes 2,048.
+    fn upkeep(&self) -> u64 {
+        if self.is_for_newcomer { 1_500 } else { 3_500 }
+    }
+
     /// Returns the time within which `bytes` must have arrived.
     fn time_max(&self, bytes: u64) -> Duration {
         let crossings = if self.cargo == Cargo::Proposals { 2 } else { 1 };
-        let necessary_ms = crossings * bytes * 1000 / (u64::from(self.bytes_per_second) - UPKEEP);
+        let rate = u64::from(self.bytes_per_second) - self.upkeep();
+        let necessary_ms = crossings * bytes * 1000 / rate;
         let outage = self.outage.map_or(Duration::ZERO, |it| it.length + EXTRA_TIME);
         ms(necessary_ms * PERCENT_MAX / 100) + EXTRA_TIME + outage
     }
@@ -209,9 +213,8 @@ impl World {
         }
     }
 
-    /// Returns the bytes that these routes have carried in `time`, minus the [`UPKEEP`] allowance.
-    fn payload(&self, routes: &[Route], time: Duration) -> u64 {
-        let upkeep = UPKEEP * time.as_secs();
+    /// Returns the bytes that these routes have carried, minus `upkeep` for each route.
+    fn payload(&self, routes: &[Route], upkeep: u64) -> u64 {
         routes.iter().map(|route| self.network.carried(*route).saturating_sub(upkeep)).sum()
     }
 
@@ -279,7 +282,8 @@ pub(crate) async fn play(world: &mut World, transfer: Transfer) {
     let [incoming, outgoing] =
         [Direction::Incoming, Direction::Outgoing].map(|it| world.routes_of(id, it));
     let sent = |world: &World| {
-        world.payload(&incoming, now() - begun).max(world.payload(&outgoing, now() - begun))
+        let upkeep = transfer.upkeep() * (now() - begun).as_secs();
+        world.payload(&incoming, upkeep).max(world.payload(&outgoing, upkeep))
     };
     let figures = |world: &World| {
         let (sent, time) = (sent(world), now() - begun);
