@@ -208,7 +208,7 @@ found! {
     heirs_unasked HeirsUnasked HandsOver 0 "transfer: the leadership goes to a voter that is there"
     leader_believed LeaderBelieved Forgotten 0 "overwrite: what was applied is never another entry"
     leader_never_quiet LeaderNeverQuiet LeaderCutOff 0 "L3: a majority that is well answers"
-    leader_never_yields LeaderNeverYields Wild 1 "L3: "
+    leader_never_yields LeaderNeverYields Wild 25 "L3: "
     lines_underused LinesUnderused ThinLine 0 "catch-up: a working line suffices"
     links_go_back LinksGoBack Wild 1 "P1: the numbers of links rise"
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
