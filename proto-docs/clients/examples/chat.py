@@ -2,6 +2,7 @@
 
 import asyncio
 import concurrent.futures
+import signal
 import sys
 import threading
 from typing import Any, Callable
@@ -63,6 +64,9 @@ async def main(url: str, name: str = "") -> int:
         status = 1
         print(why, file=sys.stderr)
 
+    # Before Python 3.11, Ctrl-C raises an exception at any point inside asyncio, which may then hang.
+    if sys.platform != "win32":
+        asyncio.get_running_loop().add_signal_handler(signal.SIGINT, asyncio.current_task().cancel)
     async with emnetchain.join(url, name=name) as chain:
         listening = asyncio.ensure_future(listen(chain, fail))
         sending = asyncio.ensure_future(send_input(chain, name, fail))
@@ -81,5 +85,5 @@ try:
     sys.exit(asyncio.run(main(*sys.argv[1:])))
 except (OSError, ValueError) as error:
     sys.exit(f"cannot join: {error}")
-except KeyboardInterrupt:
+except (KeyboardInterrupt, asyncio.CancelledError):
     sys.exit(130)
