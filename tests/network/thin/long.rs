@@ -76,8 +76,17 @@ fn burst(protection: Protection) {
         let mut writers = Vec::from_iter((0..STATES).map(|_| StateWriter::new(&fleet, writer)));
         (round * STATES..).zip(&mut writers).for_each(|(room, it)| it.begin(room, 0));
         let statuses = Vec::from_iter(writers.iter_mut().map(|it| it.finish().0));
-        // After 12 s, the HTTP API reports a write's outcome as unknown.
-        assert!(statuses.iter().all(|it| [200, 504].contains(it)), "{statuses:?}");
+        // After 12 s, the HTTP API reports a write's outcome as unknown. If the instance has not
+        // sent the write by then, nothing has happened, so a retry must not conflict with it.
+        for (room, mut status) in (round * STATES..).zip(statuses) {
+            while status == 503 && clock::now() < deadline {
+                thread::sleep(Duration::from_millis(200));
+                let mut retry = StateWriter::new(&fleet, writer);
+                retry.begin(room, 0);
+                status = retry.finish().0;
+            }
+            assert!([200, 504].contains(&status), "room {room}: {status}");
+        }
         let rooms = ((round + 1) * STATES) as f64;
         wait_until(deadline, "every instance has every state", || {
             fleet.running().all(|(_, it)| it.metric("emnetchain_rooms") >= rooms)
