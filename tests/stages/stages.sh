@@ -48,7 +48,7 @@ stage() {
 bounded() {
     local limit=30m
     [ -z "${EMNETCHAIN_SOAK:-}" ] || limit=45m # a long form alone can take half an hour
-    if [[ -t 0 || $(nice) = 19 ]]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
+    if [[ -t 0 || $(nice) -gt 0 ]]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
 }
 
 # The network tests of a release run the program that the stage `dist` has built.
@@ -60,7 +60,11 @@ use_shipped_program() {
 harness() { bounded cargo harness --locked --no-fail-fast "$@"; }
 
 # These builds let later stages start at once.
-stage_build-harness() { harness --quiet --no-run --tests; }
+stage_build-harness() {
+    harness --quiet --no-run --tests
+    # Several other builds start with the dependencies of `cargo test`.
+    tests/stages/copy-dependencies "${CARGO_TARGET_DIR:-target}"/{harness,debug}
+}
 stage_build-wheel() { proto-docs/clients/native/build; }
 stage_build-baseline() { tests/releases/run baseline; }
 stage_build-crowd() { cargo build --locked --quiet --release --example crowd; }
