@@ -1,5 +1,5 @@
-//! What rules version 13 adds: a removed client's cached answers are deleted (rule 14), and an offer
-//! has no timeout of its own (rule 15).
+//! What rules version 13 adds: a removed client's cached answers are deleted (rule 14), and an
+//! offer has no timeout of its own (rule 15).
 
 use emnetchain::registry::Rules;
 
