@@ -11,6 +11,9 @@ const COLLECT_ERRORS = `window.uncaught = [];
   addEventListener("error", (event) => uncaught.push(event.message));
   addEventListener("unhandledrejection", (event) => uncaught.push(String(event.reason)));`;
 
+// The driver may return before the page's modules have run. This also reports a module that fails.
+const AWAIT_MODULES = `Promise.all([...document.querySelectorAll("script[type=module][src]")].map((it) => import(it.src))).then(() => {})`;
+
 const EVALUATE = `const [script, done] = arguments;
   Promise.resolve(script).then(eval)
     .then((value) => ({ value }), (error) => ({ failure: error + "\\n" + error.stack }))
@@ -44,6 +47,7 @@ export async function launchWebKit() {
     async goto(url) {
       await request("POST", `${session}/url`, { url });
       await request("POST", `${session}/execute/sync`, { script: COLLECT_ERRORS, args: [] });
+      await page.evaluate(AWAIT_MODULES);
     },
     async evaluate(script) {
       const { value, failure, uncaught } = JSON.parse(await request("POST", `${session}/execute/async`, { script: EVALUATE, args: [script] }));
