@@ -31,7 +31,7 @@ RELEASE_STAGES=(
     api-reference arm compat-earlier dist features firefox instructions notices packages platforms
 )
 # These suites run only in their long form, which checks the times that the manual promises.
-LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,uses})
+LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,uses,web-long})
 
 stage() {
     if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
