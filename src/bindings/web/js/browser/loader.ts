@@ -85,7 +85,8 @@ async function fromBlob(): Promise<Worker> {
 
 function adviceFor(cause: string): string {
   if (typeof Worker === "undefined") return "call join in a page, or in another context that can start a Web Worker";
-  if (/TrustedScriptURL|Trusted ?Type/i.test(cause)) {
+  // Firefox names neither the type nor the feature.
+  if (/TrustedScriptURL|Trusted ?Type|Sink type mismatch/i.test(cause)) {
     return "this page requires Trusted Types, so it needs a default policy whose createScriptURL admits the worker's URL";
   }
   return "a content security policy needs worker-src 'self', or blob: if worker.js is not on the page's origin";
