@@ -43,12 +43,14 @@ stage() {
 }
 
 # Waits in tests have their own bounds; this bound is for an unattended run that hangs all the same.
-# `timeout` leaves the process group, so it would keep a terminal's Ctrl-C from the tests, and
-# `stop_stages` from a stage in the background.
+# Without `--foreground`, `timeout` leaves the process group. Neither a terminal's Ctrl-C nor the
+# signal that stops the background stages would then reach the tests.
 bounded() {
-    local limit=30m
+    local limit=30m options=()
     [ -z "${EMNETCHAIN_SOAK:-}" ] || limit=45m # a long form alone can take half an hour
-    if [[ -t 0 || $(nice) -gt 0 ]]; then "$@"; else timeout --kill-after=30 "$limit" "$@"; fi
+    [ "$(nice)" -le 0 ] || limit=120m options=(--foreground) # it gets little processor time
+    if { : </dev/tty; } 2>/dev/null; then options=(--foreground); fi
+    timeout "${options[@]}" --kill-after=30 "$limit" "$@"
 }
 
 # The network tests of a release run the program that the stage `dist` has built.
@@ -196,7 +198,7 @@ stage_long-partial() { long_form 18 partial::{,long::}tls::; }
 
 stage_long-back-end() {
     stage_build-baseline
-    harness --test releases --test protocol -- --include-ignored --nocapture --test-threads 1 counter:: backend::load:: broken_sockets::
+    harness --test releases --test protocol -- --ignored --nocapture --test-threads 1 counter:: backend::load:: broken_sockets::
 }
 
 # A folder of its own, so that target/debug/EMNetChain never has the made-up rules.
@@ -271,4 +273,4 @@ stage_dependent() { bounded tests/packages/run dependent; }
 stage_packages() { bounded tests/packages/run; }
 
 # Type checks for macOS, Android and iOS, and the Windows builds of the program and the C library under Wine.
-stage_platforms() { tests/platforms/run; }
+stage_platforms() { bounded tests/platforms/run; }
