@@ -1,5 +1,6 @@
-//! Measures how long clients wait when the leader of three instances is killed or stopped
-//! gracefully, or when a follower is killed. The instances run on loopback with default timeouts.
+//! Measures how long clients wait when the leader of three instances is killed, frozen or stopped
+//! gracefully, or when a follower is killed. The instances run on loopback, with default timeouts
+//! and with TLS between them.
 //! Pairs of clients request repairs through the two remaining instances, and the wait for their
 //! responses is timed. See `benches/README.md`.
 
@@ -47,6 +48,8 @@ struct Options {
 enum Job {
     /// kill -9 of the leader, until the first pair that asked then gets its answers.
     LeaderKill,
+    /// The same with SIGSTOP: the leader falls silent, as when its host loses power.
+    LeaderFreeze,
     /// SIGTERM to the leader: the longest time without an answer.
     LeaderStop,
     /// kill -9 of a follower: the longest time without an answer.
@@ -55,7 +58,10 @@ enum Job {
 
 fn main() -> ExitCode {
     let options = Options::parse();
-    let mut cluster = Cluster::start(&["--resume-grace", "1h"]);
+    let mut cluster = Cluster::new(&["--resume-grace", "1h"]);
+    cluster.make_certificates();
+    cluster.start_these(&[1, 2, 3]);
+    cluster.wait_ready();
     let pairs = Pairs::default();
     let mut table = Table::new(&["job", "aim", "rounds", "p50 ms", "p99 ms", "max ms", "failed"]);
     let mut failed = 0;
@@ -63,7 +69,8 @@ fn main() -> ExitCode {
         let mut waits = Vec::new();
         for round in 0..options.rounds {
             let wait = match job {
-                Job::LeaderKill => leader_kill(&mut cluster, &pairs),
+                Job::LeaderKill => leader_fails(&mut cluster, &pairs, Service::kill),
+                Job::LeaderFreeze => leader_fails(&mut cluster, &pairs, |it| it.signal("STOP")),
                 Job::LeaderStop => leader_stop(&mut cluster, &pairs),
                 Job::FollowerKill => follower_kill(&mut cluster, &pairs),
             };
@@ -77,6 +84,7 @@ fn main() -> ExitCode {
         let rank = |share: f64| waits[((waits.len() as f64 * share).ceil() as usize).max(1) - 1];
         let (name, aim) = match job {
             Job::LeaderKill => ("leader killed", "p99 <= 1500, max <= 3000"),
+            Job::LeaderFreeze => ("leader frozen", "max <= 3000"),
             Job::LeaderStop => ("leader stopped", "max <= 300"),
             Job::FollowerKill => ("follower killed", "failed = 0"),
         };
@@ -95,16 +103,17 @@ fn main() -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn leader_kill(cluster: &mut Cluster, pairs: &Pairs) -> Duration {
+fn leader_fails(cluster: &mut Cluster, pairs: &Pairs, fail: fn(&mut Service)) -> Duration {
     let leader = cluster.leader();
     let mut dying = cluster.take(leader);
     let at = cluster.running();
     let at = [cluster.at(at[0]), cluster.at(at[1])];
     pairs.tell(at);
-    let killed = clock::now();
-    dying.kill();
+    let failed = clock::now();
+    fail(&mut dying);
     pairs.tell(at);
-    let wait = clock::now() - killed;
+    let wait = clock::now() - failed;
+    drop(dying);
     cluster.start_these(&[leader]);
     wait
 }

@@ -29,6 +29,16 @@ pub fn member_list(raft: &[SocketAddr]) -> String {
     members.collect::<Vec<_>>().join(",")
 }
 
+/// Creates the Raft TLS certificates of members with these Raft addresses, in a new directory.
+pub fn make_certificates(program: &Path, raft: &[SocketAddr], dir: &Path) {
+    let made = Command::new(program)
+        .args(["cluster", "certs", "--initial-cluster", &member_list(raft)])
+        .arg(dir)
+        .output()
+        .unwrap();
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+}
+
 /// The flags with which an instance uses the certificates in a directory.
 pub fn tls_flags(dir: &Path, id: usize) -> Vec<String> {
     let files = [
@@ -63,12 +73,7 @@ impl Cluster {
 
     /// Creates Raft TLS certificates, which every instance uses from its next start on.
     pub fn make_certificates(&self) {
-        let made = Command::new(crate::program())
-            .args(["cluster", "certs", "--initial-cluster", &member_list(&self.raft)])
-            .arg(self.certificates())
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+        make_certificates(&crate::program(), &self.raft, &self.certificates());
     }
 
     /// Returns the directory of the certificates.

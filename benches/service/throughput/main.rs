@@ -121,10 +121,12 @@ enum Job {
     NodesEddsa,
     /// The same with an access token signed with HS256.
     NodesHs256,
-    /// The same over TLS.
+    /// The same with TLS, for clients and between instances.
     NodesTls,
     /// The same over WebSocket.
     Pages,
+    /// The same over WebSocket with TLS, for clients and between instances.
+    PagesTls,
     /// Pairs of orphans with a common id.
     Repairs,
     /// Nodes that stay connected.
@@ -195,6 +197,7 @@ fn measure(options: &Options) -> io::Result<bool> {
         Job::NodesHs256,
         Job::NodesEddsa,
         Job::Pages,
+        Job::PagesTls,
         Job::Repairs,
     ]);
     if !timed.is_empty() {
@@ -233,14 +236,17 @@ impl Bench<'_> {
         let service = Program::Service { path: path.clone(), arguments: arguments.clone() };
         let mut programs = vec![("null", null), ("service", service)];
         if options.three {
-            programs.push(("three", Program::Cluster { path, arguments }));
+            programs.push(("three", Program::Cluster { path, arguments, has_raft_tls: false }));
         }
         if let Some(path) = &options.baseline {
             let (path, arguments) = (path.clone(), options.server_argument.clone());
             let service = Program::Service { path: path.clone(), arguments: arguments.clone() };
             programs.push(("baseline service", service));
             if options.three {
-                programs.push(("baseline three", Program::Cluster { path, arguments }));
+                programs.push((
+                    "baseline three",
+                    Program::Cluster { path, arguments, has_raft_tls: false },
+                ));
             }
         }
         programs

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tokio::{task::LocalSet, try_join};
 use tokio_rustls::{
     TlsConnector,
-    rustls::{ClientConfig, RootCertStore},
+    rustls::{ClientConfig, RootCertStore, client::Resumption},
 };
 
 use super::{
@@ -35,14 +35,16 @@ pub(crate) struct Entrance {
     pub(crate) signer: Option<Signer>,
 }
 
-/// Writes a TLS certificate. Returns the server's flags for it, and a connector that trusts it.
-pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConnector)> {
+/// Writes a TLS certificate and its key. Returns the server's arguments for these files, and a
+/// connector that trusts the certificate.
+pub(crate) fn certificate(
+    directory: &Path,
+    [cert_flag, key_flag]: [&str; 2],
+) -> io::Result<(Vec<String>, TlsConnector)> {
     let made = self_signed(["localhost".to_owned()]);
     let mut arguments = Vec::new();
-    for (flag, pem) in [
-        ("--client-tls-cert", made.cert.pem()),
-        ("--client-tls-key", made.signing_key.serialize_pem()),
-    ] {
+    for (flag, pem) in [(cert_flag, made.cert.pem()), (key_flag, made.signing_key.serialize_pem())]
+    {
         let path = directory.join(flag.trim_start_matches('-'));
         write_private(&path, &pem)?;
         arguments.extend([flag.to_owned(), path.display().to_string()]);
@@ -51,7 +53,9 @@ pub(crate) fn certificate(directory: &Path) -> io::Result<(Vec<String>, TlsConne
     roots.add(made.cert.der().clone()).map_err(io::Error::other)?;
     let config = ClientConfig::builder_with_provider(Arc::new(tls_provider()));
     let config = config.with_safe_default_protocol_versions().map_err(io::Error::other)?;
-    let config = config.with_root_certificates(roots).with_no_client_auth();
+    let mut config = config.with_root_certificates(roots).with_no_client_auth();
+    // Every connection stands for another user, so it must not resume the previous user's session.
+    config.resumption = Resumption::disabled();
     Ok((arguments, TlsConnector::from(Arc::new(config))))
 }
 
@@ -144,9 +148,10 @@ impl Node {
     }
 
     async fn open(entrance: &Entrance, number: usize) -> Result<Self, Wrong> {
+        let (at, tls) = (entrance.doors.at(number), entrance.tls.as_ref());
         let socket = match entrance.is_web {
-            true => LineSocket::open_web(entrance.doors.at(number), "").await?,
-            false => LineSocket::open(entrance.doors.at(number), entrance.tls.as_ref()).await?,
+            true => LineSocket::open_web(at, "", tls).await?,
+            false => LineSocket::open(at, tls).await?,
         };
         Ok(Self { socket, line: Vec::new(), part: String::new(), link: 0 })
     }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use emnetchain::clock;
+use emnetchain_test_support::cluster::{make_certificates, member_list, tls_flags};
 use tempfile::TempDir;
 
 use super::{
@@ -49,14 +50,16 @@ pub(crate) enum Program {
     },
     /// Redis or etcd.
     Peer(Peer),
-    /// A third-party signalling server.
-    Signalling(SignallingServer),
+    /// A third-party signalling server, with additional command-line arguments.
+    Signalling(SignallingServer, Vec<String>),
     /// A cluster of three instances of the service.
     Cluster {
         /// The executable.
         path: PathBuf,
         /// Additional command-line arguments.
         arguments: Vec<String>,
+        /// Whether the instances use TLS between each other.
+        has_raft_tls: bool,
     },
 }
 
@@ -243,18 +246,22 @@ fn commands(program: &Program, directory: &Path) -> io::Result<Vec<(Command, Pat
                 |(number, (command, at))| (command, log(number), Found::At(Some(*peer), at));
             Ok(nodes.map(found).collect())
         }
-        Program::Signalling(server) => {
+        Program::Signalling(server, arguments) => {
             let [at] = free_ports()?;
-            Ok(vec![(server.command(at), log(1), Found::At(None, at))])
+            let mut command = server.command(at);
+            command.args(arguments);
+            Ok(vec![(command, log(1), Found::At(None, at))])
         }
         Program::Service { path, arguments } => {
             let command = service(path, directory.join("data"), arguments);
             Ok(vec![(command, log(1), Found::ByBanner("HTTP"))])
         }
-        Program::Cluster { path, arguments } => {
+        Program::Cluster { path, arguments, has_raft_tls } => {
             let addresses: [SocketAddr; 3] = free_ports()?;
-            let numbered = (1..).zip(&addresses);
-            let members: Vec<String> = numbered.map(|(id, at)| format!("{id}={at}")).collect();
+            let (members, certificates) = (member_list(&addresses), directory.join("certificates"));
+            if *has_raft_tls {
+                make_certificates(path, &addresses, &certificates);
+            }
             Ok((1..)
                 .zip(&addresses)
                 .map(|(id, address)| {
@@ -266,7 +273,10 @@ fn commands(program: &Program, directory: &Path) -> io::Result<Vec<(Command, Pat
                         "--raft-addr",
                         &address.to_string(),
                     ]);
-                    command.args(["--initial-cluster", &members.join(",")]);
+                    command.args(["--initial-cluster", &members]);
+                    if *has_raft_tls {
+                        command.args(tls_flags(&certificates, id));
+                    }
                     (command, log(id), Found::ByBanner("HTTP"))
                 })
                 .collect())

@@ -76,11 +76,14 @@ impl Bench<'_> {
 
     /// Returns the installed third-party servers for a job, and prints a note for each missing one.
     fn peers(&self, job: Job) -> Vec<(&'static str, Program)> {
-        let stores = Peer::ALL.map(|it| (Job::Links, (it.program(), Program::Peer(it))));
-        let servers =
-            SignallingServer::ALL.map(|it| (Job::Pages, (it.program(), Program::Signalling(it))));
-        let wanted =
-            stores.into_iter().chain(servers).filter(|it| self.options.peers && it.0 == job);
+        let stores = Peer::ALL.into_iter().filter(|_| job == Job::Links);
+        let servers = SignallingServer::ALL
+            .into_iter()
+            .filter(|it| job == Job::Pages || (job == Job::PagesTls && it.tls_flags().is_some()));
+        let wanted = stores
+            .map(|it| (it.program(), Program::Peer(it)))
+            .chain(servers.map(|it| (it.program(), Program::Signalling(it, Vec::new()))))
+            .filter(|_| self.options.peers);
         let is_there = |(name, _): &(&str, Program)| {
             let is_there = Command::new(name).arg("--version").output().is_ok();
             if !is_there {
@@ -88,7 +91,7 @@ impl Bench<'_> {
             }
             is_there
         };
-        wanted.map(|it| it.1).filter(is_there).collect()
+        wanted.filter(is_there).collect()
     }
 
     /// Starts a new server, and measures one job on it.
@@ -103,8 +106,8 @@ impl Bench<'_> {
                 let request = move |number| peer.request(number);
                 let read = move |answer: &[u8]| peer.read(answer);
                 load::swaps(&plan, &server.chain, request, read, &mut edge).await
-            } else if let Program::Signalling(other) = *program {
-                other.rooms(&plan, server.chain.at(0), &mut edge).await
+            } else if let Program::Signalling(other, _) = *program {
+                other.rooms(&plan, &entrance, &mut edge).await
             } else if job.is_of_nodes() {
                 nodes::rooms(&plan, &entrance, 0, None, &mut edge).await
             } else if job == Job::Links {
@@ -132,9 +135,19 @@ pub(super) fn start(
     let (mut program, mut tls) = (program.clone(), None);
     let signer = (job == Job::NodesHs256).then(Signer::hs256);
     let signer = signer.or_else(|| (job == Job::NodesEddsa).then(Signer::eddsa));
-    if let Program::Service { arguments, .. } | Program::Cluster { arguments, .. } = &mut program {
-        if matches!(job, Job::NodesTls | Job::SessionsTls) {
-            let (more, connector) = nodes::certificate(directory)?;
+    let has_tls = matches!(job, Job::NodesTls | Job::PagesTls | Job::SessionsTls);
+    let mut tls_flags = Some(["--client-tls-cert", "--client-tls-key"]);
+    match &mut program {
+        Program::Cluster { has_raft_tls, .. } => *has_raft_tls = has_tls,
+        Program::Signalling(server, _) => tls_flags = server.tls_flags(),
+        Program::Null(_) | Program::Peer(_) | Program::Service { .. } => {}
+    }
+    if let Program::Service { arguments, .. }
+    | Program::Cluster { arguments, .. }
+    | Program::Signalling(_, arguments) = &mut program
+    {
+        if let Some(flags) = tls_flags.filter(|_| has_tls) {
+            let (more, connector) = nodes::certificate(directory, flags)?;
             arguments.extend(more);
             tls = Some(connector);
         }
@@ -144,7 +157,7 @@ pub(super) fn start(
     }
     let server = Server::start(&program, directory)?;
     let doors = server.chain.clone();
-    let is_web = matches!(job, Job::Pages | Job::SessionsWeb);
+    let is_web = matches!(job, Job::Pages | Job::PagesTls | Job::SessionsWeb);
     Ok((server, Entrance { doors, tls, is_web, signer }))
 }
 
@@ -155,7 +168,7 @@ impl Case {
             Program::Null(_)
             | Program::Peer(Peer::Redis)
             | Program::Service { .. }
-            | Program::Signalling(_) => 1.0,
+            | Program::Signalling(..) => 1.0,
         };
         let middle = |of: &dyn Fn(&Figure) -> f64| median(self.figures.iter().map(of).collect());
         let rate = |it: &Figure| it.outcome.per_second;

@@ -10,7 +10,7 @@ use tokio::{task::LocalSet, try_join};
 use super::{
     ledger::Wrong,
     load::{Outcome, Plan, Turn, each},
-    nodes::SIGNAL_BYTES,
+    nodes::{Entrance, SIGNAL_BYTES},
     socket::LineSocket,
 };
 
@@ -30,6 +30,11 @@ impl SignallingServer {
         }
     }
 
+    /// Returns the flags for a certificate and its key. matchbox needs a proxy for TLS.
+    pub(crate) fn tls_flags(self) -> Option<[&'static str; 2]> {
+        (self == Self::PeerJs).then_some(["--sslcert", "--sslkey"])
+    }
+
     pub(crate) fn command(self, at: SocketAddr) -> Command {
         let mut command = Command::new(self.program());
         match self {
@@ -43,26 +48,29 @@ impl SignallingServer {
     pub(crate) async fn rooms(
         self,
         plan: &Plan,
-        at: SocketAddr,
+        entrance: &Entrance,
         edge: &mut dyn FnMut(),
     ) -> Outcome {
         let plan = plan.in_pairs();
-        let running = each(&plan, edge, |room, Turn { place, due }, meter| async move {
-            let begun = due.unwrap_or_else(clock::now);
-            let ((mut one, first), (mut other, second)) =
-                try_join!(self.enter(at, room, 0), self.enter(at, room, 1))?;
-            try_join!(
-                self.swap(&mut one, &first, &second),
-                self.swap(&mut other, &second, &first)
-            )?;
-            let took = clock::now() - begun;
-            for mut socket in [one, other] {
-                socket.close();
-                // matchbox_server ends the connection without a close frame.
-                while socket.read(&mut Vec::new()).await.is_ok() {}
-                meter.borrow_mut().record(took);
+        let running = each(&plan, edge, |room, Turn { place, due }, meter| {
+            let entrance = entrance.clone();
+            async move {
+                let begun = due.unwrap_or_else(clock::now);
+                let ((mut one, first), (mut other, second)) =
+                    try_join!(self.enter(&entrance, room, 0), self.enter(&entrance, room, 1))?;
+                try_join!(
+                    self.swap(&mut one, &first, &second),
+                    self.swap(&mut other, &second, &first)
+                )?;
+                let took = clock::now() - begun;
+                for mut socket in [one, other] {
+                    socket.close();
+                    // matchbox_server ends the connection without a close frame.
+                    while socket.read(&mut Vec::new()).await.is_ok() {}
+                    meter.borrow_mut().record(took);
+                }
+                Ok(place)
             }
-            Ok(place)
         });
         LocalSet::new().run_until(running).await
     }
@@ -70,18 +78,19 @@ impl SignallingServer {
     /// Returns a peer's connection and its id.
     async fn enter(
         self,
-        at: SocketAddr,
+        entrance: &Entrance,
         room: usize,
         seat: u8,
     ) -> Result<(LineSocket, String), Wrong> {
+        let (at, tls) = (entrance.doors.at(0), entrance.tls.as_ref());
         if self == Self::Matchbox {
-            let mut socket = LineSocket::open_web(at, &format!("room-{room}")).await?;
+            let mut socket = LineSocket::open_web(at, &format!("room-{room}"), tls).await?;
             let id = next_field(&mut socket, "/IdAssigned").await?;
             return Ok((socket, id));
         }
         let id = format!("p{room}-{seat}");
         let mut socket =
-            LineSocket::open_web(at, &format!("peerjs?key=peerjs&id={id}&token=t")).await?;
+            LineSocket::open_web(at, &format!("peerjs?key=peerjs&id={id}&token=t"), tls).await?;
         let is_open = next_field(&mut socket, "/type").await? == "OPEN";
         is_open.then_some((socket, id)).ok_or(Wrong::Bytes)
     }
