@@ -35,7 +35,7 @@ LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,u
 
 stage() {
     if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
-    if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_program; fi
+    if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_files; fi
     case $1 in
         ignored-*) run_ignored "${1#ignored-}" ;;
         *) "stage_$1" ;;
@@ -53,10 +53,12 @@ bounded() {
     timeout "${options[@]}" --kill-after=30 "$limit" "$@"
 }
 
-# The network tests of a release run the program that the stage `dist` has built.
-use_shipped_program() {
+# The network tests of a release run the program that the stage `dist` has built. Their long forms
+# also use its wheel.
+use_shipped_files() {
     EMNETCHAIN_TEST_PROGRAM=$(realpath -e "${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/dist/EMNetChain")
-    export EMNETCHAIN_TEST_PROGRAM
+    EMNETCHAIN_TEST_WHEEL=$(realpath -e "${CARGO_TARGET_DIR:-target}"/artifacts/*.whl)
+    export EMNETCHAIN_TEST_{PROGRAM,WHEEL}
 }
 
 harness() { bounded cargo harness --locked --no-fail-fast "$@"; }

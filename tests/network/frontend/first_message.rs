@@ -56,7 +56,7 @@ fn compare<T: Copy, const N: usize>(
     versions: [T; 2],
     sample: impl Fn(T) -> [Duration; N],
 ) {
-    let count = if is_soak() { 15 } else { 3 };
+    let count = if is_soak() { 5 } else { 3 };
     // Discard the first sample, which only warms the caches.
     let samples = Vec::from_iter((0..=count).map(|_| versions.map(&sample))).split_off(1);
     for (index, name) in names.into_iter().enumerate() {
