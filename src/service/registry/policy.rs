@@ -155,6 +155,10 @@ changes! {
     forgives_relinks_after_resume: V12,
     /// Settles a window at each deadline that moves or ends it.
     settles_at_deadlines: V12,
+    /// Deletes the cached responses of a client when it is removed.
+    forgets_answers_of_removed: V13,
+    /// Leaves the timeout of an offer to the recipient's instance.
+    lets_instances_time_out_offers: V13,
 }
 
 impl Default for Rules {

@@ -187,7 +187,8 @@ impl Registry {
         let session = ask.session;
         // Only the recipient's instance sees the acknowledgement, and its report may be late. So
         // from version 13 on the instance has the timeout, and reports it as a disconnect.
-        let ends = (self.rules() < Rules::V13).then(|| self.now().plus_ms(OFFER_MS.into()));
+        let ends = (!self.rules().lets_instances_time_out_offers())
+            .then(|| self.now().plus_ms(OFFER_MS.into()));
         self.edit_request(to, |ask| {
             ask.line = ConnectionState::Offered(partner);
             ask.until = ask.until.min(ends.unwrap_or(ask.until));

@@ -11,7 +11,7 @@ use crate::{
     base::ids::{Endpoint, Part, RepairId, SessionId, Socket, Source},
     registry::{
         AfterSend, Caller, Client, Ended, EventKind, Message, Past, PendingRef, Record, Refusal,
-        Registry, RegistryEvent, Request, Rules, Serial, Side,
+        Registry, RegistryEvent, Request, Serial, Side,
     },
 };
 
@@ -200,7 +200,7 @@ impl Registry {
     /// name these sockets. Otherwise a client that joins later with the same socket would inherit a
     /// partner that is gone.
     pub(in crate::registry) fn forget_answers_of(&mut self, removed: &Client) {
-        if self.rules() < Rules::V13 {
+        if !self.rules().forgets_answers_of_removed() {
             return;
         }
         for socket in removed.sockets().into_iter().flatten() {
