@@ -437,8 +437,8 @@ settings! {{
         /// Whether an access token without the claim `aud` is refused. Switch it on once your
         /// back end names access_audience in every token.
         @live access_audience_required: OnOff = Default("off");
-        /// Whether the host of a room may store a room state: a document of up to 16 KiB that
-        /// the members can read. `off` refuses reads and writes, but deletes no stored state;
+        /// Whether a room may have a room state: a document of up to 16 KiB that its members
+        /// can read. `off` refuses reads and writes, but deletes no stored state;
         /// removing members, closing rooms and member data keep working. Give all instances the
         /// same value. Needs server 0.4.0 on all instances.
         @live room_state: OnOff = Default("on");
