@@ -173,11 +173,11 @@ fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
     assert_eq!(departures(Rules::V9), 0);
 }
 
-/// The costs are those of a paced resume in `proto-docs/performance.md`. The instance serves on two
-/// cores, because the pings of so many members saturate a core.
+/// The costs are those of a resume on a slow processor: without TLS, with P-256, and with RSA. The
+/// instance serves on two cores, because the pings of so many members saturate a core.
 #[test]
 #[ignore = "long"]
-#[expect(clippy::print_stdout, reason = "the manual quotes these times")]
+#[expect(clippy::print_stdout, reason = "the times help to size a large service")]
 fn a_hundred_thousand_members_return() {
     let crowd = RestartedCrowd::new(100_000, Rules::NEWEST);
     for cost in [760, 1090, 2050].map(Duration::from_micros) {
