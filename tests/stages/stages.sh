@@ -58,7 +58,7 @@ bounded() {
 use_shipped_files() {
     EMNETCHAIN_TEST_PROGRAM=$(realpath -e "${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/dist/EMNetChain")
     EMNETCHAIN_TEST_WHEEL=$(realpath -e "${CARGO_TARGET_DIR:-target}"/artifacts/*.whl)
-    export EMNETCHAIN_TEST_{PROGRAM,WHEEL}
+    export EMNETCHAIN_TEST_PROGRAM EMNETCHAIN_TEST_WHEEL
 }
 
 harness() { bounded cargo harness --locked --no-fail-fast "$@"; }
