@@ -63,6 +63,26 @@ async fn what_is_found_after_a_kill_survives_a_power_cut() {
     }
 }
 
+/// If the torn end came back, its remains could follow a newer frame. A vote starts the repair, and
+/// has no reason of its own to sync the segment.
+#[tokio::test]
+async fn a_torn_end_stays_cut_after_a_power_cut() {
+    let disk = SimDisk::new(1);
+    run(&disk, &[Step::Append(vec![vec![entry(1, 0, 100)]])]).await;
+    let path = sim_dir().join("00000000000000000000.wal");
+    let segment = disk.share().open(&path, Access::Write).unwrap();
+    let intact = segment.size().unwrap();
+    segment.write_at(&[7; 100], intact).unwrap();
+    segment.sync().unwrap();
+
+    assert!(run(&disk, &[Step::Vote(Vote::new(2, 1))]).await.1.is_none());
+    let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(1));
+    let options = options(&sim_dir(), true).0;
+    let metrics = options.metrics.clone();
+    LogStore::open_on(disk.share(), options, SMALL).unwrap();
+    assert_eq!(metrics.log_torn_bytes.get(), 0);
+}
+
 /// The power comes back, the log is repaired, and the power is cut again.
 #[tokio::test]
 #[ignore = "long"]
