@@ -10,7 +10,7 @@ use std::{
 use tokio::{io::Interest, net::TcpSocket, runtime::Handle};
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     task::{Context, Poll},
 };
 
@@ -416,11 +416,16 @@ async fn a_waiting_session_is_small() {
 
 /// A stream that discards all writes, and records whether it was aborted.
 #[derive(Debug)]
-struct DiscardingStream(TcpStream, Arc<AtomicBool>);
+struct DiscardingStream {
+    tcp: TcpStream,
+    is_aborted: Arc<AtomicBool>,
+    /// How many more polls find the written bytes unacknowledged.
+    polls_left: AtomicU32,
+}
 
 impl ClientStream for DiscardingStream {
     fn try_read(&self, buffer: &mut [u8]) -> io::Result<usize> {
-        ClientStream::try_read(&self.0, buffer)
+        ClientStream::try_read(&self.tcp, buffer)
     }
 
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
@@ -428,29 +433,72 @@ impl ClientStream for DiscardingStream {
     }
 
     fn poll_readable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_readable(context)
+        self.tcp.poll_readable(context)
     }
 
     fn poll_writable(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.0.poll_writable(context)
+        self.tcp.poll_writable(context)
     }
 
     fn broken(&self) -> BoxFuture<'_, ()> {
-        self.0.broken()
+        self.tcp.broken()
     }
 
     fn finish(&self) -> io::Result<()> {
-        ClientStream::finish(&self.0)
+        ClientStream::finish(&self.tcp)
     }
 
     fn abort(&self) {
-        self.1.store(true, Ordering::Relaxed);
-        self.0.abort();
+        self.is_aborted.store(true, Ordering::Relaxed);
+        self.tcp.abort();
     }
 
     fn is_acknowledged(&self) -> io::Result<bool> {
-        Ok(false)
+        Ok(self.polls_left.fetch_sub(1, Ordering::Relaxed) == 0)
     }
+}
+
+/// A session that has written an offer to its half-closed client.
+struct Offered {
+    client: TcpStream,
+    id: SessionId,
+    session: tokio::task::JoinHandle<()>,
+    outbox: Arc<Outbox>,
+    queue: mpsc::Receiver<Queued>,
+    is_aborted: Arc<AtomicBool>,
+    _senders: (watch::Sender<ServerOptions>, watch::Sender<Phase>),
+}
+
+impl Offered {
+    async fn acknowledged_after(polls: u32) -> Self {
+        let (mut client, tcp) = Port::open().connect().await;
+        let peer = client.local_addr().unwrap();
+        let (commands, mut queue) = mpsc::channel(8);
+        let outbox = Arc::new(Outbox::new(InstanceId(1), Metrics::new()));
+        outbox.begin(Incarnation(2));
+        let (options, live) = watch::channel(ServerOptions::default());
+        let (phases, phase) = watch::channel(Phase::Serving);
+        let factory =
+            SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
+        let is_aborted = Arc::new(AtomicBool::new(false));
+        let stream =
+            DiscardingStream { tcp, is_aborted: Arc::clone(&is_aborted), polls_left: polls.into() };
+        let session = tokio::spawn(factory.enter(Protocol::Chain, Box::new(stream), peer));
+        client.write_all(CONNECT).await.unwrap();
+        client.shutdown().await.unwrap();
+        let id = queue.recv().await.unwrap().command.session().unwrap();
+        assert_eq!(queue.recv().await.unwrap().command, Command::HalfClose { session: id });
+        outbox.dispatch(&[link(id, Part::Head, AfterSend::Confirm)]);
+        Self { client, id, session, outbox, queue, is_aborted, _senders: (options, phases) }
+    }
+}
+
+#[tokio::test]
+async fn an_offer_that_is_acknowledged_late_is_delivered() {
+    let mut offered = Offered::acknowledged_after(3).await;
+    let next = timeout(PATIENCE, offered.queue.recv()).await.unwrap().unwrap();
+    assert_eq!(next.command, Command::Delivered { session: offered.id });
+    assert!(!offered.is_aborted.load(Ordering::Relaxed));
 }
 
 /// The connection is reset, because the network could otherwise deliver the answer after the
@@ -466,21 +514,9 @@ async fn an_offer_that_is_never_acknowledged_resets_the_connection() {
 }
 
 async fn expect_reset_after_an_offer(released: Option<CloseReason>) {
-    let (mut client, stream) = Port::open().connect().await;
-    let peer = client.local_addr().unwrap();
-    let (commands, mut queue) = mpsc::channel(8);
-    let outbox = Arc::new(Outbox::new(InstanceId(1), Metrics::new()));
-    outbox.begin(Incarnation(2));
-    let (_options, live) = watch::channel(ServerOptions::default());
-    let (_phase, phase) = watch::channel(Phase::Serving);
-    let factory = SessionFactory::new(commands, Arc::clone(&outbox), live, Metrics::new(), phase);
-    let is_aborted = Arc::new(AtomicBool::new(false));
-    let stream = Box::new(DiscardingStream(stream, Arc::clone(&is_aborted)));
-    let session = tokio::spawn(factory.enter(Protocol::Chain, stream, peer));
-    client.write_all(CONNECT).await.unwrap();
-    client.shutdown().await.unwrap();
-    let id = queue.recv().await.unwrap().command.session().unwrap();
-    outbox.dispatch(&[link(id, Part::Head, AfterSend::Confirm)]);
+    let mut offered = Offered::acknowledged_after(u32::MAX).await;
+    let Offered { client, id, session, outbox, queue, is_aborted, .. } = &mut offered;
+    let id = *id;
     outbox.dispatch(released.map(|why| Effect::Release { session: id, why }).as_slice());
     timeout(PATIENCE, session).await.unwrap().unwrap();
     assert!(is_aborted.load(Ordering::Relaxed));
