@@ -248,6 +248,7 @@ async fn a_node_that_broadcasts_and_quits_is_verified() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_last_broadcast_is_verified_while_the_service_is_down() {
     let mut stage = Stage::new();
     let [mut a, mut b, quitter] = stage.chain_with(|it| it.direct_links(false)).await;

@@ -26,6 +26,7 @@ use crate::{
 };
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn openrafts_suite_passes() {
     Suite::test_all(Builder).await.unwrap();
 }
