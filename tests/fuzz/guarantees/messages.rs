@@ -7,13 +7,17 @@ use super::{
     excuses::Excuse,
     oracle::{ABSENCE, Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR},
     record::{Life, MessageId, Outcome, Seen},
-    script::Act,
+    script::{Act, Fault},
     seconds,
     spans::Span,
 };
 
 /// The maximum error in the nodes' estimates of another node's start time.
 const CLOCK_ERROR: Millis = SECOND;
+
+/// The error that a node adds to a message's date if it reads the message late: a ninth of the 8 s
+/// between its neighbour's clock readings.
+const READING_ERROR: Millis = 8 * SECOND / 9;
 
 impl Oracle<'_> {
     pub(super) fn judge_events(&self, reader: usize, report: &mut impl FnMut(Breach, String)) {
@@ -195,11 +199,22 @@ impl Oracle<'_> {
 
     /// Returns how long before a reader's start a message may be sent and still be treated as owed.
     /// The reader allows a ninth of the message's delay for clock drift, and real drift adds more.
+    /// The manual limits all that to a quarter of the delay.
     fn date_error(&self, id: MessageId, reader: usize) -> Millis {
         let at = self.sent(id).at;
         let delay = self.arrival(id, reader).or(self.gap_for(id, reader)).map_or(0, |it| it - at);
-        let error = CLOCK_ERROR + (delay / 9).min(ABSENCE) + delay * self.record.drift / 1000;
-        self.allowance(Excuse::SlightlyOlder, error)
+        let reading = if self.may_be_read_late(at..at + delay) { READING_ERROR } else { 0 };
+        let growth = reading + (delay / 9).min(ABSENCE) + delay * self.record.drift / 1000;
+        self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR + growth.min(delay / 4))
+    }
+
+    /// Returns whether a process with a link was paused while a message was under way.
+    fn may_be_read_late(&self, under_way: Span) -> bool {
+        self.lives.iter().enumerate().any(|(index, life)| {
+            self.faults_of(index, &[Fault::Pause]).any(|Span { start, end }| {
+                start < under_way.end && under_way.start < end && life.had_neighbour(start..start)
+            })
+        })
     }
 
     /// Returns whether a message's signature shows that it predates a reader, while its estimated

@@ -362,7 +362,7 @@ impl<'a> Oracle<'a> {
         *seen == Seen::Gap(None) && self.record.has_small_tables && self.accepts(Excuse::FullTable)
     }
 
-    fn faults_of(&self, life: usize, kinds: &[Fault]) -> impl Iterator<Item = Span> {
+    pub(super) fn faults_of(&self, life: usize, kinds: &[Fault]) -> impl Iterator<Item = Span> {
         let Life { member, start, end, .. } = &self.lives[life];
         let its =
             self.record.faults.iter().filter(move |it| it.0 == *member && kinds.contains(&it.1));

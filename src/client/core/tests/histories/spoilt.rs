@@ -5,7 +5,7 @@ use super::{
     guarantees::{
         Breach, Oracle, SECOND,
         record::{Life, Outcome, Record, Seen},
-        script::Script,
+        script::{Fault, Script},
     },
 };
 
@@ -431,6 +431,22 @@ fn only_a_gap_that_names_its_sender_gives_up_a_message_that_could_not_arrive() {
         record.faults[0].2.end = 25 * SECOND;
         record.lives[1].seen.insert(0, (5 * SECOND, Seen::Gap(sender)));
         assert_eq!(has_breach(&record, Breach::Dropped), is_dropped);
+    }
+}
+
+/// The broadcast is 2 s older than `b`. If `c` may have read it late, a delay of 4 s leaves its age
+/// in doubt. The manual allows no more than that quarter of the delay.
+#[test]
+fn a_late_reading_excuses_an_older_message_only_within_a_quarter_of_its_delay() {
+    let script = "0 a start; 0.1 c start; 2 a send all 9; 4 b start";
+    let mut record = expect_kept(&Script::parse(script)).record;
+    let message = first_message(record.lives[0].id, false);
+    record.lives[2].seen.insert(0, (0, message));
+    for (pause, at, is_too_old) in
+        [(1900..3000, 6000, false), (1900..3000, 5900, true), (1800..1900, 6000, true)]
+    {
+        (record.faults, record.lives[2].seen[0].0) = (vec![('c', Fault::Pause, pause)], at);
+        assert_eq!(has_breach(&record, Breach::Unowed), is_too_old, "at {at}");
     }
 }
 
