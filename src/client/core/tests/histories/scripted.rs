@@ -188,6 +188,15 @@ fn a_broadcast_that_took_only_a_shortcut_reaches_all() {
     );
 }
 
+/// The chunks reach the newcomers one by one, so each newcomer has a hole for every chunk.
+#[test]
+#[ignore = "slow"]
+fn a_long_message_is_fetched_through_newcomers_without_a_round_trip_for_each_chunk() {
+    let steps = "0 a start; 0.36 b start; 10.13 b send all 1000000; 10.14 b pause 19.42; \
+        12.46 c start; 13.5 d start; 15.15 e start; 17.55 f start; 24.6 g start";
+    assert!(arrival(steps, 0, (1, 0)).is_some());
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_member_that_wakes_gives_a_newcomer_nothing_old() {

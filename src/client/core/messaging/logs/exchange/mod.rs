@@ -729,7 +729,14 @@ impl NeighbourExchange {
             return (!may_fetch).then_some(StoredEntry { cause: HoleCause::NotFound, ..entry });
         }
         if !self.fetches.is_in_progress(id) {
-            self.fetches.start(id, Wanted { span: entry.span, since: wanted.since }, entry.sent_at);
+            // A long message can leave a hole for each of its chunks. A fetch for each hole would
+            // cost a round trip through all newcomers.
+            let later = log.entries.range(log.index_of(start)..);
+            let holes =
+                later.take_while(|it| it.cause == HoleCause::Omitted && it.span.start < end);
+            let last = holes.last().unwrap_or(&entry);
+            let span = start..last.span.end.min(end);
+            self.fetches.start(id, Wanted { span, since: wanted.since }, last.sent_at);
             self.schedule(id, log);
         }
         None
