@@ -70,7 +70,7 @@ fn the_files_of_a_release_run_the_tutorial() {
     let check = "sha256sum --check SHA256SUMS
         ls program/{EMNetChain.1,completions/_EMNetChain,deploy/systemd/emnetchain.service}
         [ $(command -v EMNetChain) = /usr/local/bin/EMNetChain ]";
-    let commands = format!("sudo() {{ \"$@\"; }}\n{install}{check}");
+    let commands = format!("sudo() {{ \"$@\"; }}\n{}{check}", install.repeat(2));
     crate::terminal::open_shell(host, dir.path(), &commands).succeed();
     follow_after_install(host, dir.path());
 }

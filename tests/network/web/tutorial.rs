@@ -40,7 +40,8 @@ fn the_tutorials_page_and_program_keep_talking_when_the_leader_is_killed() {
     let host = net.add(1, Access::Home);
     let [_, install] = blocks(&page("proto-docs/install.md"), "shell");
     let rest = install.strip_prefix(BUILDS).expect("the test knows the builds");
-    crate::terminal::open_shell(host, &dir, rest).succeed();
+    crate::terminal::open_shell(host, &dir, &rest.repeat(2)).succeed();
+    assert!(!dir.join("client/dist").exists(), "a second install must replace the first");
     follow_after_install(host, &dir);
 }
 
