@@ -13,7 +13,13 @@ use super::{
     },
     world::SECOND,
 };
-use crate::{base::keys::MemberKey, client::core::tests::histories::guarantees::excuses::Excuse};
+use crate::{
+    base::{
+        ids::{MemberId, MemberIdExt as _},
+        keys::MemberKey,
+    },
+    client::core::{keys::NodeKeys, tests::histories::guarantees::excuses::Excuse},
+};
 
 /// The times of the manual: how long an absent member is owed messages, and a node without a
 /// neighbour keeps them for a newcomer.
@@ -173,6 +179,10 @@ impl Ledger {
         self.nodes[node].first_at.get_or_insert(self.tick);
         let (sent, started_at) = (&self.nodes[sender].sent, self.nodes[node].started_at);
         let SentMessage { length, to, .. } = sent[number];
+        // A message that is signed over 1 s before a node's start may be a replay. The node skips
+        // it, unless the message's delay leaves its date in doubt.
+        let doubtful_ages = SECOND + 1..=SECOND + (self.tick - sent_at) / 4;
+        let is_doubtful = doubtful_ages.contains(&started_at.saturating_sub(sent_at));
         let what = if is_repeated || number < next && !self.is_under_attack {
             "a duplicate, or out of order"
         } else if *bytes != payload(sender, number, to.is_some(), length)
@@ -192,6 +202,7 @@ impl Ledger {
             && !self.excuse(&[
                 (Excuse::OlderNode, self.has_older_node()),
                 (Excuse::Unsealed, self.had_outage && to.is_some()),
+                (Excuse::SlightlyOlder, is_doubtful),
             ])
         {
             "unverified"
@@ -343,5 +354,21 @@ impl Ledger {
     /// A node that has gone may have missed a message without reading its gap event.
     fn has_gone(&self) -> bool {
         self.nodes.iter().any(|node| node.gone_at.is_some())
+    }
+}
+
+#[test]
+fn a_message_may_be_unverified_only_if_its_delay_leaves_its_age_in_doubt() {
+    for (age, delay, is_allowed) in [(3, 8, true), (3, 7, false), (1, 8, false), (0, 8, false)] {
+        let mut ledger = Ledger::default();
+        ledger.join(true, NodeKeys::of_number(0).public.signing);
+        let bytes = ledger.send(0, None, 8);
+        ledger.tick = age * SECOND;
+        ledger.join(true, NodeKeys::of_number(1).public.signing);
+        ledger.tick = delay * SECOND;
+        let from = Some(MemberId::from_raw(0));
+        let message = ArrivedMessage { from, bytes, is_broadcast: true, ..Default::default() };
+        ledger.deliver(1, &ReaderEvent::Message(message));
+        assert_eq!(ledger.violation.is_none(), is_allowed, "{age} s old, after {delay} s");
     }
 }
