@@ -159,6 +159,23 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
     assert!(deliveries > 100 * seeds && gaps > seeds / 10, "{deliveries} messages, {gaps} gaps");
 }
 
+#[test]
+#[ignore = "slow"]
+fn the_seeds_that_once_failed_pass() {
+    const SEEDS: &[u64] = &[
+        9_476_361_180_417,
+        9_476_361_180_523,
+        9_476_361_180_621,
+        14_380_413_315_729,
+        14_380_413_315_779,
+        14_380_413_315_791,
+        14_380_413_315_859,
+    ];
+    for seed in SEEDS {
+        assert_eq!(simulate(*seed, None).ledger.violation, None, "seed {seed}");
+    }
+}
+
 /// The member's copy of the log is evicted before the newcomer joins, between it and the sender.
 #[test]
 fn a_sender_that_returns_behind_a_newcomer_learns_of_a_loss() {

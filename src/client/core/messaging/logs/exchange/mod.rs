@@ -550,6 +550,11 @@ impl NeighbourExchange {
                     self.retry_by(withhold_until);
                 }
                 Some(entry) => {
+                    // Reports about a finished log are withheld until the neighbour knows the log.
+                    // It now needs the acknowledgement, or its entry would never become stable.
+                    if self.sent(id) == LogOffset::default() {
+                        self.changed.insert(id);
+                    }
                     self.cursor(id).sent = entry.span.end;
                     return Some(log.frame_of(id, entry, view));
                 }
