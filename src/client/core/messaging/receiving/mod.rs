@@ -325,7 +325,7 @@ impl IncomingMessages {
         let log = sender.log;
         let from = Some(sender.member);
         let is_receiving = transport.logs.is_receiving;
-        self.release_or_skip(log, order.follows);
+        self.release(log, order.follows);
         let state = self.sender_order(transport, log);
         state.member = from;
         // This number is already settled, so the earlier outcome is repeated. A sender resends a
@@ -365,12 +365,13 @@ impl IncomingMessages {
             {
                 // The member's previous process may have had the message, which then never comes.
                 // The wait outlasts the detection of a failed link, which could be holding it up.
+                // The gap may be a false alarm, but without it a real loss would be silent.
                 let sign_at = since.max(sender.heard_at).max(self.resumed_at);
                 if may_be_older
                     && sign_at + 2 * DETOUR_WAIT <= now
                     && transport.logs.has_all_of(log)
                 {
-                    self.release_or_skip(log, count);
+                    self.release(log, count);
                     continue;
                 }
                 // A sender with a backlog logs a probe every second. A node that is catching up has

@@ -100,8 +100,6 @@ pub(super) struct SenderOrder {
     /// Where in the sender's log the latest gap ends that the application has been given, as a
     /// number of messages.
     gap_at: LogLength,
-    /// Where the latest barrier ends that was skipped, because it may predate this process.
-    skipped_at: LogLength,
     /// The size of a gap that was reported ahead of the last addressed message, although its
     /// messages were sent later. It is reported again where it belongs.
     early_gap: u64,
@@ -250,18 +248,6 @@ impl IncomingMessages {
     /// Barriers among the log's first `forced` messages stop waiting, and become gaps if their
     /// message is missing.
     pub(super) fn release(&mut self, log: MessageLogId, forced: LogLength) {
-        self.release_parked(log, forced, false);
-    }
-
-    /// As [`Self::release`], when nothing shows that the sender has lost a message. A barrier from
-    /// around this process's start is then skipped, because the member's previous process may have
-    /// had its message. If the message comes after all, it is delivered if that keeps the order,
-    /// and causes the gap otherwise.
-    pub(super) fn release_or_skip(&mut self, log: MessageLogId, forced: LogLength) {
-        self.release_parked(log, forced, true);
-    }
-
-    fn release_parked(&mut self, log: MessageLogId, forced: LogLength, may_skip: bool) {
         while let Some(sender) = self.senders.get_mut(&log).filter(|_| self.parking.contains(&log))
         {
             let next = sender.next;
@@ -277,11 +263,6 @@ impl IncomingMessages {
             self.parked_bytes -= item.cost();
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
-                Parked::Barrier { number, may_be_older: true, .. }
-                    if may_skip && next <= number =>
-                {
-                    sender.skipped_at = count;
-                }
                 Parked::Barrier { number, signer, .. } if next <= number => {
                     let messages = sender.unsettled_up_to(number);
                     // Only a signed barrier marks message numbers as lost. Otherwise a forged
@@ -318,7 +299,7 @@ impl SenderOrder {
     /// Returns whether a message is too late although no gap can have hidden its barrier. The
     /// barrier must then predate this process, so the message is not owed and causes no gap.
     pub(super) fn has_skipped(&self, order: MessageOrder) -> bool {
-        self.has_passed(order) && self.gap_at.max(self.skipped_at) <= order.follows
+        self.has_passed(order) && self.gap_at <= order.follows
     }
 
     /// Returns an upper bound on the unsettled messages up to and including a number. The sender's

@@ -163,6 +163,9 @@ fn the_promise_holds_under_crashes_leaves_pauses_and_loss() {
 #[ignore = "slow"]
 fn the_seeds_that_once_failed_pass() {
     const SEEDS: &[u64] = &[
+        500_765,
+        501_197,
+        502_483,
         9_476_361_180_417,
         9_476_361_180_523,
         9_476_361_180_621,
