@@ -173,6 +173,7 @@ fn the_seeds_that_once_failed_pass() {
         14_380_413_315_779,
         14_380_413_315_791,
         14_380_413_315_859,
+        34_835_288_415_661,
     ];
     for seed in SEEDS {
         assert_eq!(simulate(*seed, None).ledger.violation, None, "seed {seed}");

@@ -610,11 +610,18 @@ impl NeighbourExchange {
         let is_omitted =
             || log.entry_at(cursor.sent).is_some_and(|it| it.cause == HoleCause::Omitted);
         if cursor.search_at <= view.now || !is_omitted() {
-            let mut since = self.wants_since.unwrap_or(LocalTime::MIN);
-            if log.entries.get(log.index_of(cursor.sent)).is_some_and(|it| it.sent_at < since) {
-                since = opposite.stranded_since(log, store, view).map_or(since, |at| at.min(since));
+            let since = self.wants_since.unwrap_or(LocalTime::MIN);
+            let mut wanted = Wanted { span: cursor.sent..log.end, since };
+            if log.entries.get(log.index_of(cursor.sent)).is_some_and(|it| it.sent_at < since)
+                && let Some(first) = opposite.first_stranded(log, store, view)
+            {
+                // A date alone would also select the stable chunks of the same long message.
+                if cursor.sent < first.span.start {
+                    wanted.span.end = first.span.start;
+                } else {
+                    wanted.since = since.min(first.sent_at);
+                }
             }
-            let wanted = Wanted { span: cursor.sent..log.end, since };
             let entry = opposite.find_or_fetch(id, log, wanted, store, view)?;
             if entry.cause != HoleCause::NotFound {
                 return Some(entry);
@@ -641,26 +648,25 @@ impl NeighbourExchange {
         None
     }
 
-    /// Returns from which date on this node may hold the only copy of a log's chunks, because this
+    /// Returns from which entry on this node may hold the only copy of a log's chunks, because this
     /// side has no link. A newcomer on the other side is sent such *stranded* chunks although it is
     /// not owed them, provided that they are too few to delay it for long.
     ///
     /// Suppose that A broadcasts while B is absent, and ends after the newcomer N has joined. When
     /// B returns, no search could find the broadcast, and A's later messages would wait until the
     /// search ends.
-    fn stranded_since(
+    fn first_stranded<'a>(
         &self,
-        log: &SenderLog,
+        log: &'a SenderLog,
         store: &MessageStore,
         view: &NodeView,
-    ) -> Option<LocalTime> {
+    ) -> Option<&'a StoredEntry> {
         if self.mode.has_neighbour() {
             return None;
         }
         let room = view.limits.window_initial.checked_sub(store.unstable_bytes())?;
         let first = if store.history_bytes() <= room { 0 } else { log.index_of(log.stable) };
-        let chunks = log.entries.range(first..).rev().take_while(|entry| entry.chunk.is_some());
-        chunks.last().map(|entry| entry.sent_at)
+        log.entries.range(first..).rev().take_while(|entry| entry.chunk.is_some()).last()
     }
 
     /// Returns the next entry of the ranges that the neighbour has requested with a fetch.
