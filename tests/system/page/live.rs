@@ -88,6 +88,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     assert_eq!(before.rest(), repaired(&members[3].tail()));
     assert_eq!(after.rest(), repaired(&members[1].head()));
     browser.until(HEADS, &heads(&[members[0], members[1], members[3], members[4]]));
+    browser.until_text("#summary", &["4 members", "1 more cut off"]);
     browser.until(KINDS, &json!(["link", "link", "link", "tip"]));
     browser.until_text("#path", &["by repair"]);
     browser.picture("healed");

@@ -72,12 +72,15 @@ export function freshness(pulse, since) {
   if (since !== null) state("bad", "This instance is not responding");
 }
 
+/** A crashed node stays registered long after it was cut off, and must not look present meanwhile. */
+const memberCount = (totals) => totals.clients - totals.cut_off;
+
 function figures(status) {
   const { chains, relay, applied_index: applied } = status;
   const isKnown = words.outageWords(status) === null;
-  const ofCluster = (number) => (isKnown && number !== undefined ? words.count(number) : "?");
+  const ofCluster = (number) => (isKnown && Number.isFinite(number) ? words.count(number) : "?");
   const all = [
-    ["rooms", ofCluster(chains.count)], ["members", ofCluster(chains.clients)], ["links", ofCluster(chains.links)],
+    ["rooms", ofCluster(chains.count)], ["members", ofCluster(memberCount(chains))], ["links", ofCluster(chains.links)],
     ["gaps", ofCluster(chains.broken_links), isKnown && chains.broken_links > 0],
     ["relayed links", ofCluster(relay?.links)],
     ["relay allocations", words.relayWords(relay), words.isRelayNearlyFull(relay)],
@@ -124,7 +127,7 @@ export function list(answer, view, hrefOf) {
     if (chain.name === view.chain) set(link, "aria-current", "true");
     else link.removeAttribute("aria-current");
     say(row.querySelector("bdi"), words.chainName(chain.name));
-    say(row.querySelector(".size"), words.counted(chain.clients, "member"));
+    say(row.querySelector(".size"), words.counted(memberCount(chain), "member"));
     sayOrHide(row.querySelector(".terms"), terms.has(chain.name) && words.termsWords(terms.get(chain.name)));
     sayOrHide(row.querySelector(".gaps"), chain.broken_links ? words.counted(chain.broken_links, "gap") : "");
   });
@@ -160,9 +163,9 @@ export function noChain(chain, why) {
 export function chain(chain, known) {
   chainTitle(chain.name);
   say(byId("summary"), [
-    words.counted(chain.clients, "member"), words.counted(chain.links, "link"),
+    words.counted(memberCount(chain), "member"), words.counted(chain.links, "link"),
     chain.broken_links === 0 ? "no gaps" : words.counted(chain.broken_links, "gap"),
-    ...(chain.cut_off === 0 ? [] : [`${words.counted(chain.cut_off, "member")} cut off`]),
+    ...(chain.cut_off === 0 ? [] : [`${words.count(chain.cut_off)} more cut off`]),
     ...(chain.seats ? [`${chain.seats_taken} of ${words.counted(chain.seats, "seat")} taken`] : []),
   ].join(" · "));
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
