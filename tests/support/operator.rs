@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use super::{Finish as _, Service};
+use super::{Finish as _, Service, eventually};
 
 /// Runs `EMNetChain cluster WORDS` against this instance. Returns the exit code and the output.
 pub fn operate(service: &Service, words: &[&str]) -> (i32, String) {
@@ -23,9 +23,16 @@ pub fn run(service: &Service, words: &[&str]) -> (i32, String) {
 }
 
 /// As [`operate`], but asserts that the command succeeds. Returns its output.
+///
+/// A busy machine can cause an election at any moment. A command that fails for that reason alone
+/// is repeated, as an operator would repeat it.
 #[track_caller]
 pub fn done(service: &Service, words: &[&str]) -> String {
-    let (code, said) = operate(service, words);
+    const ELECTION: [&str; 2] = ["no longer leads; repeat this", "an election is in progress"];
+    let (code, said) = eventually(&format!("{words:?} meets no election"), || {
+        let (code, said) = operate(service, words);
+        (code != 69 || !ELECTION.iter().any(|it| said.contains(it))).then_some((code, said))
+    });
     assert_eq!(code, 0, "{words:?}: {said}");
     said
 }
