@@ -62,8 +62,8 @@ fn a_node_sends_a_page_more_than_4_gib_after_a_brief_partition() {
     hosted.net.separate(10, &[11]);
     thread::sleep(Duration::from_millis(500));
     [10, 11].into_iter().for_each(|site| hosted.net.heal(site));
-    // Wait in steps with a timeout each, so that a stall fails soon but a slow machine passes.
-    (32..=MIB).step_by(16).for_each(|mib| page.expect(&format!("mib >= {mib}")));
+    // Each message has its own timeout, so that a stall fails soon but a slow machine passes.
+    (16..=MIB).for_each(|mib| page.expect(&format!("mib >= {mib}")));
     sender.expect("sent");
     page.expect(is_direct);
     assert_eq!((page.run("mib"), page.run("gaps")), (MIB.into(), 0.into()));
