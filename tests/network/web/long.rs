@@ -58,12 +58,13 @@ fn a_node_sends_a_page_more_than_4_gib_after_a_brief_partition() {
     page.expect(is_direct);
     sender.type_line("");
 
-    page.expect("mib >= 16");
+    // Each message has its own timeout, so that a stall fails soon but a slow machine passes.
+    let expect_message = |mib| page.expect(&format!("mib >= {mib}"));
+    (1..=16).for_each(expect_message);
     hosted.net.separate(10, &[11]);
     thread::sleep(Duration::from_millis(500));
     [10, 11].into_iter().for_each(|site| hosted.net.heal(site));
-    // Each message has its own timeout, so that a stall fails soon but a slow machine passes.
-    (16..=MIB).for_each(|mib| page.expect(&format!("mib >= {mib}")));
+    (17..=MIB).for_each(expect_message);
     sender.expect("sent");
     page.expect(is_direct);
     assert_eq!((page.run("mib"), page.run("gaps")), (MIB.into(), 0.into()));
