@@ -103,7 +103,7 @@ class Matchmaking(WheelCase):
         self.assertEqual(await read_line(stranger.stderr), "no game has this code\n")
 
     async def test_a_game_is_listed_while_its_host_publishes_it(self):
-        # The entry has its id once it is listed. Without that check, a late entry would rarely show.
+        # The entry has an id once it is listed. The visitor alone would rarely detect a late entry.
         use = "with publish('K7QF~6') as entry: assert entry.id; print(open_games())\nprint(open_games())"
         program = await self.script(self.hall + use)
         self.assertEqual(await bounded(program.stdout.read()), b"['K7QF~6']\n[]\n")
