@@ -354,8 +354,8 @@ impl MessageStore {
     }
 
     /// Takes a neighbour's acknowledgement of a log, and merges its loss report into this node's.
-    /// `is_confirmed` if no node on that side has stopped waiting, so that the acknowledgement
-    /// clears a doubt too.
+    /// `is_confirmed` if no node on that side has stopped waiting. The report is then a verdict
+    /// too: its acknowledgement clears a doubt, and its losses are definite.
     pub(super) fn handle_progress(
         &mut self,
         id: MessageLogId,
@@ -376,6 +376,7 @@ impl MessageStore {
         (log.acked[part], log.acked_after[part]) = (acked, side_changes);
         if is_confirmed {
             log.confirmed[part] = acked.message();
+            add_run(&mut log.missed, loss.lost.clone());
         }
         add_run(&mut log.loss.lost, loss.lost);
         log.loss.unconfirmed = log.loss.unconfirmed.max(loss.unconfirmed);
