@@ -318,16 +318,23 @@ fn no_barrier_outlasts_a_message_that_a_stalled_reader_has_missed() {
     check("ab", "2 a cut 2.8; 2.5 a send b 20; 3.2 b deaf 8.1; 3.5 a send all 20");
 }
 
-/// The sender has stopped waiting just before it links again. The first report on that link must
-/// not clear its doubt without also telling it of the loss.
+/// If the sender stops waiting just before it links again, the first report on that link must not
+/// clear its doubt without also telling it of the loss. That window is short, so the cut grows
+/// until the flush no longer learns of the loss at all.
 #[test]
 #[ignore = "slow"]
 fn a_flush_that_ends_with_a_repair_reports_a_stalled_readers_loss() {
-    let steps = "mode chain-only; seed 25985169346004; 0 a start; 0.63 c start; 0.65 d no-udp; \
-                 0.65 d start; 3.43 d deaf 10.27; 5.83 c send all 20; 5.83 c flush; \
-                 7.74 c cut 16.77";
-    let record = expect_kept(&Script::parse(steps)).record;
-    assert_eq!(record.lives[1].calls[0].result.map(|it| it.1), Some(Outcome::Lost), "{record}");
+    let flush_after_cut = |tenths: u32| {
+        let steps = format!(
+            "mode chain-only; seed 25985169346004; 0 a start; 0.63 c start; 0.65 d no-udp; \
+             0.65 d start; 3.43 d deaf 10.27; 5.83 c send all 20; 5.83 c flush; 7.74 c cut {}",
+            f64::from(tenths) / 10.0
+        );
+        expect_kept(&Script::parse(&steps)).record.lives[1].calls[0].result.unwrap().1
+    };
+    let mut outcomes = Vec::from_iter((150..200).map(flush_after_cut));
+    outcomes.dedup();
+    assert_eq!(outcomes, [Outcome::Lost, Outcome::NotConfirmed]);
 }
 
 #[test]
