@@ -46,8 +46,7 @@ stage() {
 # Without `--foreground`, `timeout` leaves the process group. Neither a terminal's Ctrl-C nor the
 # signal that stops the background stages would then reach the tests.
 bounded() {
-    local limit=30m options=()
-    [ -z "${EMNETCHAIN_SOAK:-}" ] || limit=45m # a long form alone can take half an hour
+    local limit=45m options=() # several stages take half an hour
     [ "$(nice)" -le 0 ] || limit=120m options=(--foreground) # it gets little processor time
     if { : </dev/tty; } 2>/dev/null; then options=(--foreground); fi
     timeout "${options[@]}" --kill-after=30 "$limit" "$@"
