@@ -116,9 +116,27 @@ fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader(
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, valgrind, the tools of `make dist`"]
 fn two_hundred_joins_and_leaves_show_no_error_and_no_growth_under_valgrind() {
+    check_cycles("", &valgrind());
+}
+
+#[test]
+#[ignore = "needs g++, cmake, valgrind, the tools of `make dist`"]
+fn the_suppressions_hide_no_uninitialised_value_in_the_c_interface() {
+    require(&["valgrind"]);
+    let project = released_project("gnu");
+    project.build_test("uninitialised", "");
+    project.run(&format!(
+        "{} ./uninitialised 2>report || echo exit $? >>report
+         cat report
+         grep -A1 'Conditional jump' report | grep -q emnet_options_set_number
+         grep -qx 'exit 3' report",
+        valgrind()
+    ));
+}
+
+fn valgrind() -> String {
     let options = "--quiet --error-exitcode=3 --leak-check=full --fair-sched=yes";
-    let suppressions = format!("{ROOT}/tests/network/c_library/valgrind.supp");
-    check_cycles("", &format!("valgrind {options} --suppressions='{suppressions}'"));
+    format!("valgrind {options} --suppressions='{ROOT}/tests/network/c_library/valgrind.supp'")
 }
 
 #[test]
