@@ -91,7 +91,7 @@ services:
       - prometheus:/prometheus
 
   grafana:
-    image: grafana/grafana:12.0.2
+    image: grafana/grafana:13.2.3
     restart: always
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"

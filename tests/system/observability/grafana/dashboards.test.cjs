@@ -1,14 +1,15 @@
 // Checks dashboards with Grafana's own libraries: node dashboards.test.cjs DIRECTORY
 
 const assert = require("node:assert/strict");
+const { spawnSync } = require("node:child_process");
 const fs = require("node:fs");
 const path = require("node:path");
 const { test } = require("node:test");
-const ts = require("typescript");
 
-// @grafana/data is written for a browser.
+// @grafana/data is written for a browser. Its dependency react-use is loaded first, because with a
+// `window` it would need a `document` too.
+require("react-use");
 globalThis.window = new EventTarget();
-globalThis.navigator ??= { languages: ["en"] };
 const grafana = require("@grafana/data");
 
 const directory = process.argv[2];
@@ -23,15 +24,14 @@ function schemaErrors(texts) {
     fs.writeFileSync(file, `export const dashboard: import("./schema").Dashboard = ${text}`);
     return file;
   });
-  const program = ts.createProgram(files, { strict: true, lib: ["lib.es2020.d.ts"], types: [] });
-  const describe = ({ file, start, messageText }) => {
-    const { line } = file.getLineAndCharacterOfPosition(start);
-    return `line ${line + 1}: ${ts.flattenDiagnosticMessageText(messageText, "\n")}`;
-  };
-  const errors = (file) => ts.getPreEmitDiagnostics(program, program.getSourceFile(file)).map(describe);
+  const tsc = path.join(__dirname, "node_modules/.bin/tsc");
+  const flags = ["--ignoreConfig", "--noEmit", "--strict", "--skipLibCheck", "--lib", "es2020", "--pretty", "false"];
+  const { stdout, stderr } = spawnSync(tsc, [...flags, ...files], { cwd: __dirname, encoding: "utf8" });
+  // Further lines of an error are indented.
+  const errors = (stdout + stderr).split(/\n(?! )/).filter(Boolean);
   // An import that is not found would make its types accept anything.
-  assert.deepEqual(errors(path.join(__dirname, "schema.ts")), []);
-  return files.map(errors);
+  assert.deepEqual(errors.filter((error) => !error.startsWith("dashboard-")), []);
+  return files.map((file) => errors.filter((error) => error.startsWith(path.basename(file))));
 }
 
 /** Returns whether Grafana paints a tile red when its query returns these frames. */
