@@ -32,7 +32,7 @@ fn vite_7_builds_and_serves_the_package() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm and its registry, clang"]
 fn webpack_builds_the_package() {
-    let project = Project::new("webpack@5.114.4 webpack-cli@8.0.0");
+    let project = Project::new("webpack@5.114.6 webpack-cli@8.1.2");
     for mode in ["development", "production"] {
         project.run(&format!("webpack --mode {mode} --output-path {mode}"));
         project.write(&format!("{mode}/index.html"), "<script src=main.js></script>");
