@@ -259,11 +259,13 @@ impl PageSockets {
         } else if is_open {
             driver.handle(Input::Disconnected { connection, why: None });
         } else {
-            // A script is never told why a handshake has failed.
-            let text = format!(
-                "cannot open a WebSocket to {url}; if the service runs there, `EMNetChain doctor \
-                 {url}` says why"
-            );
+            // Node.js gives the reason why a handshake has failed, but a browser never does.
+            let why = if reason.is_empty() {
+                format!("; if the service runs there, `EMNetChain doctor {url}` says why")
+            } else {
+                format!(": {}", plain(reason))
+            };
+            let text = format!("cannot open a WebSocket to {url}{why}");
             driver.handle(Input::Rejected { connection, trouble: Trouble::new(text) });
         }
     }

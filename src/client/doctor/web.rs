@@ -71,7 +71,11 @@ pub(super) async fn greet(
         Ok(connection) => connection,
         Err(error) => {
             let Diagnosis { detail, advice, .. } = explain(&address, &error);
-            let advice = advice.unwrap_or_default().replace("emnet://", "ws://");
+            let advice = advice.unwrap_or_default().replace("emnet://", "ws://").replace(
+                "with --ca",
+                "to Node.js in NODE_EXTRA_CA_CERTS, to a browser in its settings, and to the \
+                 doctor with --ca",
+            );
             return (topic.fail(detail, advice), Vec::new());
         }
     };
