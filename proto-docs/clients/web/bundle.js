@@ -10,7 +10,7 @@ import { buildSync } from "esbuild";
 const source = resolve(process.argv[2]);
 
 function bundle(entry, outfile, options) {
-  buildSync({ entryPoints: [`${source}/${entry}`], outfile, bundle: true, target: "es2022", ...options });
+  return buildSync({ entryPoints: [`${source}/${entry}`], outfile, bundle: true, target: "es2022", ...options });
 }
 
 function embed(file, name, text) {
@@ -24,8 +24,12 @@ writeFileSync("dist/engine/engine_bg.wasm", engine);
 embed("dist/embedded-engine.js", "packed", gzipSync(engine, { level: 9 }).toString("base64"));
 
 // The worker is given its module, and never looks for it.
-bundle("worker.ts", "dist/worker.js", { format: "iife", minify: true, define: { "import.meta.url": '""' } });
+const worker = { minify: true, define: { "import.meta.url": '""' } };
+bundle("worker.ts", "dist/worker.js", { ...worker, format: "iife" });
 embed("dist/embedded-worker.js", "source", readFileSync("dist/worker.js", "utf8"));
+// Node.js evaluates its own worker's text as CommonJS.
+const { outputFiles } = bundle("nodejs/worker.ts", undefined, { ...worker, format: "cjs", platform: "node", write: false });
+embed("dist/embedded-nodejs-worker.js", "source", outputFiles[0].text);
 
 // `build` takes index.js as the sign of a whole package, so it comes last.
 for (const [platform, outfile] of [["nodejs", "dist/nodejs.js"], ["browser", "dist/index.js"]]) {

@@ -4,6 +4,7 @@ export interface ErrorFields {
   message: string;
   messages?: number;
   isExpected?: boolean;
+  cause?: unknown;
 }
 
 /** Why a call has failed, or a node has ended. The README lists the codes. */
@@ -15,8 +16,8 @@ export class EMNetChainError extends Error {
   /** For a failed delivery: whether no member that the page could count on has missed one. */
   readonly isExpected: boolean;
 
-  constructor({ code, message, messages, isExpected }: ErrorFields) {
-    super(message);
+  constructor({ code, message, messages, isExpected, cause }: ErrorFields) {
+    super(message, cause === undefined ? {} : { cause });
     this.code = code;
     this.messages = messages ?? null;
     this.isExpected = isExpected ?? false;

@@ -144,7 +144,7 @@ function enter(
   return new Promise((resolve, reject) => {
     limit.throwIfAborted();
     let isJoining = true;
-    const giveUp = (): void => stop(unavailable(options.urls, node.trouble?.text));
+    const giveUp = (): void => stop({ ...unavailable(options.urls, node.trouble?.text), cause: thread.dialError?.() });
     const finish = (): void => {
       isJoining = false;
       limit.removeEventListener("abort", giveUp);
@@ -162,7 +162,7 @@ function enter(
         resolve(node);
       } else if (event.type === "status" && event.trouble?.code === "forbidden") {
         const place = typeof location === "undefined" ? "" : ` (the page is at ${location.origin})`;
-        stop({ code: event.trouble.code, message: event.trouble.text + place });
+        stop({ code: event.trouble.code, message: event.trouble.text + place, cause: thread.dialError?.() });
       }
     };
     const [node, stop] = Node.start(thread, lease, { engine, options, identity: fromBase64(lease.identity) }, observe);
@@ -202,7 +202,7 @@ export async function join(
     void Promise.allSettled([thread.then((it) => it.stop()), lease.then((it) => it.report("ended"))]);
     signal?.throwIfAborted();
     if (error instanceof EMNetChainError) throw error;
-    throw new EMNetChainError({ code: "failed", message: `cannot start a node: ${describe(error)}` });
+    throw new EMNetChainError({ code: "failed", message: `cannot start a node: ${describe(error)}`, cause: error });
   } finally {
     clearTimeout(timer);
   }

@@ -1,11 +1,15 @@
 // The page's handle of a node.
 
+// Declares `Symbol.asyncDispose` in projects whose own `lib` lacks it.
+/// <reference lib="esnext.disposable" preserve="true" />
+
 import { type Report, WorkerConnection } from "./connection.js";
 import { EMNetChainError, type ErrorFields } from "./error.js";
 import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
 import type { Lease } from "./identity.js";
+import { ownFields, showFields } from "./inspect.js";
 import type { JoinRequest } from "./messages.js";
-import { type Data, snapshot, withBytes } from "./payload.js";
+import { type Bytes, type Data, snapshot, withBytes } from "./payload.js";
 import type { EngineThread } from "./platform.js";
 import { EventQueue } from "./queue.js";
 
@@ -22,6 +26,16 @@ type ListenerOptions<Method extends "addEventListener" | "removeEventListener"> 
 interface Refusal {
   type: "refused";
   trouble: Trouble;
+}
+
+class ChainEvent extends Event {
+  static {
+    showFields(this.prototype, "Event", (event) => ({ type: event.type, ...ownFields(event) }));
+  }
+}
+
+function roomState(version: number, bytes: Bytes): RoomState {
+  return showFields(withBytes({ version }, bytes) as RoomState, "RoomState", ownFields);
 }
 
 /** A missing id must not turn a private message into a broadcast. */
@@ -47,13 +61,35 @@ export class Node extends EventTarget {
   #room = "";
   #key = "";
   #host: Host | null = null;
-  #state = withBytes({ version: 0 }, new Uint8Array()) as RoomState;
+  #state = roomState(0, new Uint8Array());
   #trouble: Trouble | null = null;
   #refusal: ErrorFields | undefined;
   #hasMembers = false;
   #leaving: Promise<void> | undefined;
   /** Sees every event on arrival. */
   readonly #observe: (event: NodeEvent) => void;
+
+  /** `await using` calls `leave` at the end of its block, unless the node has left or detached. */
+  declare [Symbol.asyncDispose]: () => Promise<void>;
+
+  static {
+    // A browser without `await using` lacks the symbol. Compilers of that syntax then use this one.
+    const { asyncDispose = Symbol.for("Symbol.asyncDispose") } = Symbol as { asyncDispose?: symbol };
+    Object.defineProperty(this.prototype, asyncDispose, {
+      configurable: true,
+      writable: true,
+      value(this: Node): Promise<void> {
+        // An earlier `leave` or `detach` has given its error to its own caller.
+        return this.#leaving?.catch(() => undefined) ?? this.leave();
+      },
+    });
+    showFields(this.prototype, "Node", (node) => {
+      // The prototype itself has no fields, and its getters throw.
+      if (!(#id in node)) return {};
+      const { id, room, key, host, members, away, state, trouble } = node;
+      return { id, room, key, host, members, away, state, trouble };
+    });
+  }
 
   /** @internal */
   static start(
@@ -258,10 +294,10 @@ export class Node extends EventTarget {
       this.#lease.report("ended");
       const fields = report.error ?? this.#refusal;
       const error = fields ? new EMNetChainError(fields) : null;
-      this.#emit(Object.assign(new Event("close"), { error }) as NodeEvent, 0);
+      this.#emit(Object.assign(new ChainEvent("close"), { error }) as NodeEvent, 0);
     } else {
       const { type, ...fields } = JSON.parse(report.fields) as NodeEvent | Refusal;
-      const event = Object.assign(new Event(type), fields) as NodeEvent | Refusal;
+      const event = Object.assign(new ChainEvent(type), fields) as NodeEvent | Refusal;
       if (event.type === "refused") {
         this.#refusal = { code: event.trouble.code, message: event.trouble.text };
       } else {
@@ -284,7 +320,7 @@ export class Node extends EventTarget {
     } else if (event.type === "host") {
       this.#host = { id: event.id, epoch: event.epoch };
     } else if (event.type === "state") {
-      this.#state = withBytes({ version: event.version }, event.bytes) as RoomState;
+      this.#state = roomState(event.version, event.bytes);
     } else if (event.type === "status") {
       this.#id = event.id ?? this.#id;
       this.#room = event.room ?? this.#room;

@@ -43,7 +43,7 @@ export async function read(blob: Blob): Promise<Bytes> {
   try {
     return new Uint8Array(await blob.arrayBuffer());
   } catch (error) {
-    throw new EMNetChainError({ code: "invalid", message: `cannot read the Blob: ${describe(error)}` });
+    throw new EMNetChainError({ code: "invalid", message: `cannot read the Blob: ${describe(error)}`, cause: error });
   }
 }
 

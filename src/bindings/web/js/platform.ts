@@ -8,6 +8,8 @@ export interface EngineThread {
   listen(receive: (message: ToPage) => void, fail: (cause: string) => void): void;
   post(message: ToWorker, transfer: Transferable[]): void;
   stop(): void;
+  /** Returns why the latest WebSocket could not be opened. A browser does not tell. */
+  dialError?(): Error | undefined;
 }
 
 export interface Platform {

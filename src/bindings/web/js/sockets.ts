@@ -8,8 +8,8 @@ import { HELD_AFTER_MS, Redial } from "./redial.js";
 /** Beyond these unsent bytes, packets are dropped, which QUIC sees as congestion. */
 const QUEUE_BYTES = 128 * 1024;
 
-const ABNORMAL_CLOSURE = 1006;
-const POLICY_VIOLATION = 1008;
+export const ABNORMAL_CLOSURE = 1006;
+export const POLICY_VIOLATION = 1008;
 
 export class Sockets {
   readonly #sockets = new Map<number, WebSocket>();

@@ -1,37 +1,43 @@
 // Node.js as a platform. It takes the embedded copies, so that a bundled server needs no file.
 
+import { once } from "node:events";
 import { resolve } from "node:path";
 import { Worker } from "node:worker_threads";
 
-import { embeddedEngine, embeddedWorker } from "../embedded.js";
+import { embeddedEngine } from "../embedded.js";
 import { describe } from "../error.js";
-import type { Platform } from "../platform.js";
+import type { ToPage } from "../messages.js";
+import type { EngineThread, Platform } from "../platform.js";
 import { shared } from "../waiting.js";
+import { type DialRequest, serveDial } from "./dials.js";
+import { readSettings } from "./settings.js";
 import { fileStore, memoryStore } from "./stores.js";
+import type { DialFailure } from "./websocket.js";
 
-/** Gives a script the globals of a web worker. */
-function asWebWorker(source: string): string {
-  return `import("node:worker_threads").then(({ parentPort }) => {
-    globalThis.postMessage = (message, { transfer }) => parentPort.postMessage(message, transfer);
-    globalThis.addEventListener = (type, listener) => parentPort.addEventListener(type, listener);
-    ${source}
-  });`;
+async function startThread(): Promise<EngineThread> {
+  const { source } = await import("./embedded-nodejs-worker.js");
+  // The program's loaders and preloaded modules are not for this thread, whether a flag or
+  // NODE_OPTIONS names them. Without its flags, the worker is outside the permission model, so it
+  // must open no file, and connect only as settings.ts allows.
+  const worker = new Worker(source, { eval: true, execArgv: [], env: {}, workerData: readSettings() });
+  await once(worker, "message");
+  let failure: DialFailure | undefined;
+  return {
+    listen(receive, fail) {
+      worker.on("error", (error) => fail(describe(error)));
+      worker.on("message", (message: ToPage | DialRequest) => {
+        if (message.type === "dial") serveDial(message.port, (latest) => (failure = latest));
+        else receive(message);
+      });
+    },
+    post: (message, transfer) => worker.postMessage(message, transfer as ArrayBuffer[]),
+    stop: () => void worker.terminate(),
+    dialError: () => failure && Object.assign(new Error(failure.message), { code: failure.code }),
+  };
 }
 
 export const platform: Platform = {
   loadEngine: shared(async () => WebAssembly.compile(await embeddedEngine())),
-  async startThread() {
-    if (typeof WebSocket === "undefined") {
-      throw new Error(`it needs the WebSocket of Node.js 22 or later, which this ${process.version} lacks`);
-    }
-    // The program's loaders and preloaded modules are not for this thread.
-    const worker = new Worker(asWebWorker(await embeddedWorker()), { eval: true, execArgv: [] });
-    await new Promise((loaded, failed) => worker.once("message", loaded).once("error", failed));
-    return {
-      listen: (receive, fail) => void worker.on("message", receive).on("error", (error) => fail(describe(error))),
-      post: (message, transfer) => worker.postMessage(message, transfer as ArrayBuffer[]),
-      stop: () => void worker.terminate(),
-    };
-  },
+  startThread,
   identityStore: (name, file) => (file === undefined ? memoryStore(name) : fileStore(resolve(file))),
 };

@@ -1,11 +1,12 @@
 // Keeps the identities of a process, in its memory or in files.
 
-import { createReadStream } from "node:fs";
+import { constants, createReadStream } from "node:fs";
 import { link, rm, writeFile } from "node:fs/promises";
 import { buffer } from "node:stream/consumers";
 
 import { describe, EMNetChainError } from "../error.js";
 import { type IdentityStore, isIdentity, newIdentity } from "../identity.js";
+import { isPermitted, permission } from "./permission.js";
 
 const identities = new Map<string, string>();
 
@@ -34,16 +35,27 @@ async function readText(path: string): Promise<string> {
   return bytes.toString("utf8");
 }
 
+/** Fails if the file exists. The permission model disables fsync, so O_SYNC takes its place there. */
+function create(path: string, identity: string): Promise<void> {
+  const flag = constants.O_WRONLY | constants.O_CREAT | constants.O_EXCL | constants.O_SYNC;
+  return writeFile(path, `${identity}\n`, { mode: 0o600, flag, flush: !permission });
+}
+
 async function readOrCreate(path: string): Promise<string> {
   try {
     return await readText(path);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== "ENOENT") throw error;
   }
-  // The file appears whole, and never replaces that of another process.
   const [draft, identity] = [`${path}.${crypto.randomUUID()}`, newIdentity()];
+  if (!isPermitted("fs.read", draft) || !isPermitted("fs.write", draft)) {
+    // The process may have permission for this one file only.
+    await create(path, identity);
+    return identity;
+  }
+  // The file appears whole, and never replaces that of another process.
   try {
-    await writeFile(draft, `${identity}\n`, { mode: 0o600, flag: "wx", flush: true });
+    await create(draft, identity);
     await link(draft, path);
   } finally {
     await rm(draft, { force: true });
@@ -53,8 +65,9 @@ async function readOrCreate(path: string): Promise<string> {
 
 /** The file outlasts `leave`, so that others can know a bot by its key. */
 export function fileStore(path: string): IdentityStore {
-  const refuse = (cause: unknown): never => {
-    throw new EMNetChainError({ code: "invalid", message: `cannot use ${path} as identityFile: ${describe(cause)}` });
+  const refuse = (problem: unknown): never => {
+    const cause = problem instanceof Error ? problem : undefined;
+    throw new EMNetChainError({ code: "invalid", message: `cannot use ${path} as identityFile: ${describe(problem)}`, cause });
   };
   return {
     name: path,
