@@ -48,8 +48,10 @@ function fingerprint(): unknown[] {
 
 /** `--use-env-proxy` and `http.setGlobalProxyFromEnv` leave their variables in the global agents. */
 function proxyVariables(): NodeJS.ProcessEnv {
-  const [plain, secure] = [http.globalAgent, https.globalAgent] as { options?: https.AgentOptions }[];
-  return { ...(secure?.options?.proxyEnv ?? plain?.options?.proxyEnv) };
+  const agents = [http.globalAgent, https.globalAgent] as { options?: https.AgentOptions }[];
+  const [first, last = first] = agents.map(({ options }) => options?.proxyEnv).filter(Boolean);
+  // Variables that differ are from two calls, and nothing tells which of them the dispatcher has.
+  return first === last ? { ...first } : {};
 }
 
 export interface Settings {
