@@ -14,4 +14,8 @@ export default defineConfig(
     languageOptions: { parserOptions: { project: "./tsconfig.json", tsconfigRootDir: import.meta.dirname } },
     rules: { "@typescript-eslint/no-confusing-void-expression": ["error", { ignoreArrowShorthand: true }] },
   },
+  {
+    files: ["**/test/*.ts"],
+    extends: [typescript.configs.strict],
+  },
 );

@@ -4,7 +4,7 @@ use crate::web::project::Project;
 
 /// The expected errors show that no type has decayed to `any`.
 const PROGRAM: &str = r#"import { join } from "emnetchain";
-const node = await join("ws://127.0.0.1:8081", { signal: AbortSignal.timeout(1) });
+await using node = await join("ws://127.0.0.1:8081", { signal: AbortSignal.timeout(1) });
 node.addEventListener("message", ({ bytes }) => new Blob([bytes]), { once: true });
 node.removeEventListener("left", ({ id }) => id, { capture: false });
 const buffer: ArrayBuffer = node.state.bytes.buffer;
@@ -18,8 +18,8 @@ node.addEventListener("left", () => undefined, "once");"#;
 #[ignore = "needs npm and its registry, clang"]
 fn typescript_5_6_and_later_accept_the_types_with_and_without_the_dom() {
     // With "", the project uses the TypeScript version that the package itself is built with.
-    for compiler in ["typescript@5.6.3", ""] {
-        let project = Project::new(&format!("@types/node@22.20.8 {compiler}"));
+    for compiler in ["typescript@5.6.3", "", "typescript@7.1.2"] {
+        let project = Project::new(&format!("@types/node@26.6.13 {compiler}"));
         project.write("main.ts", PROGRAM);
         for platform in [
             r#""module": "nodenext", "lib": ["es2022"], "types": ["node"]"#,

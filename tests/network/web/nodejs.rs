@@ -1,15 +1,18 @@
 //! The package in Node.js.
 
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use serde_json::Value;
 
 use super::{
     Desk,
-    browser::{Browser, PACKAGE},
+    browser::{Browser, PACKAGE, build_package},
     project::Project,
 };
-use crate::{links::node::Node, support::net::Host};
+use crate::{
+    links::node::Node,
+    support::{net::Host, privileged::require, python::run_build_command},
+};
 
 const BOT: &str = r#"import { join } from "emnetchain";
 const node = await join("ws://127.0.0.1:8081", { identityFile: "bot.id" });
@@ -70,6 +73,22 @@ fn a_worker_exception_fails_the_iterator_and_every_call() {
 fn nodejs_passes_the_api_cases_of_a_web_page() {
     let (project, desk) = (Project::new(""), Desk::new(""));
     run_cases_in_nodejs(&project, desk.net.host(1));
+}
+
+#[test]
+#[ignore = "needs openssl, npm, clang"]
+fn the_package_obeys_the_proxies_trust_and_permissions_of_its_process() {
+    require(&["openssl"]);
+    build_package();
+    let mut node = Command::new("node");
+    node.args(["--test", "--test-reporter=tap", "test/nodejs.test.ts"]).current_dir(PACKAGE);
+    let report = run_build_command(node.env("EMNETCHAIN_BINARY", crate::program()));
+    let count = |name: &str| -> u32 {
+        let line = report.lines().find_map(|line| line.strip_prefix(&format!("# {name} ")));
+        line.expect(&report).parse().unwrap()
+    };
+    // A file that declares no test counts as one test that has passed.
+    assert!(count("tests") > 1 && count("pass") == count("tests"), "{report}");
 }
 
 /// Runs `test/cases.js` with the project's package, against the service on the host.

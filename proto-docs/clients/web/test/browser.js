@@ -90,7 +90,7 @@ const operations = {
     await crashed;
     await page.reload();
   },
-  permit: (page, name) => page.browserContext().overridePermissions(new URL(page.url()).origin, [name]),
+  permit: (page, name) => page.browserContext().setPermission(new URL(page.url()).origin, { permission: { name }, state: "granted" }),
   close: (page) => page.close(),
   show: (page) => page.bringToFront(),
   freeze: setFrozen,

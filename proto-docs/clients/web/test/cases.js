@@ -164,6 +164,14 @@ export async function aDetachedNodeResumes(url) {
   await Promise.all([again.leave(), bob.leave()]);
 }
 
+export async function aDisposedNodeLeaves(url) {
+  const [ada, bob] = await pair(url);
+  // What a compiler makes of `await using`, which not every browser can parse.
+  await bob[Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose")]();
+  same((await next(ada, "left")).why, "left");
+  await ada.leave();
+}
+
 export async function aJoinWaitsForACleanUp(url) {
   const [ada, bob] = await pair(url);
   void ada.broadcast("last");

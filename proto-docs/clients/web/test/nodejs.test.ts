@@ -1,0 +1,323 @@
+// The built package under the settings of a Node.js process. It needs openssl, and the service:
+// `EMNETCHAIN_BINARY=/path/to/EMNetChain node --test test/nodejs.test.ts`.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdirSync, mkdtempDisposableSync, readFileSync, statSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname } from "node:path";
+import { after, describe, test, type TestContext } from "node:test";
+import { inspect, promisify } from "node:util";
+
+import { join, type Node, type NodeEvent, type NodeEventMap } from "emnetchain";
+
+import { Routes, startService } from "./servers.ts";
+
+const PACKAGE = dirname(import.meta.dirname);
+const TIMEOUT_MS = 90_000;
+const PATIENTLY = { timeout: TIMEOUT_MS };
+const PERMISSION = ["--permission", "--allow-worker", `--allow-fs-read=${PACKAGE}`];
+
+const program = process.env.EMNETCHAIN_BINARY ?? assert.fail("set EMNETCHAIN_BINARY to the service's program");
+const directory = mkdtempDisposableSync(`${tmpdir()}/emnetchain-`);
+const service = await startService(program, directory.path);
+const CA = `${directory.path}/ca.pem`;
+after(async () => {
+  await service[Symbol.asyncDispose]();
+  directory.remove();
+});
+
+/** How a program is started. `setup` is code that runs first. */
+interface Launch {
+  flags?: string[];
+  env?: NodeJS.ProcessEnv;
+  setup?: string;
+}
+
+/** Runs code in a new process, which must succeed and exit by itself. It has `url`, and `patiently` for `join`. */
+function run(url: string, { flags = [], env = {}, setup = "" }: Launch, code: string) {
+  const source = `
+    import assert from "node:assert/strict";
+    import dns from "node:dns";
+    import fs from "node:fs";
+    import http from "node:http";
+    import tls from "node:tls";
+    ${setup};
+    const { join } = await import("emnetchain");
+    const [url, patiently] = [${JSON.stringify(url)}, { signal: AbortSignal.timeout(${String(TIMEOUT_MS / 2)}) }];
+    ${code}`;
+  const options = { cwd: PACKAGE, env, timeout: TIMEOUT_MS };
+  return promisify(execFile)(process.execPath, [...flags, "--input-type=module", "--eval", source], options);
+}
+
+function newRoom(scheme = "ws", address = `127.0.0.1:${String(service.port)}`): string {
+  return `${scheme}://${address}/${crypto.randomUUID()}`;
+}
+
+/** Joins the room of a URL from this process, and bypasses its route. The node leaves after the test. */
+async function joinDirectly(t: TestContext, url: string): Promise<Node> {
+  const node = await join(`ws://127.0.0.1:${String(service.port)}${new URL(url).pathname}`, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  t.after(() => node.leave().catch(() => undefined));
+  return node;
+}
+
+async function next<Type extends NodeEvent["type"]>(node: Node, type: Type): Promise<NodeEventMap[Type]> {
+  for await (const event of node) if (event.type === type) return event as NodeEventMap[Type];
+  assert.fail(`the node has ended without ${type}`);
+}
+
+/** A megabyte is more than a socket may queue, so it passes only if the socket reports its progress. */
+const TALK = `
+  const [ada, bob] = [await join(url, patiently), await join(url, patiently)];
+  await bob.sendTo(ada.id, new Uint8Array(1 << 20));
+  for await (const event of ada) if (event.type === "message" && event.bytes.length === 1 << 20) break;
+  await Promise.allSettled([ada.leave(), bob.leave()]);`;
+
+const TRUST = `tls.setDefaultCACertificates([fs.readFileSync("${CA}", "utf8")])`;
+const UNDICI = `const undici = await import("undici")`;
+
+const nodeProxies: Record<string, (proxy: string) => Launch> = {
+  "--use-env-proxy": (proxy) => ({ flags: ["--use-env-proxy"], env: { HTTP_PROXY: proxy, HTTPS_PROXY: proxy } }),
+  NODE_USE_ENV_PROXY: (proxy) => ({ env: { NODE_USE_ENV_PROXY: "1", HTTP_PROXY: proxy, HTTPS_PROXY: proxy } }),
+  "http.setGlobalProxyFromEnv": (proxy) => ({ setup: `http.setGlobalProxyFromEnv({ http_proxy: "${proxy}", https_proxy: "${proxy}" })` }),
+};
+
+const customProxies: Record<string, (proxy: string) => Launch> = {
+  "a global ProxyAgent": (proxy) => ({ setup: `${UNDICI}; undici.setGlobalDispatcher(new undici.ProxyAgent("${proxy}"))` }),
+  "an interceptor of the global dispatcher": (proxy) => ({
+    setup: `${UNDICI}; const agent = new undici.ProxyAgent("${proxy}");
+      undici.setGlobalDispatcher(undici.getGlobalDispatcher().compose(() => agent.dispatch.bind(agent)))`,
+  }),
+  "the later of two proxy settings": (proxy) => ({
+    flags: ["--use-env-proxy"],
+    env: { HTTP_PROXY: proxy, NO_PROXY: "127.0.0.1" },
+    setup: `http.setGlobalProxyFromEnv({ http_proxy: "${proxy}", no_proxy: "other.test" })`,
+  }),
+  "a dispatcher that overrides NO_PROXY": (proxy) => ({
+    flags: ["--use-env-proxy"],
+    env: { HTTP_PROXY: proxy, NO_PROXY: "127.0.0.1" },
+    setup: `${UNDICI}; undici.setGlobalDispatcher(new undici.EnvHttpProxyAgent({ noProxy: "" }))`,
+  }),
+};
+
+function trusting(launch: Launch): Launch {
+  return { ...launch, setup: `${launch.setup ?? ""}; ${TRUST}` };
+}
+
+describe("proxies", () => {
+  for (const [name, launch] of Object.entries({ ...nodeProxies, ...customProxies })) {
+    test(`every connection obeys ${name}`, PATIENTLY, async () => {
+      using routes = await Routes.to(service);
+      const { env, ...rest } = launch(routes.proxyUrl);
+      await run(newRoom("wss", routes.address), { ...rest, env: { ...env, NODE_EXTRA_CA_CERTS: CA } }, TALK);
+      assert.deepEqual([routes.direct, routes.proxied > 0], [0, true]);
+    });
+  }
+
+  const exemptions: Record<string, (proxy: string) => Launch> = {
+    "with NO_PROXY": (proxy) => ({ flags: ["--use-env-proxy"], env: { HTTP_PROXY: proxy, NO_PROXY: "127.0.0.1" } }),
+    "without --use-env-proxy": (proxy) => ({ env: { HTTP_PROXY: proxy } }),
+    "with a dispatcher that replaces the proxy": (proxy) => ({
+      env: { NODE_USE_ENV_PROXY: "1", HTTP_PROXY: proxy },
+      setup: `${UNDICI}; undici.setGlobalDispatcher(new undici.Agent())`,
+    }),
+  };
+  for (const [name, launch] of Object.entries(exemptions)) {
+    test(`a node connects directly ${name}`, PATIENTLY, async () => {
+      using routes = await Routes.to(service);
+      await run(newRoom("ws", routes.address), launch(routes.proxyUrl), "await (await join(url, patiently)).leave()");
+      assert.deepEqual([routes.direct > 0, routes.proxied], [true, 0]);
+    });
+  }
+
+  test("a node that reconnects obeys a proxy that was set after its join", PATIENTLY, async (t) => {
+    using routes = await Routes.to(service);
+    const code = `
+      const node = await join(url, patiently);
+      http.setGlobalProxyFromEnv({ https_proxy: "${routes.proxyUrl}" });
+      console.log("set");
+      await process.stdin.toArray();
+      await node.leave();`;
+    const running = run(newRoom("wss", routes.address), { env: { NODE_EXTRA_CA_CERTS: CA } }, code);
+    t.after(() => running.child.kill());
+    await Promise.race([running, new Promise((resolve) => running.child.stdout?.once("data", resolve))]);
+    // On a busy machine, the settings may come too late for one dial.
+    const isProxied = (): void => {
+      if (routes.proxied === 0) routes.cut();
+      assert.notEqual(routes.proxied, 0);
+    };
+    await t.waitFor(isProxied, { interval: 2000, timeout: TIMEOUT_MS / 2 });
+    running.child.stdin?.end();
+    await running;
+  });
+});
+
+describe("trust", { concurrency: 2 }, () => {
+  const refusals: Record<string, Launch> = {
+    "by default": {},
+    "after tls.setDefaultCACertificates has dropped its CA": { env: { NODE_EXTRA_CA_CERTS: CA }, setup: `tls.setDefaultCACertificates(tls.getCACertificates("bundled"))` },
+  };
+  for (const [name, launch] of Object.entries(refusals)) {
+    test(`the error names a certificate that is not trusted ${name}`, PATIENTLY, async () => {
+      const code = `
+        const error = await join(url).then((node) => node.leave(), (error) => error);
+        assert.equal(error?.code, "unavailable");
+        assert.match(error.message, /certificate is not trusted.*NODE_EXTRA_CA_CERTS/);
+        assert.equal(error.cause.code, "UNABLE_TO_VERIFY_LEAF_SIGNATURE");`;
+      await run(newRoom("wss"), launch, code);
+    });
+  }
+
+  const ways: Record<string, Launch> = {
+    NODE_EXTRA_CA_CERTS: { env: { NODE_EXTRA_CA_CERTS: CA } },
+    "--use-system-ca": { flags: ["--use-system-ca"], env: { SSL_CERT_FILE: CA } },
+    "--use-openssl-ca": { flags: ["--use-openssl-ca"], env: { SSL_CERT_FILE: CA } },
+    "tls.setDefaultCACertificates": { setup: TRUST },
+    "NODE_TLS_REJECT_UNAUTHORIZED, set from code": { setup: `process.env.NODE_TLS_REJECT_UNAUTHORIZED = "0"` },
+    "a global Agent": { setup: `${UNDICI}; undici.setGlobalDispatcher(new undici.Agent({ connect: { ca: fs.readFileSync("${CA}") } }))` },
+    "a replaced tls.connect": { setup: `const { connect } = tls; tls.connect = (options) => connect({ ...options, ca: fs.readFileSync("${CA}") })` },
+  };
+  for (const [name, launch] of Object.entries(ways)) {
+    test(`a node trusts a private CA by ${name}`, PATIENTLY, async () => {
+      await run(newRoom("wss"), launch, "await (await join(url, patiently)).leave()");
+    });
+  }
+
+  test("a node obeys --tls-max-v1.2, which the service refuses", PATIENTLY, async () => {
+    const code = `
+      const error = await join(url).then((node) => node.leave(), (error) => error);
+      assert.match(error?.cause.code, /^ERR_SSL_/);`;
+    await run(newRoom("wss"), { flags: ["--tls-max-v1.2"], env: { NODE_EXTRA_CA_CERTS: CA } }, code);
+  });
+
+  test("the doctor says how Node.js trusts a private CA", PATIENTLY, async () => {
+    await assert.rejects(promisify(execFile)(program, ["doctor", newRoom("wss")]), { stdout: /NODE_EXTRA_CA_CERTS/ });
+  });
+});
+
+describe("permissions", () => {
+  const denials: Record<string, Launch> = {
+    "without --allow-net": { flags: PERMISSION },
+    "after process.permission.drop": { flags: [...PERMISSION, "--allow-net"], setup: `process.permission.drop("net")` },
+  };
+  for (const [name, launch] of Object.entries(denials)) {
+    for (const host of ["127.0.0.1", "localhost"]) {
+      test(`a join of ${host} is denied ${name}`, PATIENTLY, async () => {
+        using routes = await Routes.to(service);
+        const code = `
+          const error = await join(url, patiently).then((node) => node.leave(), (error) => error);
+          assert.equal(error?.code, "forbidden");
+          assert.match(error.message, /--allow-net/);
+          assert.equal(error.cause.code, "ERR_ACCESS_DENIED");`;
+        await run(newRoom("ws", routes.address.replace("127.0.0.1", host)), launch, code);
+        assert.equal(routes.direct, 0);
+      });
+    }
+  }
+
+  test("a join names the missing --allow-worker", PATIENTLY, async () => {
+    const code = `
+      const error = await join(url).catch((error) => error);
+      assert.match(error.message, /--allow-worker/);
+      assert.equal(error.cause.code, "ERR_ACCESS_DENIED");`;
+    await run(newRoom(), { flags: PERMISSION.filter((flag) => flag !== "--allow-worker") }, code);
+  });
+
+  for (const scope of ["folder", "file"]) {
+    test(`a new identityFile needs permission only for its ${scope}`, PATIENTLY, async () => {
+      const [folder, file] = [`${directory.path}/${scope}`, `${directory.path}/${scope}/bot.id`];
+      mkdirSync(folder);
+      const allowed = scope === "file" ? file : folder;
+      const flags = [...PERMISSION, "--allow-net", `--allow-fs-read=${allowed}`, `--allow-fs-write=${allowed}`];
+      const code = `
+        const node = await join(url, { ...patiently, identityFile: "${file}" });
+        console.log(node.key);
+        await node.leave();`;
+      const [first, second] = [await run(newRoom(), { flags }, code), await run(newRoom(), { flags }, code)];
+      assert.equal(first.stdout, second.stdout);
+      assert.equal(statSync(file).mode & 0o777, 0o600);
+    });
+  }
+
+  test("an identityFile without permission is refused", PATIENTLY, async () => {
+    const code = `
+      const error = await join(url, { identityFile: "${directory.path}/denied.id" }).catch((error) => error);
+      assert.deepEqual([error.code, error.cause.code], ["invalid", "ERR_ACCESS_DENIED"]);`;
+    await run(newRoom(), { flags: [...PERMISSION, "--allow-net"] }, code);
+  });
+
+  test("the worker runs no module that NODE_OPTIONS preloads", PATIENTLY, async () => {
+    const [module, log] = [`${directory.path}/preload.cjs`, `${directory.path}/threads`];
+    writeFileSync(module, `require("node:fs").appendFileSync("${log}", require("node:worker_threads").threadId + "\\n")`);
+    await run(newRoom(), { env: { NODE_OPTIONS: `--require ${module}` } }, "await (await join(url, patiently)).leave()");
+    assert.equal(readFileSync(log, "utf8"), "0\n");
+  });
+});
+
+describe("a blocked thread", () => {
+  const launches: typeof nodeProxies = {
+    "no proxy": () => ({}),
+    "an import of undici": () => ({ setup: UNDICI }),
+    ...nodeProxies,
+    "--permission": () => ({ flags: [...PERMISSION, "--allow-net", `--allow-fs-read=${CA}`] }),
+  };
+  for (const [name, launch] of Object.entries(launches)) {
+    test(`its node receives and reconnects with a private CA and ${name}`, PATIENTLY, async (t) => {
+      using routes = await Routes.to(service);
+      const url = newRoom("wss", routes.address);
+      const peer = await joinDirectly(t, url);
+      // The read blocks the thread until the test ends the input.
+      const code = `
+        const node = await join(url, { ...patiently, graceMs: 30_000 });
+        await node.broadcast("blocking");
+        fs.readFileSync(0);
+        for await (const event of node) if (event.text === "after") break;
+        await node.leave().catch(() => undefined);`;
+      const running = run(url, trusting(launch(routes.proxyUrl)), code);
+      t.after(() => running.child.kill());
+      const { from } = await Promise.race([next(peer, "message"), running.then(() => assert.fail("it has exited"))]);
+      assert.ok(from);
+      await peer.sendTo(from, "before");
+      await peer.flushTo(from);
+      routes.cut();
+      await peer.sendTo(from, "after");
+      await peer.flushTo(from);
+      running.child.stdin?.end();
+      await running;
+      assert.equal(name in nodeProxies ? routes.direct : routes.proxied, 0);
+    });
+  }
+});
+
+describe("await using", () => {
+  test("leaves at the end of the block", PATIENTLY, async (t) => {
+    const url = newRoom();
+    const peer = await joinDirectly(t, url);
+    await run(url, {}, "{ await using node = await join(url, patiently); }");
+    assert.equal((await next(peer, "left")).why, "left");
+  });
+
+  test("keeps the identity of a node that has detached", PATIENTLY, async () => {
+    const code = `
+      let key;
+      {
+        await using node = await join(url, patiently);
+        key = node.key;
+        await node.detach();
+      }
+      await using node = await join(url, patiently);
+      assert.equal(node.key, key);`;
+    await run(newRoom(), {}, code);
+  });
+});
+
+test("console.log shows the fields of a node, its state and its events", PATIENTLY, async (t) => {
+  const url = newRoom();
+  const [ada, bob] = [await joinDirectly(t, url), await joinDirectly(t, url)];
+  await bob.sendTo(ada.id, "hello");
+  const event = await next(ada, "message");
+  assert.ok(event instanceof Event);
+  assert.match(inspect(event), new RegExp(`^Event {\\s+type: 'message',.*from: '${bob.id}'.*text: 'hello'`, "s"));
+  assert.match(inspect(ada), new RegExp(`^Node {\\s+id: '${ada.id}',.*members: Map.*text: ''`, "s"));
+  assert.equal(inspect({ ada }, { depth: 0 }), "{ ada: [Node] }");
+});
