@@ -49,7 +49,7 @@ impl Trace {
 
 /// A digest of the encoding of a value.
 pub(crate) fn digest(value: &(impl Serialize + ?Sized)) -> u64 {
-    let bytes = postcard::to_stdvec(value).expect("it can be encoded");
+    let bytes = postcard::to_vec(value).expect("it can be encoded");
     fold(u64::from(crc32fast::hash(&bytes)), bytes.len() as u64)
 }
 

@@ -71,7 +71,7 @@ impl FileList {
     }
 
     pub(super) fn encode(entries: &[ListEntry]) -> Result<Vec<u8>, ListError> {
-        let encode = |it| postcard::to_stdvec(it).expect("every entry can be encoded");
+        let encode = |it| postcard::to_vec(it).expect("every entry can be encoded");
         let bytes: Vec<u8> = entries.iter().flat_map(encode).collect();
         if bytes.len() as u64 > LIST_BYTES_MAX { Err(ListError::TooLong) } else { Ok(bytes) }
     }

@@ -68,7 +68,7 @@ impl TransferOffer {
     }
 
     pub(super) fn payload(&self) -> Vec<u8> {
-        let encode = |it| postcard::to_stdvec(it).expect("all details can be encoded");
+        let encode = |it| postcard::to_vec(it).expect("all details can be encoded");
         self.details.as_ref().map(encode).unwrap_or_default()
     }
 
@@ -104,7 +104,7 @@ impl<'a> TransferMessage<'a> {
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let header = postcard::to_stdvec(&(self.transfer, &self.header));
+        let header = postcard::to_vec(&(self.transfer, &self.header));
         [PREFIX, &header.expect("every header can be encoded"), self.payload].concat()
     }
 

@@ -17,7 +17,7 @@ use dimpl::{
 };
 use ring::{
     aead, agreement, digest, hmac,
-    rand::{SecureRandom as _, SystemRandom},
+    rand::SystemRandom,
     signature::{self, EcdsaKeyPair},
 };
 
@@ -234,9 +234,12 @@ impl SigningKey for HandshakeSigner {
     }
 }
 
+/// dimpl draws a nonce for every record, so ring's generator would cost a system call per packet.
+/// This is the thread's cryptographic generator, which the system seeds.
 impl SecureRandom for RingProvider {
     fn fill(&self, bytes: &mut [u8]) -> Result<(), CryptoError> {
-        SystemRandom::new().fill(bytes).map_err(failed(CryptoOperation::FillRandom))
+        rand::fill(bytes);
+        Ok(())
     }
 }
 

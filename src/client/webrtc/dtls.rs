@@ -44,8 +44,7 @@ pub(super) struct DtlsSession {
     is_connected: bool,
     handshake_bytes: usize,
     fragments: HandshakeFragments,
-    /// Takes the library's output. dimpl panics if a certificate does not fit, so until the
-    /// handshake is complete, this holds all that the peer may send.
+    /// Takes the library's output: a datagram, a payload, or the peer's certificate.
     buffer: Vec<u8>,
     outbox: Vec<Vec<u8>>,
     due_at: Instant,
@@ -67,7 +66,7 @@ impl DtlsSession {
             is_connected: false,
             handshake_bytes: 0,
             fragments: HandshakeFragments::default(),
-            buffer: vec![0; HANDSHAKE_BYTES_MAX],
+            buffer: vec![0; RECEIVED_BYTES_MAX],
             outbox: Vec::new(),
             due_at: now,
         };
@@ -136,13 +135,13 @@ impl DtlsSession {
                 Output::Connected if self.is_verified => {
                     self.is_connected = true;
                     self.fragments = HandshakeFragments::default();
-                    self.buffer = vec![0; RECEIVED_BYTES_MAX];
                 }
                 Output::PeerCert(_) | Output::Connected => {
                     return Err(DataChannelError::Fingerprint);
                 }
                 Output::ApplicationData(it) if self.is_connected => payloads.push(it.to_vec()),
-                Output::BufferTooSmall { .. } => return Err(DataChannelError::Limit),
+                // Only a certificate is longer than a datagram, and the handshake's limit bounds it.
+                Output::BufferTooSmall { needed } => self.buffer.resize(needed, 0),
                 Output::CloseNotify => return Err(DataChannelError::Closed),
                 Output::Timeout(at) => {
                     self.due_at = at;

@@ -105,10 +105,10 @@ pub fn append<T: Serialize + ?Sized>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
     let mut version = FIRST;
     loop {
         let (encoded, needed) = with_version(version, || {
-            let bytes = postcard::to_extend(&version, bytes)?;
-            postcard::to_extend(value, bytes)
+            postcard::to_extend(&version, &mut bytes)?;
+            postcard::to_extend(value, &mut bytes)
         });
-        bytes = encoded.expect("plain values encode into memory");
+        encoded.expect("plain values encode into memory");
         if needed <= version {
             return bytes;
         }
@@ -261,9 +261,9 @@ mod tests {
     }
 
     /// Decodes without checking that this binary supports the version.
-    fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, postcard::Error> {
-        let (version, rest) = postcard::take_from_bytes::<u32>(bytes)?;
-        with_version(version, || postcard::from_bytes(rest)).0
+    fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Undecodable> {
+        let (version, rest) = postcard::take_from_bytes::<u32>(bytes).unwrap();
+        with_version(version, || postcard::from_bytes(rest)).0.or(Err(Undecodable::Malformed))
     }
 
     #[test]

@@ -341,7 +341,7 @@ pub(crate) fn encode_answer(
 /// Shortens the lists of chain listeners and reflectors until they fit `CLIENT_ADDRS_BYTES_MAX`.
 fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
     let mut addrs = addrs.clone();
-    while postcard::to_stdvec(&addrs).expect("it can be encoded").len() > CLIENT_ADDRS_BYTES_MAX {
+    while postcard::to_vec(&addrs).expect("it can be encoded").len() > CLIENT_ADDRS_BYTES_MAX {
         let most = addrs.chains.len().max(addrs.reflectors.len()) - 1;
         addrs.chains.truncate(most);
         addrs.reflectors.truncate(most);
@@ -398,7 +398,7 @@ fn encode(version: u16, refusal: Option<PeerRefusal>, body: &impl Serialize) -> 
     bytes.extend(version.to_le_bytes());
     bytes.push(refusal.map_or(0, PeerRefusal::code));
     bytes.extend([0; 2]);
-    let mut bytes = postcard::to_extend(body, bytes).expect("it can be encoded");
+    postcard::to_extend(body, &mut bytes).expect("it can be encoded");
     let length = u16::try_from(bytes.len() - HEAD_BYTES).expect("it is short");
     bytes[HEAD_BYTES - 2..HEAD_BYTES].copy_from_slice(&length.to_le_bytes());
     bytes
