@@ -26,21 +26,21 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests make network namespaces and mounts.
       options: --privileged --init
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the releases are built from the history
+          fetch-depth: 0 # the last release is built from the history
       - uses: actions/cache@v5
         with:
           path: ~/.cache/emnetchain
-          key: ci-${{ hashFiles('Cargo.lock', '.ci/install') }}
+          key: ci-${{ hashFiles('.ci/install') }}
           restore-keys: ci-
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v3 # for prebuilt tools, which take minutes to compile
         with:
@@ -54,11 +54,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [release, search MINUTES=120]
+        target: [release, platforms, search MINUTES=240]
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Also loop devices, which appear in the host's /dev.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -67,7 +67,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - uses: mamba-org/setup-micromamba@v3 # for Doxygen, and the oldest and the newest Python
         with:

@@ -25,7 +25,7 @@ jobs:
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v6
@@ -40,7 +40,7 @@ jobs:
       - if: matrix.parts == 'npm'
         uses: actions/setup-node@v6
         with:
-          node-version: 22
+          node-version: 26
       - if: matrix.parts == 'npm'
         run: rustup target add wasm32-unknown-unknown && sudo apt-get update && sudo apt-get install -y clang llvm
       - run: .ci/dist ${{ matrix.parts }}

@@ -5,7 +5,7 @@
 # Add `--build-arg FEATURES=otlp` to let the instance export traces, or
 # `--build-arg PROFILE=release` for a faster build.
 
-FROM rust:1.95-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 WORKDIR /src
 COPY . .
 ARG FEATURES=

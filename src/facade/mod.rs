@@ -1,7 +1,7 @@
 //! The public API: the items of the inner crates that every later release keeps.
 //!
 //! Each module but `client` is rebuilt here from a list, so a new `pub` item of an inner crate does
-//! not become API. `tests/releases/run api` fails if a path vanishes, or the service gains one.
+//! not become API.
 
 /// Rebuilds modules of the service, from entries of the form `name = path: ITEM...;`. Submodules
 /// follow the items in braces.
@@ -10,7 +10,7 @@ macro_rules! frozen {
     ($($name:ident = $($path:ident)::+: $($item:ident)* $({ $($inner:tt)* })?;)*) => {$(
         /// Internals of the service, which stay public because a release has had them.
         pub mod $name {
-            #[allow(unused_imports, reason = "some modules have no public item")]
+            #[allow(unused_imports, unreachable_pub, reason = "some modules have no public item")]
             pub use emnetchain_service::$($path)::+::{$($item),*};
             $(frozen! { $($inner)* })?
         }

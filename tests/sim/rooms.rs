@@ -94,7 +94,7 @@ impl Writer {
             let request = json!({
                 "msg": "SET_STATE", "id": id, "epoch": epoch, "version": version, "data": data,
             });
-            self.pending = Some((request, u64::MAX)).filter(|_| lines.len() <= LINES_MAX);
+            self.pending = (lines.len() <= LINES_MAX).then_some((request, u64::MAX));
             self.next_at = now_ms() + world.rng.between(100, 900);
         }
         if let Some((request, sent_on)) = self.pending.as_mut().filter(|it| it.1 != connection) {

@@ -352,7 +352,7 @@ impl Registration {
     /// it from the count of [`Outbox::allow_moves`].
     pub(super) fn take_move(&self) -> bool {
         let allowed = &self.outbox.moves_allowed;
-        allowed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()
+        allowed.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()
     }
 
     pub(super) fn rules(&self) -> Rules {

@@ -358,7 +358,7 @@ impl Told {
     ) -> Vec<KnownClient> {
         let (id, socket, source) = key.clone();
         let known = seen.known.contains(&(socket, source)) && !self.v2_sockets.contains(&socket);
-        let me = (socket, source, Some(id.clone()).filter(|_| !known));
+        let me = (socket, source, (!known).then(|| id.clone()));
         self.requests.push(Request {
             session,
             source,
@@ -558,7 +558,7 @@ fn has_ended(seen: Seen<'_>, session: SessionId, why: Ended) -> bool {
 /// Returns the partners that a session gets in a step.
 fn told(applied: &Applied, session: SessionId) -> Vec<Endpoint> {
     let messages = applied.effects.iter().filter_map(|effect| match effect {
-        Effect::Tell { session: to, message, .. } => Some(message).filter(|_| *to == session),
+        Effect::Tell { session: to, message, .. } => (*to == session).then_some(message),
         Effect::Release { .. } | Effect::Refuse { .. } => None,
     });
     messages.filter_map(partner_of).collect()

@@ -195,7 +195,7 @@ mod tests {
                 map.remove((2 * key, key + 7));
             }
             for key in 0..2000 {
-                let expected = Some(key + 7).filter(|_| !(removes && is_removed(key)));
+                let expected = (!(removes && is_removed(key))).then_some(key + 7);
                 assert_eq!(map.get(&(2 * key)).copied(), expected);
                 assert_eq!(map.get(&(2 * key + 1)), None);
             }

@@ -35,7 +35,7 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 pub(super) const RECORD_PREFIX: u8 = b'R';
 
 /// The key of the stamp, which holds the image's log position, record count and digest.
-pub(super) const STAMP: [u8; 1] = [b'S'];
+pub(super) const STAMP: [u8; 1] = *b"S";
 
 /// The keys whose values are split into several pieces, and the number of pieces of each value.
 pub(super) type LongValues = BTreeMap<Vec<u8>, u8>;

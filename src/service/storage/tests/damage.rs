@@ -133,7 +133,7 @@ async fn an_image_that_contradicts_its_stamp_is_damaged() {
             let (_, value) = db.first().unwrap().unwrap();
             db.insert(image::record_key(1 << 40), value).unwrap();
         },
-        |db| drop(db.remove([b'S']).unwrap()),
+        |db| drop(db.remove(b"S").unwrap()),
         |db| drop(db.insert(b"x", b"of no known kind").unwrap()),
     ];
     for (number, tamper) in tampers.into_iter().enumerate() {
