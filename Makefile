@@ -6,9 +6,9 @@ EXAMPLE = deploy/emnetchain.example.toml
 WEB = proto-docs/clients/web
 HEADER = proto-docs/clients/c/emnetchain.h
 MINUTES ?= 60
-DEMO_PROGRAM = $(abspath $(or $(CARGO_TARGET_DIR),target))/debug/EMNetChain
+DEMO_PROGRAM = $(shell bash -c 'source .ci/cargo.sh && built EMNetChain $(CARGO) build')
 
-.PHONY: help run demo demo-wifi npm-package program manual docs fix header release search advisories mutants \
+.PHONY: help run demo demo-wifi npm-package program manual docs fix header release platforms search advisories mutants \
 	dist bench performance
 
 define HELP
@@ -25,8 +25,10 @@ Documentation, in target/docs/site
 Checks (CONTRIBUTING.md)
   cargo test         the quick tests, which need only Rust
   .ci/run            checks a change, with fixed seeds (root)
-  make release       builds and checks the files of a release, and resumes where it stopped (root)
-  make search        plays new seeds for MINUTES (default 60); ONLY="a b" selects searches (root)
+  make release       builds and checks the files of a release (root)
+  make platforms     checks ARM, Windows, macOS, Firefox, WebKit and .NET (root)
+  make search        plays new seeds and the long tests for MINUTES (default 60); ONLY="a b" selects
+                     searches (root)
 
 Tools
   make fix           format, apply clippy's fixes, and regenerate the example configuration and the
@@ -37,8 +39,8 @@ Tools
   make advisories    check the dependencies for known vulnerabilities (needs the internet)
   make mutants       run mutation tests on a 20 % sample; PIECE=0/8 runs the first eighth of the sample
   make bench         run all benchmarks
-  make performance   measure the figures of proto-docs/performance.md (root); STAGES="a b" selects some,
-                     and BASELINE=PROGRAM compares them with another build
+  make performance   measure the figures of proto-docs/performance.md, and check the promised times (root);
+                     STAGES="a b" selects some, and BASELINE=PROGRAM compares them with another build
 
 Environment variables for tests
   EMNETCHAIN_TEST_PROGRAM=PATH     run the network tests against another build of the server
@@ -55,7 +57,10 @@ help:
 	@echo "$$HELP_TEXT"
 
 release:
-	@tests/stages/release
+	@tests/stages/run dist notices gate features packages api-reference
+
+platforms:
+	@tests/stages/run arm systems platform-suites firefox
 
 search:
 	@tests/stages/search $(MINUTES) $(ONLY)

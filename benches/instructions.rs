@@ -3,8 +3,8 @@
 //!
 //! Each step runs in its own process, and only the work inside [`measured`] is counted. The run
 //! fails if a count exceeds its baseline in `benches/instructions.txt` by more than [`TOLERANCE`].
-//! The baselines hold for the build of `tests/stages/run instructions`. Set `UPDATE_GOLDENFILES=1`
-//! to rewrite them.
+//! The baselines hold for the build of `make performance STAGES=instructions`. Set
+//! `UPDATE_GOLDENFILES=1` to rewrite them.
 
 #![expect(
     clippy::print_stdout,

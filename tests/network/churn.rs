@@ -9,6 +9,7 @@ use std::{
 use emnetchain::clock;
 
 use crate::{
+    checks_speed,
     fleet::{Fault, Fleet},
     hosted::Hosted,
     is_soak,
@@ -124,7 +125,7 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     let (nodes, seconds) = if is_soak() { (50, SOAK_SECONDS) } else { (16, 15) };
-    let (mut hosted, mut chance) = (Hosted::shared(ROUND_TRIP_MS), TestRng::new());
+    let (mut hosted, mut chance) = (Hosted::new(ROUND_TRIP_MS), TestRng::new());
     let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
     let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
     let history = inject(&mut fleet, &hosted.net, Duration::from_secs(seconds), &mut chance);
@@ -144,7 +145,7 @@ fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
         (timeline.time_to_return(node, at).unwrap_or_else(|| panic!("never back: {label}")), label)
     });
     let back = report("back after waking", returns.collect(), 95);
-    if is_soak() {
+    if checks_speed() {
         assert!(gap <= HEAL_TIME_MAX, "a gap lasted for {gap:?}");
         assert!(heal <= HEAL_TIME_MAX && back <= RETURN_TIME_MAX, "p99 {heal:?}, p95 {back:?}");
     }
@@ -166,7 +167,7 @@ fn assert_in_both_languages(
     idle_max: Duration,
     scenario: impl Fn(&mut Fleet, &Net) -> Duration + Sync,
 ) {
-    let mut hosted = Hosted::shared(ROUND_TRIP_MS);
+    let mut hosted = Hosted::new(ROUND_TRIP_MS);
     let fleets = [0, 1].map(|index| {
         let (first, language) = (first_site + index * nodes, Language::BOTH[usize::from(index)]);
         (language, Fleet::start(&mut hosted, first..first + nodes, |_| language))
@@ -177,7 +178,10 @@ fn assert_in_both_languages(
             scope.spawn(move || {
                 let time = scenario(&mut fleet, net);
                 eprintln!("{language:?}: linked after {time:.2?}");
-                assert!(time <= if is_soak() { idle_max } else { BUSY_TIME_MAX }, "{language:?}");
+                assert!(
+                    time <= if checks_speed() { idle_max } else { BUSY_TIME_MAX },
+                    "{language:?}"
+                );
             });
         }
     });

@@ -4,14 +4,12 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    sync::MutexGuard,
     time::Duration,
 };
 
 use tempfile::TempDir;
 
 use crate::{
-    exclusive,
     manual::{ROOT, blocks, page},
     program,
     support::{
@@ -75,22 +73,17 @@ pub(crate) struct Hosted {
     flags: &'static [&'static str],
     /// Empty unless a test has called [`Self::control_disks`].
     disks: BTreeMap<u8, Syncs>,
-    _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
 impl Hosted {
     /// Follows the hosting guide, on hosts with this round-trip time between any two of them.
     pub(crate) fn new(round_trip_ms: u64) -> Self {
-        Self::with(round_trip_ms, &[], Some(exclusive()))
+        Self::with(round_trip_ms, &[])
     }
 
-    /// As [`Self::new`], with more flags for the instances. The `exclusive` lock is optional.
-    pub(crate) fn with(
-        round_trip_ms: u64,
-        flags: &'static [&'static str],
-        exclusive: Option<MutexGuard<'static, ()>>,
-    ) -> Self {
-        Self::running(Path::new(program()), round_trip_ms, flags, exclusive)
+    /// As [`Self::new`], with more flags for the instances.
+    pub(crate) fn with(round_trip_ms: u64, flags: &'static [&'static str]) -> Self {
+        Self::running(Path::new(program()), round_trip_ms, flags)
     }
 
     /// As [`Self::with`], for another program than the one under test.
@@ -98,10 +91,9 @@ impl Hosted {
         built: &Path,
         round_trip_ms: u64,
         flags: &'static [&'static str],
-        exclusive: Option<MutexGuard<'static, ()>>,
     ) -> Self {
         let [build, _, check, _, _, _] = blocks(&page("deploy/HOSTING.md"), "shell");
-        let mut hosted = Self::without_hosts(built, flags, exclusive);
+        let mut hosted = Self::without_hosts(built, flags);
         for id in INSTANCES {
             hosted.add_host(id);
             hosted.net.delay(id, Duration::from_millis(round_trip_ms) / 4);
@@ -115,7 +107,7 @@ impl Hosted {
 
     /// Sets up only host 1, as a single server: the guide's instance without its Raft settings.
     pub(crate) fn single_server(flags: &'static [&'static str]) -> Self {
-        let mut hosted = Self::without_hosts(Path::new(program()), flags, None);
+        let mut hosted = Self::without_hosts(Path::new(program()), flags);
         hosted.add_host(1);
         hosted.net.name(&[1]);
         hosted.check_out(
@@ -131,17 +123,13 @@ impl Hosted {
         hosted
     }
 
-    fn without_hosts(
-        built: &Path,
-        flags: &'static [&'static str],
-        _exclusive: Option<MutexGuard<'static, ()>>,
-    ) -> Self {
+    fn without_hosts(built: &Path, flags: &'static [&'static str]) -> Self {
         require(&["curl", "systemd-sysusers"]);
         // The last block needs systemd itself, and is run by `recipes::systemd`.
         let [_, install, _, chat, tls, _] = blocks(&page("deploy/HOSTING.md"), "shell");
         let (net, dir, instances) = (Net::new(), TempDir::new().unwrap(), BTreeMap::new());
         let (built, disks) = (built.to_owned(), BTreeMap::new());
-        Self { instances, net, chat, install, tls, dir, built, flags, disks, _exclusive }
+        Self { instances, net, chat, install, tls, dir, built, flags, disks }
     }
 
     /// Creates the checkout on the operator's own machine, and runs these commands in it.

@@ -3,9 +3,8 @@
 use std::{thread, time::Duration};
 
 use crate::{
-    exclusive,
+    checks_speed,
     hosted::{Hosted, INSTANCES},
-    is_soak,
     support::{
         eventually,
         net::{Access, SERVICE_NAME},
@@ -17,14 +16,6 @@ const HOME: u8 = 10;
 
 /// The longest time from the start of a newcomer's process to its WELCOME.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(3);
-
-impl Hosted {
-    /// As [`Self::new`], for a scenario that mostly waits. Only the long form checks tight
-    /// deadlines, so only the long form takes the `exclusive` lock.
-    pub(crate) fn shared(round_trip_ms: u64) -> Self {
-        Self::with(round_trip_ms, &[], is_soak().then(exclusive))
-    }
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Outage {
@@ -75,7 +66,7 @@ impl Outage {
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn newcomers_join_while_any_one_instance_is_unavailable() {
     use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
-    let mut hosted = Hosted::shared(100);
+    let mut hosted = Hosted::new(100);
     hosted.add_client(HOME, Access::Home);
     // Warm Python's bytecode cache, as an installation does, so that compiling is not measured.
     hosted.chat(HOME, Language::Python, SERVICE_NAME, "first").succeed();
@@ -101,7 +92,7 @@ fn newcomers_join_while_any_one_instance_is_unavailable() {
             outage.end(&mut hosted, id);
         }
     }
-    assert!(!is_soak() || slowest <= JOIN_TIME_MAX, "the slowest took {slowest:?}");
+    assert!(!checks_speed() || slowest <= JOIN_TIME_MAX, "the slowest took {slowest:?}");
 }
 
 /// Starts a node of each language at two new sites, and waits until they have exchanged lines.
@@ -126,7 +117,7 @@ pub(crate) fn assert_linked(chats: &mut [Terminal; 2]) {
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn one_name_serves_both_address_families() {
     use Access::{Carrier, DualStack, Home, Ipv6Only};
-    let mut hosted = Hosted::shared(100);
+    let mut hosted = Hosted::new(100);
     let pairs = [[Ipv6Only, Ipv6Only], [DualStack, Home], [Carrier, DualStack]];
     for (site, kinds) in (HOME..).step_by(2).zip(pairs) {
         assert_chat(&mut hosted, site, kinds, &format!("emnet://{SERVICE_NAME}/room{site}"));
@@ -136,7 +127,7 @@ fn one_name_serves_both_address_families() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
-    let mut hosted = Hosted::shared(0);
+    let mut hosted = Hosted::new(0);
     hosted.add_client(11, Access::Home);
     hosted.add_client(12, Access::Symmetric);
     let ada = hosted.chat(11, Language::Rust, SERVICE_NAME, "ada");
@@ -150,7 +141,7 @@ fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn nodes_with_tls_fail_over_to_instances_that_the_dns_name_omits() {
-    let mut hosted = Hosted::shared(100);
+    let mut hosted = Hosted::new(100);
     let authority = hosted.enable_tls();
     hosted.net.name(&[1]);
     let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {

@@ -61,7 +61,7 @@ fn entries_of(ledger: &[String], node: u8) -> Vec<usize> {
 fn the_ledger_survives_a_killed_host_and_fences_a_paused_one() {
     const ENTRIES: usize = 30;
     wheel_python();
-    let mut hosted = Hosted::shared(40);
+    let mut hosted = Hosted::new(40);
     (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
     let mut nodes: Vec<_> = (0..4).map(|number| LedgerNode::start(&hosted, number)).collect();
 

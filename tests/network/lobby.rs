@@ -51,7 +51,7 @@ fn last_scores(player: &Terminal, marker: &str) -> BTreeMap<String, u64> {
 
 fn play(count: u8) {
     wheel_python();
-    let mut hosted = Hosted::shared(40);
+    let mut hosted = Hosted::new(40);
     (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
     let mut players: Vec<_> = (0..count).map(|number| join(&hosted, number)).collect();
     sleep(Duration::from_secs(2));
@@ -119,7 +119,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     }
     let keys = &*keys.to_str().unwrap().to_owned().leak();
     let flags = Box::leak(Box::new(["--access-keys-file", keys, "--access-tokens", "required"]));
-    let mut hosted = Hosted::with(40, flags, None);
+    let mut hosted = Hosted::with(40, flags);
     (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
     let [ada, bob, cy, eve] = ["ada", "bob", "cy", "eve"].map(|user| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));

@@ -1,8 +1,7 @@
 //! The service as users meet it: on separate hosts, with delay, behind one DNS name, with clients
 //! behind NATs, and set up by the commands of the manual.
 //!
-//! Run as root:
-//! `cargo harness --test network -- --ignored --nocapture --test-threads 4 --skip faults::`.
+//! Run a module as root: `cargo harness --test network links:: -- --ignored --test-threads 2`.
 //! `EMNETCHAIN_SOAK=1` selects the long form. [`faults`] injects faults on the same test network,
 //! [`partial`] measures the service while a path or a disk half works, [`links`] links neighbours
 //! behind every kind of NAT, and [`web`] runs browsers there.
@@ -47,10 +46,10 @@ mod uses;
 mod web;
 mod webkit;
 
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 
 use emnetchain_test_support as support;
-use support::is_soak;
+use support::{checks_speed, is_soak};
 
 /// Returns the program under test. `EMNETCHAIN_TEST_PROGRAM` may name another build of it, by an
 /// absolute path that ends in `EMNetChain`.
@@ -58,10 +57,4 @@ fn program() -> &'static str {
     static GIVEN: LazyLock<Option<String>> =
         LazyLock::new(|| std::env::var("EMNETCHAIN_TEST_PROGRAM").ok());
     GIVEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_EMNetChain"))
-}
-
-/// Takes the lock that runs scenarios one at a time. They check deadlines, so they need the CPU.
-fn exclusive() -> MutexGuard<'static, ()> {
-    static LOCK: Mutex<()> = Mutex::new(());
-    LOCK.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -40,13 +40,13 @@ fn find(hosted: &Hosted, is_leader: bool) -> u8 {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn an_idle_cluster_is_stable_at_100_ms() {
-    assert_stable(&mut Hosted::shared(100));
+    assert_stable(&mut Hosted::new(100));
 }
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn an_idle_cluster_is_stable_at_300_ms_and_fails_over() {
-    let mut hosted = Hosted::shared(300);
+    let mut hosted = Hosted::new(300);
     assert_stable(&mut hosted);
     hosted.kill(find(&hosted, true));
     for language in Language::BOTH {
@@ -57,7 +57,7 @@ fn an_idle_cluster_is_stable_at_300_ms_and_fails_over() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn one_far_follower_keeps_its_clients() {
-    let mut hosted = Hosted::shared(0);
+    let mut hosted = Hosted::new(0);
     let follower = find(&hosted, false);
     hosted.net.delay(follower, Duration::from_millis(150));
     assert_stable(&mut hosted);
@@ -77,7 +77,7 @@ fn numbers_from(chat: &Terminal, sender: &str) -> Vec<u32> {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3"]
 fn nodes_behind_nats_pipe_lines_while_instances_are_killed_in_turn() {
-    let mut hosted = Hosted::shared(100);
+    let mut hosted = Hosted::new(100);
     let all: Vec<u32> = (1..=1000).collect();
     let homes =
         [(11, Language::Rust, "ada"), (12, Language::Python, "bob"), (13, Language::Rust, "cy")];

@@ -30,28 +30,29 @@ fn compile(source: &Path, include: &Path) -> Command {
 
 /// The release's `layout.c` asserts every number and offset of the release's header.
 #[test]
-#[ignore = "needs cc and the released binary: tests/releases/run"]
+#[ignore = "needs cc, the git history"]
 fn the_header_keeps_the_released_numbers_and_fields() {
     require(&["cc"]);
-    let layout = Released.prepared("released/baseline/tests/network/c_library/layout.c").unwrap();
-    let mut compiler = compile(&layout, &Current.python_dir().join("c"));
+    let layout = Released.file("tests/network/c_library/layout.c");
+    let mut compiler = compile(&layout, &Current.file("proto-docs/clients/c"));
     run_build_command(compiler.args(["-std=c11", "-fsyntax-only"]));
 }
 
 #[test]
-#[ignore = "needs cc, mono and the released binary: tests/releases/run"]
+#[ignore = "needs cc, mono, the git history"]
 fn the_released_games_play_on_the_current_library_through_either_service() {
     require(&["cc", "mcs", "mono"]);
     let (dir, library) = (TempDir::new().unwrap(), INSTALLED.join("lib"));
     let [old_header, new_header, csharp] = ["old", "new", "Game.exe"].map(|it| dir.path().join(it));
     for (game, header) in [(&old_header, Released), (&new_header, Current)] {
-        let mut compiler = compile(&Released.example("game.c"), &header.python_dir().join("c"));
+        let mut compiler =
+            compile(&Released.example("game.c"), &header.file("proto-docs/clients/c"));
         // Link by the soname, which is how a program built with the release loads the library.
         compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(&library);
         run_build_command(compiler.arg("-o").arg(game));
     }
     // Compile with both wrappers. The release's wrapper comes last, so that build is run.
-    for wrapper in [Current, Released].map(|it| it.python_dir().join("c/EMNetChain.cs")) {
+    for wrapper in [Current, Released].map(|it| it.file("proto-docs/clients/c/EMNetChain.cs")) {
         let out = format!("-out:{}", csharp.display());
         run_build_command(
             Command::new("mcs").arg(out).arg(Released.example("Game.cs")).arg(wrapper),

@@ -11,8 +11,14 @@ use tempfile::TempDir;
 
 use crate::{
     Version::{self, Current, Released},
-    support::{Client, Finish as _, Service, operator::read_status, reconnect, repaired},
+    support::{
+        Client, Finish as _, Service, operator::read_status, process::Terminal, reconnect, repaired,
+    },
 };
+
+/// The fixtures of the releases after 0.2.0.
+const RELEASES: [&str; 7] =
+    ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417", "f93c3b4c"];
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
@@ -36,11 +42,10 @@ fn restored_clients(version: Version, backup: &Path) -> f64 {
 }
 
 #[test]
-#[ignore = "needs the released binary: tests/releases/run"]
+#[ignore = "needs the git history"]
 fn the_backups_of_all_releases_are_restored() {
-    for backup in ["v0.2.0", "rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"]
-        .map(|it| fixture(it).join("chain.backup"))
-    {
+    for release in ["v0.2.0"].into_iter().chain(RELEASES) {
+        let backup = fixture(release).join("chain.backup");
         let clients = restored_clients(Current, &backup);
         assert!(clients > 0.0, "{backup:?}");
         assert_eq!(clients, restored_clients(Released, &backup), "{backup:?}");
@@ -56,7 +61,7 @@ fn copy_of(release: &str) -> TempDir {
 
 #[test]
 fn the_released_data_directories_pass_the_check_and_give_the_same_backup() {
-    for release in ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417"] {
+    for release in RELEASES {
         let dir = copy_of(release);
         let (data, backup) = (dir.path().join("data"), dir.path().join("backup"));
         succeed(Current.command().args(["check", "--data-dir"]).arg(&data));
@@ -97,6 +102,24 @@ fn the_data_directory_of_7979b5a4_keeps_a_grace_a_replaced_node_and_a_receipt() 
 #[test]
 fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() {
     assert_keeps_a_grace_a_replaced_node_and_a_receipt("e9024417", 12);
+}
+
+#[test]
+fn the_data_directory_of_f93c3b4c_keeps_a_grace_a_replaced_node_and_a_receipt() {
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("f93c3b4c", 13);
+}
+
+/// The fixture has a full game of two seats, and a game with a free seat.
+#[test]
+fn the_data_directory_of_f93c3b4c_keeps_its_matches_and_a_grant_to_write() {
+    let dir = copy_of("f93c3b4c");
+    let service = Current.serve(&dir.path().join("data"), Vec::new());
+    service.wait_ready();
+    let url = format!("emnet://{}/duel", service.chain());
+    let player = Terminal::spawn(Current.chat(&url, "ned").args(["--seats", "2", "--quick-match"]));
+    player.expect("* max is here");
+    let room = read_status(&service, "/api/v1/room?chain=notes").to_string();
+    assert!(room.contains(r#""write":true"#), "{room}");
 }
 
 /// The fixture's log has a policy change, and a finished repair in a room that was dropped later.

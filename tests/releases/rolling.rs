@@ -37,15 +37,15 @@ fn operate(version: Version, cluster: &Cluster, id: usize, words: &[&str]) -> bo
 }
 
 /// Has each instance lead in turn, so that each version replicates to the other.
-fn rotate_leadership(cluster: &Cluster, load: &Load, old: Version) {
+fn rotate_leadership(cluster: &Cluster, load: &Load) {
     for id in cluster.ids() {
         eventually(&format!("instance {id} leads"), || {
-            operate(old, cluster, id, &["transfer-leader", &id.to_string()]);
+            operate(Released, cluster, id, &["transfer-leader", &id.to_string()]);
             (cluster.status(id)["leader"] == id).then_some(())
         });
         load.wait_for(5);
         compare(cluster, load);
-        for version in [old, Current] {
+        for version in [Released, Current] {
             eventually(&format!("{version:?} reads the status of instance {id}"), || {
                 operate(version, cluster, id, &["status"]).then_some(())
             });
@@ -71,51 +71,42 @@ fn issuer_at(cluster: &Cluster, id: usize) -> Value {
 }
 
 #[test]
-#[ignore = "needs the released binary: tests/releases/run"]
+#[ignore = "needs the git history"]
 fn a_released_cluster_is_upgraded_under_load() {
-    upgrade_under_load(Released);
-}
-
-pub(crate) fn upgrade_under_load(old: Version) {
-    let (dir, has_rooms) = (tempfile::tempdir().unwrap(), old.rules() >= 7);
+    let dir = tempfile::tempdir().unwrap();
     let flags = ["--emnet-addr", "127.0.0.1:0", "--access-keys-file", &keys_file(dir.path())];
-    let mut cluster = Cluster::new(&flags[..if has_rooms { 4 } else { 2 }]);
+    let mut cluster = Cluster::new(&flags);
     cluster.make_certificates();
     for id in cluster.ids() {
-        start(&mut cluster, id, old);
+        start(&mut cluster, id, Released);
     }
     cluster.wait_ready();
-    let host = has_rooms.then(|| rooms::play(cluster.at(1)));
+    let host = rooms::play(cluster.at(1));
     let load = Load::begin(&cluster);
     load.wait_for(10);
 
     // The first instance is rolled back once, as an operator may do until the rules are raised.
-    for (id, version) in [(1, Current), (1, old), (1, Current), (2, Current), (3, Current)] {
+    for (id, version) in [(1, Current), (1, Released), (1, Current), (2, Current), (3, Current)] {
         restart_as(&mut cluster, &load, id, version);
-        rotate_leadership(&cluster, &load, old);
+        rotate_leadership(&cluster, &load);
     }
     let rules = |id| cluster.status(id)["rules"].clone();
     assert!(
-        cluster.ids().all(|id| rules(id) == old.rules()),
+        cluster.ids().all(|id| rules(id) == Released.rules()),
         "only an operator or an hour raises them"
     );
-    let certifies = old.rules() >= 7;
-    assert!(cluster.ids().all(|id| issuer_at(&cluster, id).is_string() == certifies));
-    if old.rules() == 7 {
-        rooms::assert_grants_wait(cluster.at(3));
-    }
-    rooms::assert_seats_wait(cluster.at(3));
+    assert!(cluster.ids().all(|id| issuer_at(&cluster, id).is_string()));
     eventually("the rules are raised", || {
         operate(Current, &cluster, 2, &["upgrade"]).then_some(())
     });
     let newest = Current.rules();
     eventually("all apply them", || cluster.ids().all(|id| rules(id) == newest).then_some(()));
-    rotate_leadership(&cluster, &load, old);
+    rotate_leadership(&cluster, &load);
     // After this restart, the instance relies on data that both versions have written.
     restart_as(&mut cluster, &load, 1, Current);
     let issuers: Vec<_> = cluster.ids().map(|id| issuer_at(&cluster, id)).collect();
     assert!(issuers.iter().all(|it| it.is_string() && *it == issuers[0]), "{issuers:?}");
-    host.inspect(|host| rooms::assert_kept(cluster.at(1), host));
+    rooms::assert_kept(cluster.at(1), &host);
     let (joined, kept) = load.end();
     assert_nothing_is_lost(&cluster, joined, &kept);
 }

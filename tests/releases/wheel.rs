@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::{
     Version::{Current, Released},
-    support::{process::Terminal, python::wheel_python},
+    support::{process::Terminal, python::wheel_python, release},
 };
 
 fn example(file: &str, arguments: &[&str]) -> Terminal {
@@ -13,7 +13,7 @@ fn example(file: &str, arguments: &[&str]) -> Terminal {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
+#[ignore = "needs python3, maturin, the git history"]
 fn the_released_examples_talk_with_a_released_node() {
     let (service, _dir) = Current.serve_alone();
     for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
@@ -30,7 +30,7 @@ fn the_released_examples_talk_with_a_released_node() {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
+#[ignore = "needs python3, maturin, the git history"]
 fn the_released_ledger_commits_the_entries_of_each_node() {
     let (service, _dir) = Current.serve_alone();
     let url = format!("emnet://{}", service.chain());
@@ -58,7 +58,7 @@ asyncio.run(main())
 "#;
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
+#[ignore = "needs python3, maturin, the git history"]
 fn the_released_device_sends_its_file() {
     let (service, dir) = Current.serve_alone();
     let (url, file) = (format!("emnet://{}", service.chain()), dir.path().join("file"));
@@ -70,7 +70,7 @@ fn the_released_device_sends_its_file() {
 }
 
 #[test]
-#[ignore = "needs python3, maturin and the released binary: tests/releases/run"]
+#[ignore = "needs python3, maturin, the git history"]
 fn the_released_lobby_keeps_the_scores_of_its_players() {
     let (service, _dir) = Current.serve_alone();
     let url = format!("emnet://{}/game", service.chain());
@@ -84,5 +84,22 @@ fn the_released_lobby_keeps_the_scores_of_its_players() {
     for player in &mut players {
         player.expect(r#"scores: {"ada": "#);
         player.expect_exit(0);
+    }
+}
+
+/// It builds the released wheel, for which CI has no time.
+#[test]
+#[ignore = "long"]
+fn programs_on_the_released_and_on_the_current_wheel_greet_each_other() {
+    let released = release::build("wheel");
+    for server in [Released, Current] {
+        let (service, _dir) = server.serve_alone();
+        let url = format!("emnet://{}", service.chain());
+        let mut old = Command::new(&released);
+        let old =
+            Terminal::named("old", old.arg("-IBu").arg(Released.example("greet.py")).arg(&url));
+        let new = example("greet.py", &[&url]);
+        old.expect("hello, you");
+        new.expect("hello, you");
     }
 }

@@ -2,24 +2,11 @@
 # Runs named stages and reports on them. The caller defines the array STAGES and the function
 # `stage NAME`. A stage that is named in WAIVE still runs, but its failure does not fail the run.
 
-# More than four of the slow tests' clusters would starve each other on a busy machine.
-export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
-
 read -ra waived <<<"${WAIVE:-}"
 failed=() results=() started=()
 
 # contains WORD LIST...
 contains() { [[ " ${*:2} " == *" $1 "* ]]; }
-
-# matches NAME PATTERN...
-matches() {
-    local pattern
-    for pattern in "${@:2}"; do
-        # shellcheck disable=SC2053 # a pattern
-        [[ $1 != $pattern ]] || return 0
-    done
-    return 1
-}
 
 # Rejects misspelt stages and waivers before anything runs.
 check_names() {

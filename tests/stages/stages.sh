@@ -1,115 +1,55 @@
 # shellcheck shell=bash
-# The stages of `.ci/run` and `make release`. Each stage belongs to exactly one of them.
+# The stages of `.ci/run` and of the commands below it: one function `stage_NAME` for each.
 
+source .ci/cargo.sh
 source tests/stages/runner.sh
-source tests/stages/suites.sh
+source tests/stages/tests.sh
 # Where .ci/install puts its tools.
 export PATH=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/bin:$PATH
+TARGET=$(target_directory)
 
-# Test programs are found as cargo finds them, so a new one gets a stage without being listed.
-mapfile -t PROGRAMS < <(
-    shopt -s nullglob
-    printf '%s\n' tests/*.rs tests/*/main.rs | cut -d/ -f2 | sed 's/\.rs$//' | sort
-)
-# The `compat` stages run this one whole.
-COMPAT_PROGRAM=releases
+stage() { "stage_$1"; }
 
-STAGES=(fmt manual python shell deny clippy doc web c test extra dist ignored-lib)
-for program in "${PROGRAMS[@]}"; do
-    [ "$program" != "$COMPAT_PROGRAM" ] || continue
-    mapfile -t -O "${#STAGES[@]}" STAGES < <(ignored_stages "$program")
-done
-STAGES+=(compat-{api,programs,processes,earlier} dependent features firefox instructions notices)
-STAGES+=(arm packages platforms api-reference long-{links,web,crowds,partial,back-end})
+# For a run that nextest does not watch. Without `--foreground`, neither a terminal's Ctrl-C nor the
+# signal that stops the background stages would reach the command.
+bounded() { timeout --foreground --kill-after=30 45m "$@"; }
 
-# The stages of `make release`. CI runs all others, new ones included.
-# `ignored-system-recipes` runs the recipes under Docker and systemd, and `ignored-system-arm` runs the
-# builds for ARM under an emulator.
-RELEASE_STAGES=(
-    ignored-{lib,model,sim} 'ignored-cluster*' 'ignored-service*' 'ignored-system*' 'ignored-*-long' 'long-*'
-    ignored-network ignored-network-{dist,faults,frontend,histories,recovery,released,soak,uses,webkit}
-    api-reference arm compat-earlier dist features firefox instructions notices packages platforms
-)
-# These suites run only in their long form, which checks the times that the manual promises.
-LONG_FORM_STAGES=(ignored-network ignored-network-{frontend,histories,recovery,uses,web-long})
+# --- .ci/run
 
-stage() {
-    if matches "$1" 'long-*' "${LONG_FORM_STAGES[@]}"; then export EMNETCHAIN_SOAK=1; fi
-    if matches "$1" "${RELEASE_STAGES[@]}" && matches "$1" 'long-*' 'ignored-network*'; then use_shipped_files; fi
-    case $1 in
-        ignored-*) run_ignored "${1#ignored-}" ;;
-        *) "stage_$1" ;;
-    esac
-}
+stage_install() { .ci/install debian python nextest cargo-deny web manual; }
 
-# Waits in tests have their own bounds; this bound is for an unattended run that hangs all the same.
-# Without `--foreground`, `timeout` leaves the process group. Neither a terminal's Ctrl-C nor the
-# signal that stops the background stages would then reach the tests.
-bounded() {
-    local limit=45m options=() # several stages take half an hour
-    [ "$(nice)" -le 0 ] || limit=120m options=(--foreground) # it gets little processor time
-    if { : </dev/tty; } 2>/dev/null; then options=(--foreground); fi
-    timeout "${options[@]}" --kill-after=30 "$limit" "$@"
-}
-
-# The network tests of a release run the program that the stage `dist` has built. Their long forms
-# also use its wheel.
-use_shipped_files() {
-    EMNETCHAIN_TEST_PROGRAM=$(realpath -e "${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/dist/EMNetChain")
-    EMNETCHAIN_TEST_WHEEL=$(realpath -e "${CARGO_TARGET_DIR:-target}"/artifacts/*.whl)
-    export EMNETCHAIN_TEST_PROGRAM EMNETCHAIN_TEST_WHEEL
-}
-
-harness() { bounded cargo harness --locked --no-fail-fast "$@"; }
-
-# These builds let later stages start at once.
-stage_build-harness() {
-    harness --quiet --no-run --tests
-    # Several other builds start with the dependencies of `cargo test`.
-    tests/stages/copy-dependencies "${CARGO_TARGET_DIR:-target}"/{harness,debug}
-}
+# The tests would make these builds themselves, but beside other tests and within their timeouts.
+stage_build() { cargo test --locked --quiet --no-run; }
+stage_build-harness() { cargo harness --locked --quiet --no-run --tests; }
 stage_build-wheel() { proto-docs/clients/native/build; }
-stage_build-baseline() { tests/releases/run baseline; }
-stage_build-crowd() { cargo build --locked --quiet --release --example crowd; }
+stage_build-baseline() { tests/releases/build program; }
 
 stage_fmt() { cargo fmt --all --check; }
 
+# The linters have a directory of their own, so that they hold no lock for which a test's build waits.
+lint() { CARGO_BUILD_WARNINGS=deny cargo "$@" --locked --quiet --target-dir "$TARGET/lint"; }
+
 stage_clippy() {
-    cargo clippy --locked --quiet --all-targets --all-features -- -D warnings
+    lint clippy --all-targets --all-features
     # With the bindings, clippy also sees the library with `client` alone.
-    cargo clippy --locked --quiet --all-targets --workspace \
-        --exclude={EMNetChain,emnetchain-{client,common,fuzz,service,test-support}} -- -D warnings
+    lint clippy --all-targets --workspace --exclude={EMNetChain,emnetchain-{client,common,fuzz,service,test-support}}
 }
 
-stage_doc() {
-    # `--examples` enables the dev-dependencies' features, so clippy has checked every dependency.
-    RUSTDOCFLAGS='-D warnings' cargo doc --locked --quiet --no-deps --all-features \
-        --document-private-items --lib --bins --examples
-}
+# `--examples` enables the dev-dependencies' features, so clippy has checked every dependency.
+stage_doc() { lint doc --no-deps --all-features --document-private-items --lib --bins --examples; }
 
 # `make manual`: renders the manual, and checks its links and its table of contents.
 stage_manual() { .ci/docs/build; }
-
-# `make docs`: the same, with the client's API reference for each language.
-stage_api-reference() { .ci/docs/build api; }
 
 # Builds the npm package, and lints its TypeScript and JavaScript.
 stage_web() { proto-docs/clients/web/build check; }
 
 # The C header must be up to date, and the library must build and pass its unit tests.
 stage_c() {
-    local work=${CARGO_TARGET_DIR:-target}/c
     proto-docs/clients/c/build
-    make --silent header HEADER="$work/emnetchain.h"
-    diff proto-docs/clients/c/emnetchain.h "$work/emnetchain.h"
-    bounded cargo test --locked --package emnetchain-c --lib --target-dir "$work"
-}
-
-# The tests of pages, which otherwise run in Chromium.
-stage_firefox() {
-    export EMNETCHAIN_TEST_BROWSER=firefox
-    run_ignored network-web
-    run_ignored network-released
+    make --silent header HEADER="$TARGET/c/emnetchain.h"
+    diff proto-docs/clients/c/emnetchain.h "$TARGET/c/emnetchain.h"
+    bounded cargo test --locked --package emnetchain-c --lib
 }
 
 # These predate the linters, and get functional changes only.
@@ -128,7 +68,7 @@ stage_python() {
         echo "$file"
         ruff check --quiet --no-cache "$file" || status=1
         [[ $file == tests/* ]] || MYPYPATH=src/bindings/python/python mypy --strict \
-            --allow-untyped-calls --follow-imports=silent --cache-dir target/mypy "$file" || status=1
+            --allow-untyped-calls --follow-imports=silent --cache-dir "$TARGET/mypy" "$file" || status=1
     done
     return "$status"
 }
@@ -142,136 +82,83 @@ stage_shell() {
 
 stage_deny() { cargo deny --locked --workspace check bans licenses sources; }
 
-# The README's command, with the number of threads from .cargo/config.toml, and with the open file
-# limit of a login shell. Containers and CI machines usually have a higher limit.
-# An instance on up to two cores uses tokio's single-thread scheduler, and the other stages test
-# that there. The variable selects the multi-thread scheduler.
+# The README's command, with the open file limit of a login shell. Containers and CI machines usually
+# have a higher limit. An instance on up to two cores uses tokio's single-thread scheduler, and the other
+# stages test that there. The variable selects the multi-thread scheduler.
 stage_test() {
     ulimit -Sn 1024
-    TOKIO_WORKER_THREADS=4 bounded env -u RUST_TEST_THREADS cargo test --locked --no-fail-fast
+    TOKIO_WORKER_THREADS=4 bounded cargo test --locked --no-fail-fast
 }
 
-# The quick tests that `cargo test` does not build, and the tests that it ignores because they are
-# slow, or need Linux or IPv6.
-stage_extra() {
-    local quick all ignored extra
-    quick=$(list_tests cargo test --locked --quiet --tests --)
-    all=$(list_tests harness --quiet --tests --)
-    ignored=$(list_tests harness --quiet --tests -- --ignored)
-    extra=$(ignored_tests extra harness --quiet --tests)
-    [ -n "$extra" ]
-    # shellcheck disable=SC2046,SC2086 # lists of names
-    harness --tests -- --include-ignored --exact $extra $(comm -23 <(echo "$all") <(sort -u <<<"$quick"$'\n'"$ignored"))
-}
+# CI's other tests, in two stages, so that the first can run while the second's builds are made.
+readonly NEEDS_BUILDS='binary(releases) | binary(network) & test(/^web::/)'
+stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($NEEDS_BUILDS)"; }
+stage_suites-pages-and-releases() { tests_of_ci | run_tests --profile ci -E "$NEEDS_BUILDS"; }
 
-# run_ignored PROGRAM[-SUITE]: the other ignored tests, as suites.sh divides them.
-run_ignored() {
-    local program suite names selection=(--lib)
-    IFS=- read -r program suite <<<"$1"
-    [ "$program" = lib ] || selection=(--test "$program")
-    if [ "$program" = network ]; then
-        RUST_TEST_THREADS=$(nproc)
-        # A bundler's build would starve the browser of a test beside it.
-        [[ $suite != frontend && -z ${EMNETCHAIN_SOAK:-} ]] || RUST_TEST_THREADS=1
-    fi
-    names=$(ignored_tests other harness --quiet "${selection[@]}" | select_tests "$program" "$suite")
-    # `long-partial` keeps these faults up for longer.
-    [ "$1" != network-partial-long ] || names=$(grep -v ::tls:: <<<"$names")
-    # shellcheck disable=SC2086 # a list of names
-    [ -z "$names" ] || harness "${selection[@]}" -- --ignored --exact $names
-}
+# The last release's Rust examples compile against today's library.
+stage_released-examples() { tests/releases/build examples; }
 
-# long_form THREADS FILTER...: the long forms of network tests whose short forms CI runs.
-long_form() { harness --test network -- --ignored --nocapture --test-threads "$@"; }
+# --- make release
 
-stage_long-links() { long_form 1 links::{matrix::all_pairs,start::,chains::,recovery::,delivery::,soak::,coturn::}; }
-
-stage_long-web() { long_form 1 web::{paths,figures}::; }
-
-# An unoptimised crowd could not reconnect its members in time.
-stage_long-crowds() {
-    stage_build-crowd
-    EMNETCHAIN_TEST_CROWD=$(realpath "${CARGO_TARGET_DIR:-target}/release/examples/crowd") long_form 1 crowds::
-}
-
-# Each test mostly waits for ten minutes, so all run at once.
-stage_long-partial() { long_form 18 partial::{,long::}tls::; }
-
-stage_long-back-end() {
-    stage_build-baseline
-    harness --test releases --test protocol -- --ignored --nocapture --test-threads 1 counter:: backend::load:: broken_sockets::
-}
-
-# A folder of its own, so that target/debug/EMNetChain never has the made-up rules.
-test_all_features() {
-    local target=${CARGO_TARGET_DIR:-target}
-    tests/stages/copy-dependencies "$target/debug" "$target/features/debug"
-    bounded cargo test --locked --all-features --target-dir "$target/features" "$@"
-}
-
-# Prints cargo's option for each target that has code behind a feature.
-targets_with_features() {
-    local program
-    echo --lib
-    for program in "${PROGRAMS[@]}"; do
-        if grep -rqsE '^ *#!?\[cfg.*feature = "(otlp|test-rules)' "tests/$program" "tests/$program.rs"; then
-            echo "--test=$program"
-        fi
-    done
-}
-
-# Tests that exist only with `otlp` or `test-rules`, and stored formats under those features.
-stage_features() {
-    local target default all added
-    for target in $(targets_with_features); do
-        default=$(list_tests harness --quiet "$target" --)
-        all=$(list_tests test_all_features --quiet "$target" --)
-        # Tests that only this build has, and those of stored bytes, which new rules must not change.
-        mapfile -t added < <(
-            comm -13 <(echo "$default") <(echo "$all")
-            grep -E 'codec|fixtures|golden' <<<"$all"
-        )
-        [ ${#added[@]} = 0 ] || test_all_features "$target" -- --include-ignored --exact "${added[@]}"
-    done
-}
-
-# Instructions per request, against benches/instructions.txt.
-stage_instructions() {
-    valgrind --version
-    cargo bench --locked --profile harness --features extra-tests --bench instructions
-}
-
-# The compatibility check, whose pages run in `ignored-network-released`.
-stage_compat-api() {
-    # Installed here because it compiles for minutes, and CI runs this stage in the background.
-    .ci/install cargo-semver-checks
-    bounded tests/releases/run api
-}
-
-stage_compat-programs() { bounded tests/releases/run programs; }
-
-stage_compat-processes() { bounded tests/releases/run processes; }
-
-stage_compat-earlier() {
-    tests/releases/run baseline
-    harness --test releases -- --ignored aged::
-    bounded tests/releases/run --earlier
-}
-
-# `make dist`, whose files `ignored-network-dist` uses.
+# `make dist`: the one optimised build.
 stage_dist() { .ci/dist; }
-
-# The builds for ARM, which `ignored-system-arm` uses, and their unit tests.
-stage_arm() { tests/platforms/arm; }
 
 # The licence notices that those files ship must be up to date.
 stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
 
-# A new project that depends on our crate, without our lock file.
-stage_dependent() { bounded tests/packages/run dependent; }
+# The service, the simulators, the recipes, the network and the shipped files. The network tests run
+# the shipped program.
+stage_gate() {
+    local part shipped=$TARGET/tmp/shipped
+    rm -rf "$shipped"
+    mkdir -p "$shipped"
+    tar -xzf "$TARGET"/artifacts/EMNetChain-*.tar.gz -C "$shipped" --strip-components=1
+    # First the builds, because no deadline of a test holds beside a compiler.
+    stage_build-wheel
+    proto-docs/clients/c/build
+    for part in program package wheel; do tests/releases/build "$part"; done
+    tests_of_release | EMNETCHAIN_TEST_PROGRAM=$shipped/EMNetChain run_tests
+}
+
+# The tests that exist only with `otlp` or `test-rules`, and those of stored bytes, which new rules must
+# not change. The build has its own directory, so that target/debug/EMNetChain never has the made-up rules.
+stage_features() {
+    local usual all options=(--run-ignored all --lib --test={cluster,model,service})
+    usual=$(list_tests "${HARNESS[@]}" "${options[@]}")
+    share_compiled_crates
+    options+=(--all-features --target-dir "$TARGET/features")
+    all=$(list_tests "${options[@]}")
+    {
+        comm -13 <(echo "$usual") <(echo "$all")
+        grep -E 'codec|fixtures|golden' <<<"$all"
+    } | run_listed "${options[@]}"
+}
 
 # Every way to install. It needs PyPI.
 stage_packages() { bounded tests/packages/run; }
 
+# `make docs`: the manual, with the client's API reference for each language.
+stage_api-reference() { .ci/docs/build api; }
+
+# --- make search
+
+# The tests for which no other command has time. The excluded modules are searches of their own.
+stage_long-tests() { ignored_tests 'group(search) - test(/^(churn|soak|partial::long::tls)::/)' | run_tests; }
+
+# --- make platforms
+
+# The builds for ARM, and their unit tests.
+stage_arm() { tests/platforms/arm; }
+
 # Type checks for macOS, Android and iOS, and the Windows builds of the program and the C library under Wine.
-stage_platforms() { bounded tests/platforms/run; }
+stage_systems() { bounded tests/platforms/run; }
+
+# The builds for ARM under an emulator, WebKit, .NET, and the tests that only Firefox has.
+stage_platform-suites() { ignored_tests 'group(platforms)' | run_tests; }
+
+# The tests of pages, which otherwise run in Chromium.
+stage_firefox() {
+    ignored_tests 'binary(network) & test(/^(web|released)::/) - group(search)' | EMNETCHAIN_TEST_BROWSER=firefox run_tests
+}
+
+mapfile -t STAGES < <(compgen -A function stage_ | sed 's/^stage_//')

@@ -29,6 +29,7 @@ pub mod privileged;
 pub mod process;
 pub mod proofs;
 pub mod python;
+pub mod release;
 pub mod site;
 pub mod slow;
 pub mod strangers;
@@ -65,29 +66,33 @@ fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
 }
 
-/// Returns the folder of this build, such as `target/debug`. Tests run from its `deps`.
-fn profile_folder() -> PathBuf {
-    std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned()
-}
-
-/// Returns the path of the program under test. `CARGO_BIN_EXE_*` is not set for this crate.
+/// Returns the path of the program under test. Cargo names it only when it runs a test, not when
+/// it compiles this crate.
 fn program() -> PathBuf {
-    profile_folder().join("EMNetChain")
+    std::env::var_os("CARGO_BIN_EXE_EMNetChain").expect("Cargo runs the test").into()
 }
 
-/// Returns whether `EMNETCHAIN_SOAK=1` asks for the long form of a test. That form expects an idle
-/// machine, and also checks timings.
+/// Returns whether `EMNETCHAIN_SOAK=1` asks for the long form of a test.
 pub fn is_soak() -> bool {
     std::env::var_os("EMNETCHAIN_SOAK").is_some_and(|value| value == "1")
+}
+
+/// Returns whether `EMNETCHAIN_CHECK_SPEED=1` asks for the assertions of a time or a rate. They
+/// hold only on an idle machine, so only `make performance` sets it.
+pub fn checks_speed() -> bool {
+    std::env::var_os("EMNETCHAIN_CHECK_SPEED").is_some_and(|value| value == "1")
 }
 
 /// Returns a free loopback address, for an instance that keeps it across restarts. The port is
 /// below the ephemeral range, so the system does not give it to another socket meanwhile.
 pub fn free_address() -> SocketAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
+    // nextest runs each test in a process of its own, and numbers the processes that run at once.
+    let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").map(|it| it.parse::<u32>().unwrap());
+    let (first, count) = slot.map_or((10_000, 20_000), |it| (10_000 + it % 20 * 1000, 1000));
     let tried = || {
         let number = NEXT.fetch_add(1, Ordering::Relaxed) + std::process::id() * 37;
-        let port = u16::try_from(10_000 + number % 20_000).expect("in range");
+        let port = u16::try_from(first + number % count).expect("in range");
         // The probe must not listen. A child process that another thread is starting holds a copy
         // of the socket for a moment, and a listening copy would block the port.
         let probe = tokio::net::TcpSocket::new_v4().ok()?;
@@ -736,6 +741,11 @@ pub fn make_fifo(path: &Path) {
 pub fn build_example(name: &str) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
-    python::run_build_command(cargo.current_dir(repository()));
-    profile_folder().with_file_name("debug/examples").join(name)
+    cargo.arg("--message-format=json-render-diagnostics").current_dir(repository());
+    let messages = python::run_build_command(&mut cargo);
+    let path_in = |line: &str| {
+        let message: serde_json::Value = serde_json::from_str(line).unwrap();
+        message["executable"].as_str().filter(|_| message["target"]["name"] == name).map(Into::into)
+    };
+    messages.lines().find_map(path_in).expect("Cargo has built it")
 }

@@ -1,8 +1,6 @@
 //! Checks style and structure: the layers, the line width, and that generated pages match the code.
 //! `UPDATE_GOLDENFILES=1 cargo test --test tidy` regenerates those pages.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod client_core;
 mod errors;
 #[cfg(feature = "extra-tests")]

@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use tempfile::TempDir;
 
-use crate::{files, root};
+use crate::root;
 
 pub(crate) fn run(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
@@ -99,105 +99,64 @@ fn a_waiver_covers_only_the_stage_that_it_names() {
     }
 }
 
-#[test]
-#[ignore = "needs bash, awk"]
-fn each_ignored_test_belongs_to_exactly_one_stage() {
-    let dir = TempDir::new().unwrap();
-    for (module, text) in [("disk", "#[ignore]"), ("slow_disk", "#[ignore]"), ("helper", "")] {
-        let folder = dir.path().join("tests/app").join(module);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("mod.rs"), text).unwrap();
-    }
-    fs::write(dir.path().join("tests/app/disk/long.rs"), "").unwrap();
+/// Runs a command of `tests/stages/tests.sh` with a stand-in for Cargo, whose call fails if it
+/// matches `failing`.
+fn select(command: &str, failing: &str) -> (i32, String) {
     let script = r#"
         set -euo pipefail
-        source "$0"
-        for stage in $(ignored_stages app); do
-            IFS=- read -r _ program suite <<<"$stage"
-            echo "$stage:" $(printf '%s\n' "$@" | select_tests "$program" "$suite")
-        done"#;
-    let mut bash = Command::new("bash");
-    bash.args(["-c", script]).arg(root().join("tests/stages/suites.sh")).current_dir(&dir);
-    bash.args(["disk", "disk::a", "file::disk::b", "helper::c", "slow_disk::disk::d"]);
-    bash.args(["disk::long", "disk::long::e"]);
-    let expected = "ignored-app: disk file::disk::b helper::c\n\
-                    ignored-app-disk: disk::a disk::long\n\
-                    ignored-app-disk-long: disk::long::e\n\
-                    ignored-app-slow_disk: slow_disk::disk::d\n";
-    assert_eq!(run(&mut bash), (0, expected.to_owned()));
-}
-
-#[test]
-#[ignore = "needs bash, awk"]
-fn each_ignored_test_is_sorted_by_its_reason() {
-    let script = r#"
-        set -euo pipefail
-        source tests/stages/suites.sh
-        program() {
-            [[ $* != *--list ]] || { echo 'a: test'; return; }
-            printf 'test %s\n' 'a ... ignored, slow' 'b ... ignored, needs IPv6' 'c ... ok' \
-                'd ... ignored, needs root' 'e ... ignored' 'result: ok. 1 passed; 4 ignored;'
+        source tests/stages/tests.sh
+        cargo() {
+            case $* in
+                $FAILING) return 1 ;;
+                'nextest run'*) echo "ran ${*: -4}" ;;
+                *'not group(*)') printf 'app %s\n' slow long ;;
+                *'group(release)') echo 'app root' ;;
+                'nextest list'*extra-tests) printf 'app %s\n' quick extra ;;
+                'nextest list'*) echo 'app quick' ;;
+                harness*) printf 'test %s\n' 'slow ... ignored, slow' 'long ... ignored, long' ;;
+            esac
         }
-        echo $(ignored_tests extra program) / $(ignored_tests other program)"#;
-    let output = run(Command::new("bash").args(["-c", script]).current_dir(root()));
-    assert_eq!(output, (0, "a b / d e\n".to_owned()));
+        "#;
+    let mut bash = Command::new("bash");
+    run(bash.args(["-c", &[script, command].concat()]).env("FAILING", failing).current_dir(root()))
 }
 
 #[test]
-#[ignore = "needs bash, git"]
-fn a_stage_runs_again_unless_it_has_passed_with_the_same_inputs() {
-    let script = r#"
-        set -euo pipefail
-        source "$0/runner.sh"
-        source "$0/passed.sh"
-        stage() { echo ran; eval "$ACTION"; }
-        run_unless_passed check client"#;
-    let (dir, target) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-    let has_run = |before: &str, action: &str| {
-        let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("{before}; {script}")]).arg(root().join("tests/stages"));
-        bash.env("ACTION", action).env("CARGO_TARGET_DIR", target.path()).current_dir(&dir);
-        let (code, output) = run(&mut bash);
-        assert_eq!(code, 0, "{output}");
-        output.contains("ran")
-    };
-    assert!(has_run("git init -q; echo 1 >service; echo 1 >client; git add .", "false"));
-    assert!(has_run(":", "echo 2 >service"), "a failure is not remembered");
-    assert!(has_run("echo 1 >service", ":"), "an input changed during the stage");
-    assert!(!has_run(":", ":") && !has_run("echo 2 >client", ":"));
-    for change in ["echo 3 >service", "touch new", "rm service", "export EMNETCHAIN_TEST_SEED=1"] {
-        assert!(has_run(change, ":"), "{change}");
+#[ignore = "needs bash, awk"]
+fn ci_and_a_release_divide_the_tests_that_cargo_test_leaves_out() {
+    assert_eq!(select("tests_of_ci | run_tests", ""), (0, "ran -- --exact extra slow\n".into()));
+    assert_eq!(
+        select("tests_of_release | run_tests", ""),
+        (0, "ran -- --exact root long\n".into())
+    );
+}
+
+#[test]
+#[ignore = "needs bash, awk"]
+fn a_stage_fails_if_its_list_of_tests_is_empty_or_incomplete() {
+    assert_ne!(select(": | run_tests", "").0, 0);
+    for failing in ["*oneline", "*extra-tests", "*not group*", "harness*"] {
+        assert_ne!(select("tests_of_ci | run_tests", failing).0, 0, "{failing}");
+    }
+    for failing in ["*group(release)", "*not group*", "harness*"] {
+        assert_ne!(select("tests_of_release | run_tests", failing).0, 0, "{failing}");
     }
 }
 
 #[test]
-fn the_services_test_stages_use_no_client_library() {
-    let folders = ["sim", "model", "network/faults", "network/partial", "network/thin"];
-    for file in folders.iter().flat_map(|it| files(&format!("tests/{it}"), &[".rs"])) {
-        let text = fs::read_to_string(&file).unwrap();
-        let uses = ["emnetchain::client", "client::Node", "\"node\"", "::node(", "python::"];
-        assert!(!uses.iter().any(|it| text.contains(it)), "{}", file.display());
-    }
-}
-
-#[test]
-#[ignore = "needs awk"]
-fn only_listed_additions_to_the_api_are_accepted() {
+#[ignore = "needs bash"]
+fn scripts_find_a_program_wherever_cargo_puts_it_and_never_a_stale_one() {
     let dir = TempDir::new().unwrap();
-    let accepts = |listed: &str, lint: &str, findings: &str| {
-        let report = format!("--- failure {lint}: text ---\n\nFailed in:\n{findings}");
-        fs::write(dir.path().join("listed"), listed).unwrap();
-        fs::write(dir.path().join("report"), report).unwrap();
-        let mut awk = Command::new("awk");
-        awk.args(["-v", "status=100", "-f"]).arg(root().join("tests/releases/findings.awk"));
-        run(awk.args(["listed", "report"]).current_dir(&dir)).0 == 0
+    let build = |source: &str| {
+        fs::write(dir.path().join("src/main.rs"), source).unwrap();
+        let script = r#"set -euo pipefail; source "$0"; path=$(built app cargo build); "$path""#;
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script]).arg(root().join(".ci/cargo.sh")).current_dir(&dir);
+        run(bash.env_remove("CARGO_TARGET_DIR").env("CARGO_BUILD_TARGET_DIR", "another folder"))
     };
-    let (listed, added) = ("variant Command:Mark", "enum_variant_added");
-    let mark = "  variant Command:Mark in src/service/registry/command.rs:9\n";
-    assert!(accepts(listed, added, mark));
-    assert!(!accepts("", added, mark));
-    assert!(!accepts(listed, "enum_variant_marked_non_exhaustive", mark));
-    assert!(!accepts(listed, added, &format!("{mark}{}", mark.replace("Mark", "Marker"))));
-    assert!(!accepts(listed, added, "  variant Command:Mark in src/cli/mod.rs:9\n"));
-    assert!(!accepts(listed, added, ""), "a failure that cannot be parsed is still a failure");
+    let create = "cargo init --quiet --vcs none --name app && cargo generate-lockfile --quiet";
+    assert_eq!(run(Command::new("bash").args(["-c", create]).current_dir(&dir)).0, 0);
+    assert_eq!(build(r#"fn main() { print!("it ran") }"#), (0, "it ran".into()));
+    let (code, output) = build("no program");
+    assert!(code != 0 && !output.contains("it ran"), "{output}");
 }

@@ -12,7 +12,7 @@ use super::{
     size,
     watch::Watch,
 };
-use crate::{exclusive, is_soak, program};
+use crate::program;
 
 /// Longer than a small room's interval between member list updates. A large room batches joins.
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
@@ -49,7 +49,6 @@ fn measure_join(program: &str) -> Duration {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn joins_among_many_watchers_displace_nobody() {
-    let _exclusive = is_soak().then(exclusive);
     crowd_program();
     let cost = measure_join(program());
     if let Some(baseline) = baseline() {

@@ -1,7 +1,6 @@
 //! What the recovery scenarios share: a service with a crowd, its observers, and the final checks.
 
 use std::{
-    sync::MutexGuard,
     thread,
     time::{Duration, Instant},
 };
@@ -14,7 +13,7 @@ use super::{
     talkers::{Delivery, Talkers},
     watch::Watch,
 };
-use crate::{exclusive, is_soak, soak_oracle::Life, web::browser::build_package};
+use crate::{is_soak, soak_oracle::Life, web::browser::build_package};
 
 const ROOM_SIZE: usize = 4;
 
@@ -37,7 +36,6 @@ pub(super) struct Scenario {
     pub(super) instances: Instances,
     /// The crowd's counters before the first fault.
     initial: Counts,
-    _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
 /// The state of the crowd when a recovery begins.
@@ -49,7 +47,6 @@ pub(super) struct Mark {
 
 impl Scenario {
     pub(super) fn start(setup: Setup, count: usize) -> Self {
-        let _exclusive = is_soak().then(exclusive);
         // Builds come first, because the test network reaches no registry.
         crowd_program();
         if is_soak() {
@@ -76,7 +73,7 @@ impl Scenario {
             thread::sleep((joined_at + BACKOFF_RESET).saturating_duration_since(clock::now()));
         }
         let initial = members.counts();
-        Self { talkers, watch, members, instances, initial, _exclusive }
+        Self { talkers, watch, members, instances, initial }
     }
 
     pub(super) fn mark(&mut self) -> Mark {

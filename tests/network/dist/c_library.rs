@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::artifact;
 use crate::{
     c_library::CProject,
-    exclusive,
     hosted::Hosted,
     links::node::Node,
     manual::{ROOT, blocks, page},
@@ -64,12 +63,11 @@ fn last_lap(output: &str, id: &str) -> Option<u8> {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, g++, cmake, the tools of `make dist`"]
 fn c_and_cpp_share_a_room_with_python_and_a_page_through_the_loss_of_the_leader() {
-    let _alone = exclusive();
     let project = released_project("gnu");
     project.build_games();
     wheel_python();
     build_package();
-    let mut hosted = Hosted::with(40, &[], None);
+    let mut hosted = Hosted::with(40, &[]);
     let kinds = [Access::Home, Access::Symmetric, Access::Carrier, Access::Masquerade];
     (10..).zip(kinds).for_each(|(site, kind)| hosted.add_client(site, kind));
     let [url, page_url] = new_urls();
@@ -147,7 +145,6 @@ fn two_hundred_joins_and_leaves_show_no_error_and_no_growth_under_the_sanitizer(
 
 fn check_cycles(flags: &str, wrapper: &str) {
     require(&["valgrind"]);
-    let _alone = exclusive();
     let project = released_project("gnu");
     project.build_test("cycles", flags);
     let desk = Desk::new("");
@@ -164,7 +161,6 @@ fn check_cycles(flags: &str, wrapper: &str) {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, strace, the tools of `make dist`"]
 fn the_released_library_passes_the_tests_of_the_debug_build() {
-    let _alone = exclusive();
     let project = released_project("gnu");
     project.check_interface();
     project.check_empty_polls();
@@ -180,7 +176,6 @@ fn the_released_library_passes_the_tests_of_the_debug_build() {
 #[ignore = "needs root, nft, dnsmasq, g++, cmake, musl-gcc, the tools of `make dist`"]
 fn the_library_for_musl_runs_in_a_dynamic_and_in_a_static_program() {
     require(&["musl-gcc", "zig"]);
-    let _alone = exclusive();
     let project = released_project("musl");
     project.run("nm -gj --defined-only emnetchain/lib/*.a >names; ! grep -v ^emnet_ names");
     let guest = format!("'{ROOT}/tests/network/c_library/guest.c' -Iemnetchain/include -o guest");

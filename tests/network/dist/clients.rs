@@ -7,7 +7,6 @@ use tempfile::TempDir;
 
 use super::{artifact, unpack};
 use crate::{
-    exclusive,
     manual::ROOT,
     support::{
         privileged::require,
@@ -52,7 +51,6 @@ impl InstalledWheel {
 #[test]
 #[ignore = "needs the tools of `make dist`, the oldest and the newest Python"]
 fn the_wheel_passes_its_tests_on_the_oldest_and_the_newest_python() {
-    let _alone = exclusive();
     let files = fs::read_dir(Path::new(ROOT).join("tests/protocol/python_wheel")).unwrap();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     let names = Vec::from_iter(names.filter(|name| name.starts_with("test_")));
@@ -69,7 +67,6 @@ fn the_wheel_passes_its_tests_on_the_oldest_and_the_newest_python() {
 #[test]
 #[ignore = "needs the tools of `make dist`, the oldest and the newest Python"]
 fn a_thousand_programs_exit_cleanly_on_each_python() {
-    let _alone = exclusive();
     for python in PYTHONS {
         let wheel = InstalledWheel::new(python);
         // Run in batches, because each run of the Python tests has a timeout.
@@ -83,7 +80,6 @@ fn a_thousand_programs_exit_cleanly_on_each_python() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, the tools of `make dist`"]
 fn the_npm_package_passes_its_tests_in_nodejs_and_in_a_page() {
-    let _alone = exclusive();
     let (archive, project) = (unpack("EMNetChain-"), Project::with_package(&artifact(".tgz"), ""));
     let start_service = || Desk::with_program(&archive.path().join("EMNetChain"), "");
     run_cases_in_nodejs(&project, start_service().net.host(1));

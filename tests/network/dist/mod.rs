@@ -15,7 +15,6 @@ use std::{
 use tempfile::TempDir;
 
 use crate::{
-    exclusive,
     manual::{ROOT, blocks, page},
     support::{
         net::{Access, Net},
@@ -58,7 +57,6 @@ fn unpack(text: &str) -> TempDir {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin, cargo-zigbuild"]
 fn the_files_of_a_release_run_the_tutorial() {
-    let _alone = exclusive();
     let dir = TempDir::new().unwrap();
     for file in artifacts() {
         fs::copy(&file, dir.path().join(file.file_name().unwrap())).unwrap();

@@ -12,10 +12,7 @@ use super::{
     kinds::Fault,
     name::Name,
 };
-use crate::{
-    exclusive,
-    support::{TestRng, eventually, privileged::require},
-};
+use crate::support::{TestRng, eventually, privileged::require};
 
 /// Timeouts that never expire during a run, so that only a repair can end a link.
 const UNHURRIED: [&str; 8] =
@@ -69,7 +66,6 @@ fn run(plan: &Plan) {
         Disks::Slowed => &["cc"],
     };
     require(tools);
-    let _turn = exclusive();
     let mut chance = TestRng::new();
     let mut fleet = Fleet::start(plan.instances, plan.protection, plan.disks, &UNHURRIED);
     let name = Name::new(fleet.net.dns(), chance.fork());

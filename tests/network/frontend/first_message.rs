@@ -8,7 +8,6 @@ use emnetchain::clock;
 
 use super::LoneService;
 use crate::{
-    exclusive,
     hosted::Hosted,
     is_soak,
     links::node::Node,
@@ -23,7 +22,7 @@ use crate::{
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, the git history"]
 fn time_to_first_message_is_compared_with_the_last_release() {
-    let ((released, site), _alone) = (build_release(), exclusive());
+    let (released, site) = build_release();
     let given = std::env::var("EMNETCHAIN_TEST_ROUND_TRIP_MS");
     let millis = given.map_or(40, |text| text.parse().unwrap());
     let round_trip = Duration::from_millis(millis);
@@ -40,7 +39,7 @@ fn time_to_first_message_is_compared_with_the_last_release() {
         compare(service, ["native nodes"], round_trip, programs, |it| [natives(net, it)]);
     };
     measure("one instance", &LoneService::new(round_trip).net);
-    let mut hosted = Hosted::with(millis, &[], None);
+    let mut hosted = Hosted::with(millis, &[]);
     for site in [10, 11] {
         hosted.net.add(site, Access::Home);
         hosted.net.delay(site, round_trip / 4);

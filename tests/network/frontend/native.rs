@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::LoneService;
 use crate::{
-    exclusive, is_soak,
+    checks_speed, is_soak,
     manual::ROOT,
     support::{cpu_time, python::wheel_python, resident_kib},
     terminal::Terminal,
@@ -45,7 +45,7 @@ fn median(samples: &[Value], key: &str) -> (f64, String) {
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, maturin"]
 fn a_page_and_a_python_node_are_compared_with_two_pages() {
-    let (service, _alone) = (start(), exclusive());
+    let service = start();
     let browser = Browser::start(service.net.host(10));
     for (place, site) in [("one LAN", 12), ("two homes", 11)] {
         let ([native, with_native], [_, with_page]) = (new_urls(), new_urls());
@@ -84,7 +84,7 @@ fn a_page_and_a_python_node_are_compared_with_two_pages() {
 fn a_python_host_serves_fifteen_pages_at_thirty_hertz() {
     const PAGES: u32 = 15;
     const TIME: Duration = Duration::from_secs(10);
-    let (service, _alone) = (start(), exclusive());
+    let service = start();
     let [native, url] = new_urls();
     let host = start_responder(&service, 11, &native);
     let idle_kib = resident_kib(host.pid());
@@ -112,6 +112,6 @@ fn a_python_host_serves_fifteen_pages_at_thirty_hertz() {
     eprintln!("each page: {hertz:.1} answers a second, {percent:.2} % of a core, {kib} KiB");
     assert!(answered >= 0.95 * sent, "{answered} of {sent}");
     // On a busy machine, the browser sends less often.
-    assert!(!is_soak() || hertz >= 28.0);
+    assert!(!checks_speed() || hertz >= 28.0);
     tab.expect("(await Promise.all(players.map((it) => it.isDirect()))).every(Boolean)");
 }

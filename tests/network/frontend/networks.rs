@@ -6,7 +6,7 @@ use emnetchain::clock;
 
 use super::LoneService;
 use crate::{
-    is_soak,
+    checks_speed,
     links::node::Node,
     support::net::Bottleneck,
     web::{
@@ -155,7 +155,7 @@ fn a_page_links_with_thirty_relayed_members() {
     tab.expect("(await node.paths()).size === 30");
     let time = clock::now() - began;
     eprintln!("30 relayed links are up after {time:.1?}");
-    assert!(!is_soak() || time <= Duration::from_secs(10));
+    assert!(!checks_speed() || time <= Duration::from_secs(10));
     nodes.iter_mut().for_each(|node| _ = node.hear("to you").unwrap());
 }
 

@@ -9,7 +9,7 @@ use super::{
     start_service,
 };
 use crate::{
-    exclusive, is_soak, program,
+    program,
     support::{
         Finish as _, Service, eventually,
         net::{Access, Host, Net, SERVICE_NAME},
@@ -70,8 +70,7 @@ fn expect_doctor(host: &Host, arguments: &[&str], code: i32, expected: &[(&str, 
 #[ignore = "needs root, nft, dnsmasq, coturn"]
 fn nodes_without_a_direct_path_link_through_coturn() {
     require(&["turnserver"]);
-    let (_exclusive, mut net, dir) =
-        (is_soak().then(exclusive), Net::new(), TempDir::new().unwrap());
+    let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     net.add(SERVICE, Access::Public);
     net.add(COTURN, Access::Public);
     net.add(SYMMETRIC, Access::Symmetric);

@@ -11,6 +11,7 @@ use super::{
     percentile, print_times, start_service,
 };
 use crate::{
+    checks_speed,
     hosted::Hosted,
     is_soak,
     support::net::{Access, Bottleneck},
@@ -71,7 +72,10 @@ fn broadcast_latency_is_bounded_by_the_sum_of_the_link_latencies() {
             // The manual promises the sum of the links' latencies, plus about 1 ms for each hop.
             let hops = sender.max(nodes.len() - 1 - sender) as f64;
             let limit = (hops * (ROUND_TRIP_MS as f64 / 2.0 + HOP_MS_MAX) + ENDS_MS_MAX) / 1e3;
-            assert!(!is_soak() || percentile(&times, 50) <= limit, "{what}: over {limit:.2} s");
+            assert!(
+                !checks_speed() || percentile(&times, 50) <= limit,
+                "{what}: over {limit:.2} s"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Links between neighbours behind every kind of NAT: `EMNetChain node` processes and three
 //! instances, all with default settings, and 20 ms one way between any two sites.
 //!
-//! The tests assert outcomes and print times. The stage `long-links` runs their long forms.
+//! The tests assert outcomes and print times. The search `long-links` runs their long forms.
 
 mod autonomy;
 mod chains;
@@ -28,9 +28,7 @@ use std::{iter, sync::Mutex, thread, time::Duration};
 use emnetchain::clock;
 
 use crate::{
-    exclusive,
     hosted::Hosted,
-    is_soak,
     support::{PATIENCE, net::Access},
 };
 
@@ -68,7 +66,7 @@ pub(crate) fn can_be_direct(kinds: [Access; 2]) -> bool {
 
 /// Starts the instances. Only the long form, whose times are of interest, runs alone.
 pub(crate) fn start_service(flags: &'static [&'static str]) -> Hosted {
-    Hosted::with(ROUND_TRIP_MS, flags, is_soak().then(exclusive))
+    Hosted::with(ROUND_TRIP_MS, flags)
 }
 
 #[derive(Clone, Copy, Debug)]

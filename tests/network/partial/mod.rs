@@ -3,7 +3,7 @@
 //!
 //! Each of the [`rows`] is a fault with its bounds, and runs with and without TLS between the
 //! instances. CI runs the tests below, and the module [`long`] has the rest. With
-//! `EMNETCHAIN_SOAK=1` each fault lasts ten minutes (the stage `long-partial`).
+//! `EMNETCHAIN_SOAK=1` each fault lasts ten minutes (the search `long-partial`).
 
 /// Declares a module with a test for each of these rows.
 macro_rules! row_tests {

@@ -4,9 +4,9 @@ mod outages;
 mod room;
 mod silence;
 
-use crate::{exclusive, hosted::Hosted, is_soak};
+use crate::hosted::Hosted;
 
 /// Starts the hosting guide's cluster. Only the long form, which checks times, runs alone.
 fn start_service() -> Hosted {
-    Hosted::with(20, &[], is_soak().then(exclusive))
+    Hosted::with(20, &[])
 }

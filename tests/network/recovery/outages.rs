@@ -8,7 +8,6 @@ use super::{
     start_service,
 };
 use crate::{
-    exclusive,
     hosted::{Hosted, INSTANCES},
     is_soak,
     support::{
@@ -93,7 +92,7 @@ impl Deployment {
     fn start() -> Self {
         // The stops before a restore would otherwise wait for clients that cannot move anywhere.
         let flags = &["--http-addr", "[::]:9180", "--shutdown-deadline", "1s"];
-        let (mut hosted, mut sites) = (Hosted::with(20, flags, is_soak().then(exclusive)), SITES);
+        let (mut hosted, mut sites) = (Hosted::with(20, flags), SITES);
         let targets = INSTANCES.map(|id| {
             hosted.net.host(id).nft("add rule inet firewall in tcp dport 9180 accept");
             SocketAddr::new(hosted.net.ip(id), 9180)

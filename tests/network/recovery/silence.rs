@@ -9,7 +9,7 @@ use super::{
     start_service,
 };
 use crate::{
-    is_soak,
+    checks_speed,
     support::{
         eventually,
         net::{Access::Home, SERVICE_NAME},
@@ -32,7 +32,7 @@ fn a_host_that_freezes_with_its_neighbour_is_replaced() {
     }
     let time = clock::now() - began;
     eprintln!("the host was replaced after {time:.1?}");
-    assert!(!is_soak() || time <= HOST_CHANGE_TIME_MAX, "{time:?}");
+    assert!(!checks_speed() || time <= HOST_CHANGE_TIME_MAX, "{time:?}");
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::{
     fs,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use serde_json::json;
@@ -18,7 +17,7 @@ use crate::{
         backend::{keys_file, sign},
         net::{Access, Host, Net},
         process::Terminal,
-        python::run_build_command,
+        release,
     },
     web::browser::{Browser, PACKAGE, SITE, build_package},
 };
@@ -44,22 +43,7 @@ fn site(release: &Path) -> TempDir {
 /// Returns the release's program, and its [`site`].
 pub(crate) fn build_release() -> (PathBuf, TempDir) {
     build_package();
-    (build_released_program(), site(&build_part("package").join("released/baseline")))
-}
-
-pub(crate) fn build_released_program() -> PathBuf {
-    build_part("baseline").join("target/debug/EMNetChain")
-}
-
-pub(crate) fn build_optimised_released_program() -> PathBuf {
-    build_part("optimised").join("target/release/EMNetChain")
-}
-
-/// Builds a part of the last release, and returns the directory that holds all its parts.
-fn build_part(part: &str) -> PathBuf {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/run");
-    run_build_command(Command::new(script).arg(part));
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join(include_str!("../../releases/baseline").trim())
+    (release::build("program"), site(&release::build("package")))
 }
 
 #[test]

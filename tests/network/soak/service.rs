@@ -6,10 +6,8 @@ use serde_json::{Value, json};
 
 use super::partial::PartialFault;
 use crate::{
-    exclusive,
     hosted::{Hosted, INSTANCES},
     is_soak, program,
-    released::{build_optimised_released_program, build_released_program},
     support::{
         TestRng,
         backend::{call, keys_file},
@@ -44,9 +42,8 @@ systemctl start --no-block emnetchain
 /// Starts the last release, and returns the certificate that clients must trust.
 pub(super) fn start() -> (Hosted, PathBuf) {
     // An unoptimised build cannot serve the long form's thousands of members on TLS.
-    let released =
-        if is_soak() { build_optimised_released_program() } else { build_released_program() };
-    let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &FLAGS, Some(exclusive()));
+    let released = crate::support::release::build(if is_soak() { "optimised" } else { "program" });
+    let mut hosted = Hosted::running(&released, ROUND_TRIP_MS, &FLAGS);
     let ca = hosted.enable_tls();
     hosted.control_disks();
     for id in INSTANCES {

@@ -10,7 +10,6 @@ use super::{
     states::{STATE_BYTES, write_states},
 };
 use crate::{
-    exclusive,
     faults::{
         disk::Disks,
         fleet::{Fleet, Protection},
@@ -25,7 +24,6 @@ pub(super) fn status(fleet: &Fleet, id: u8, key: &str) -> u64 {
 
 /// A follower misses state writes, and returns to a new leader, which must find where its log ends.
 pub(super) fn by_entries(line: Line, protection: Protection) {
-    let _exclusive = exclusive();
     let mut fleet = Fleet::start(3, protection, Disks::Plain, &[]);
     fleet.ids().into_iter().for_each(|id| use_cubic(&fleet, id));
     let former = eventually("there is a leader", || fleet.leader());

@@ -10,7 +10,6 @@ use super::{
     states::{STATE_BYTES, StateWriter},
 };
 use crate::{
-    exclusive,
     faults::{
         disk::Disks,
         fleet::{Fleet, Protection},
@@ -37,7 +36,7 @@ macro_rules! line_tests {
             #[test]
             #[ignore = "needs root, nft, dnsmasq"]
             fn a_learner_catches_up_by_snapshot() {
-                let (_exclusive, mut cluster) = (exclusive(), Compacted::start($protection));
+                let mut cluster = Compacted::start($protection);
                 let name = format!("snapshot, {:?}", $protection);
                 LINES.into_iter().for_each(|line| cluster.transfer(line, &name, |_, _| {}));
             }
@@ -58,7 +57,6 @@ line_tests!(plain, Protection::None);
 /// keep joining at every instance.
 fn burst(protection: Protection) {
     const STATES: usize = 100;
-    let _exclusive = exclusive();
     let mut fleet = Fleet::start(3, protection, Disks::Plain, &[]);
     for id in fleet.ids() {
         use_cubic(&fleet, id);
@@ -110,7 +108,7 @@ const HANDOVERS: &str = "emnetchain_raft_handovers_total";
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_snapshot_shows_its_progress_and_resumes_after_an_outage() {
-    let (_exclusive, mut cluster) = (exclusive(), Compacted::start(Protection::Certificates));
+    let mut cluster = Compacted::start(Protection::Certificates);
     let line = Line { states: 300, ..Line::MBIT_2 };
     cluster.transfer(line, "snapshot with an outage of 4 s", |fleet, id| {
         let receiving = "is receiving a snapshot: ";
@@ -132,7 +130,7 @@ fn a_snapshot_shows_its_progress_and_resumes_after_an_outage() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn leader_and_learner_log_that_the_snapshot_does_not_fit() {
-    let (_exclusive, mut cluster) = (exclusive(), Compacted::start(Protection::None));
+    let mut cluster = Compacted::start(Protection::None);
     let bytes = cluster.snapshot_of(900) as u64;
     let fleet = &mut cluster.fleet;
     let id = fleet.add_learner();
@@ -153,7 +151,6 @@ fn leader_and_learner_log_that_the_snapshot_does_not_fit() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn rewritten_states_cause_one_snapshot_and_leave_the_log_within_its_bound() {
-    let _exclusive = exclusive();
     let fleet = Fleet::start(1, Protection::None, Disks::Plain, &[]);
     let mut versions = [0; 50];
     for _ in 0..19_000 / versions.len() {

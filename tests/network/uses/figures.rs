@@ -10,7 +10,7 @@ use super::{
     transfer::{MB, Receiver, patiently},
 };
 use crate::{
-    exclusive, is_soak,
+    is_soak,
     support::slow::{FOR_EVER, Syncs, make_library},
     terminal::Terminal,
 };
@@ -69,7 +69,7 @@ fn measure(lab: &Lab, file: &Path, count: usize, victim: Option<usize>) -> Durat
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn transfer_time_is_compared_for_one_and_eight_receivers() {
-    let (_exclusive, lab) = (exclusive(), Lab::new(RECEIVERS + 1));
+    let lab = Lab::new(RECEIVERS + 1);
     if !is_soak() {
         measure(&lab, &lab.random_file(2 * MB), RECEIVERS, None);
         return;
@@ -95,7 +95,7 @@ fn a_stalled_disk_holds_up_the_sender_instead_of_filling_the_memory() {
     /// freed pages are returned late.
     const GROWTH_MAX: u64 = 55 * MB;
 
-    let (_exclusive, lab) = (exclusive(), Lab::new(2));
+    let lab = Lab::new(2);
     let syncs = Syncs::new(&make_library(lab.dir.path()), lab.dir.path());
     syncs.take(FOR_EVER);
     let receiver = lab.wrapped_receiver("files", 1, &syncs.wrapper());

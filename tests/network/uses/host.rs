@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::TRANSFER_PATIENCE;
-use crate::{exclusive, support::Service};
+use crate::support::Service;
 
 const MEMBERS: usize = 100;
 
@@ -70,7 +70,7 @@ async fn talk(url: &str) {
 #[test]
 #[ignore = "long"]
 fn a_host_and_a_hundred_members_answer_each_other() {
-    let (_exclusive, dir) = (exclusive(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     tokio::runtime::Runtime::new().unwrap().block_on(talk(&service.chain().to_string()));
 }

@@ -13,7 +13,7 @@ use emnetchain::clock;
 
 use super::{Lab, TRANSFER_PATIENCE};
 use crate::{
-    exclusive, is_soak, program,
+    is_soak, program,
     support::{Finish as _, net::Bottleneck},
     terminal::Terminal,
 };
@@ -120,7 +120,7 @@ impl Lab {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_file_arrives_whole_although_a_middle_node_is_killed() {
-    let (_exclusive, mut lab) = (exclusive(), Lab::new(5));
+    let mut lab = Lab::new(5);
     lab.slow_down();
     let (file, mut receivers) = (lab.random_file(16 * MB), lab.receivers("files", 4));
     let mut sender = lab.sender("files", &file, 4, "20s");
@@ -138,7 +138,7 @@ fn a_file_arrives_whole_although_a_middle_node_is_killed() {
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_receiver_that_was_paused_gets_only_what_it_lacks() {
     const MIB: u64 = 1 << 20;
-    let (_exclusive, mut lab) = (exclusive(), Lab::new(3));
+    let mut lab = Lab::new(3);
     lab.slow_down();
     let (file, receivers) = (lab.random_file(24 * MIB), lab.receivers("files", 2));
     let mut sender = lab.sender("files", &file, 2, "5min");
@@ -160,7 +160,7 @@ fn a_receiver_that_was_paused_gets_only_what_it_lacks() {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_receiver_that_joins_while_the_sender_has_a_backlog_gets_the_file() {
-    let (_exclusive, lab) = (exclusive(), Lab::new(3));
+    let lab = Lab::new(3);
     let line = Bottleneck { bits_per_second: 8 * MB, queue: Duration::from_millis(50), loss: 0.0 };
     lab.net.throttle(lab.sites[0], line);
     // The file is small enough for the sender's node to queue all of it at once.

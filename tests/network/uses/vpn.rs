@@ -8,7 +8,6 @@ use tokio::sync::oneshot;
 
 use super::Lab;
 use crate::{
-    exclusive,
     support::{Finish as _, eventually, net::Host, privileged::require},
     terminal::Terminal,
 };
@@ -98,7 +97,7 @@ fn iperf(from: &Host, (host, to): (&Host, &Member)) -> f64 {
 #[ignore = "needs root, nft, dnsmasq, ping, iperf3"]
 fn ping_and_tcp_work_and_a_vpn_member_can_restart() {
     require(&["ping", "iperf3"]);
-    let (_exclusive, lab) = (exclusive(), Lab::new(3));
+    let lab = Lab::new(3);
     let host = |index: usize| lab.net.host(lab.sites[index]);
     let hosts = hosts_file(&lab, &lab.sites);
     let mut members = Vec::from_iter(lab.sites.iter().map(|it| Member::start(&lab, *it, &hosts)));
@@ -124,7 +123,7 @@ fn packets_received(host: &Host) -> u64 {
 #[ignore = "needs root, nft, dnsmasq, ping"]
 fn a_member_cannot_take_over_another_members_address_or_packets() {
     require(&["ping"]);
-    let (_exclusive, lab) = (exclusive(), Lab::new(3));
+    let lab = Lab::new(3);
     let [client, thief, owner] = lab.sites[..] else { unreachable!() };
     let (hosts, wanted) = (hosts_file(&lab, &lab.sites), address_of(owner));
     let false_hosts = hosts_file(&lab, &[client]) + &first_run(&lab, thief, wanted);
@@ -164,7 +163,7 @@ fn a_bad_hosts_file_is_refused_with_the_reason() {
 #[ignore = "needs root, nft, dnsmasq, ping"]
 fn hosts_isolated_on_one_lan_lose_no_vpn_ping() {
     require(&["ping"]);
-    let (_exclusive, mut lab) = (exclusive(), Lab::new(1));
+    let mut lab = Lab::new(1);
     let (site, other) = (lab.sites[0], 9);
     lab.net.add_to_lan(site, other).nft(
         "table ip isolation {

@@ -1,5 +1,5 @@
 //! Web pages as members, in real browsers on separate hosts. The browser is Chromium, or Firefox
-//! with `EMNETCHAIN_TEST_BROWSER=firefox`. The stage `long-web` runs the long forms.
+//! with `EMNETCHAIN_TEST_BROWSER=firefox`. `make search` and `make performance` run the long forms.
 
 pub(crate) mod browser;
 mod demo;

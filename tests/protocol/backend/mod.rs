@@ -1,5 +1,7 @@
 //! An application's back end, as `proto-docs/reference/back-end.md` describes it.
 
+#[cfg(feature = "extra-tests")]
+mod counter;
 mod credentials;
 mod description;
 #[cfg(feature = "extra-tests")]

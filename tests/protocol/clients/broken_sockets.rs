@@ -50,7 +50,7 @@ async fn assert_recovers(are_ports_taken: bool) {
     for round in 0..2 {
         // Only a node that cannot run at once lets the copies go before it binds again.
         victim.signal("STOP");
-        let _copies = Some(break_sockets(victim.pid())).filter(|_| are_ports_taken);
+        let _copies = are_ports_taken.then_some(break_sockets(victim.pid()));
         let (began, used) = (clock::now(), cpu_time(victim.pid()));
         victim.signal("CONT");
         talk(&mut peer, &victim, &format!("round {round}")).await;
@@ -58,7 +58,7 @@ async fn assert_recovers(are_ports_taken: bool) {
         eventually("the link is direct", || is_direct().then_some(()));
         let took = clock::now() - began;
         eprintln!("a direct link carries messages after {took:?}");
-        assert!(took < Duration::from_secs(5) || !crate::support::is_soak());
+        assert!(took < Duration::from_secs(5) || !crate::support::checks_speed());
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(cpu_time(victim.pid()) - used < Duration::from_secs(1), "the node spins");
     }

@@ -30,7 +30,7 @@ enum Processor {
 }
 
 fn built(path: &str) -> PathBuf {
-    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("arm").join(path);
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("arm").join(path);
     assert!(path.exists(), "{} is missing: tests/platforms/arm makes it", path.display());
     path
 }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    files::{commands, deploy, repository, scripts},
+    files::{commands, deploy, scripts},
     machine::Machine,
     process::{PROGRAM, Terminal, shell},
     room::Room,
@@ -155,14 +155,10 @@ fn the_dockerfiles_cargo_command_compiles_the_build_context() {
 
     // A build in the real target directory would replace the program under other tests.
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("image");
-    let mut copy = Command::new(repository().join("tests/stages/copy-dependencies"));
-    copy.arg(Path::new(PROGRAM).parent().unwrap()).arg(target.join("debug"));
     let mut build = Command::new("bash");
     build.arg("cargo-command").current_dir(machine.home().join("src"));
     build.env("CARGO_TARGET_DIR", target).env("CARGO_NET_OFFLINE", "true");
-    for mut command in [copy, build] {
-        // No time limit: this may compile every dependency.
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    }
+    // No time limit: this compiles every dependency.
+    let output = build.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -40,7 +40,7 @@ impl BackEndSite {
         let dir = TempDir::new().unwrap();
         // This needs the npm registry, which is unreachable once the test network exists.
         install_eventsource(dir.path());
-        let mut hosted = Hosted::with(4, &[], None);
+        let mut hosted = Hosted::with(4, &[]);
         hosted.net.add(BACK_END, Access::Server);
         fs::copy(hosted.enable_tls(), dir.path().join("ca.pem")).unwrap();
         let keys = keys_file(dir.path());

@@ -50,7 +50,7 @@ fn install_old_cluster(hosted: &mut Hosted) {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_cluster_of_0_2_0_is_migrated() {
-    let mut hosted = Hosted::with(0, &legacy::FLAGS, None);
+    let mut hosted = Hosted::with(0, &legacy::FLAGS);
     install_old_cluster(&mut hosted);
     let notes = page("proto-docs/older-versions.md");
     let [check, export, import] = section_of(&notes, "Migrate from 0.2.0");

@@ -81,7 +81,7 @@ fn every_runbook_section_with_commands_is_tested() {
 
 /// Starts the cluster, with a chain of legacy clients.
 fn start_with_chain() -> Hosted {
-    let hosted = Hosted::with(0, &[], None);
+    let hosted = Hosted::with(0, &[]);
     drop(hosted.at(1, |instance| chain(instance, &MEMBERS)));
     hosted
 }

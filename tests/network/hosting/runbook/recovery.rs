@@ -53,7 +53,7 @@ fn restore(hosted: &mut Hosted) -> String {
 #[ignore = "needs root, nft, dnsmasq"]
 fn client_nodes_stay_linked_through_a_restore() {
     // By default, each stop would wait for clients that have no other instance to move to.
-    let mut hosted = Hosted::with(0, &["--shutdown-deadline", "1s"], None);
+    let mut hosted = Hosted::with(0, &["--shutdown-deadline", "1s"]);
     [10, 11, 12].into_iter().for_each(|site| hosted.add_client(site, Access::Home));
     let (ca, url) = (hosted.enable_tls(), format!("emnets://{SERVICE_NAME}"));
     let arguments = [&url, "--ca", ca.to_str().unwrap()];
@@ -164,7 +164,7 @@ fn free_a_full_disk(hosted: &mut Hosted) {
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
 fn a_single_instance_is_restored_from_its_snapshot_or_a_backup() {
-    let mut hosted = Hosted::with(0, &[], None);
+    let mut hosted = Hosted::with(0, &[]);
     INSTANCES.into_iter().for_each(|id| hosted.kill(id));
     hosted.follow(
         1,

@@ -1,5 +1,5 @@
 //! The host of the test in `counter.rs`, which describes the state and the output. It increments
-//! the counter until it reads a line. `./run` also builds this file with the released library.
+//! the counter until it reads a line.
 
 #![expect(clippy::print_stdout, reason = "the test reads its output")]
 

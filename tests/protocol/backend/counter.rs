@@ -12,7 +12,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     iter::successors,
     net::SocketAddr,
-    path::Path,
     process::Command,
     sync::mpsc::{Receiver, RecvTimeoutError, channel},
     thread,
@@ -23,17 +22,14 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{
-    Version,
-    support::{
-        Service, TestRng,
-        backend::{HttpConnection, call, keys_file},
-        build_example,
-        cluster::Cluster,
-        eventually, free_address, is_soak,
-        process::Terminal,
-        slow::{Syncs, make_library},
-    },
+use crate::support::{
+    Service, TestRng,
+    backend::{HttpConnection, call, keys_file},
+    build_example,
+    cluster::Cluster,
+    eventually, free_address, is_soak,
+    process::Terminal,
+    slow::{Syncs, make_library},
 };
 
 fn write_of(version: &Value, numbers: &[usize]) -> Value {
@@ -84,7 +80,10 @@ fn check_log(log: &str, last: usize) -> usize {
     applied.len()
 }
 
-pub(crate) fn count_through_kills(host_program: &Path) {
+#[test]
+#[ignore = "long"]
+fn each_success_counts_once_through_kills() {
+    let host_program = build_example("counting_host");
     let (dir, mut chance) = (TempDir::new().unwrap(), TestRng::new());
     let [chain, http] = [(); 2].map(|()| [(); 3].map(|()| free_address()));
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
@@ -130,18 +129,4 @@ pub(crate) fn count_through_kills(host_program: &Path) {
     let logs = [host.output()].into_iter().chain(logs);
     let applied: usize = logs.zip(&numbers[1..]).map(|(log, last)| check_log(&log, *last)).sum();
     assert_eq!(numbers[0], applied);
-}
-
-#[test]
-#[ignore = "needs the released binary: tests/releases/run"]
-fn with_a_released_host() {
-    count_through_kills(
-        &Version::Released.prepared("target/debug/examples/counting_host").unwrap(),
-    );
-}
-
-#[test]
-#[ignore = "long"]
-fn with_a_current_host() {
-    count_through_kills(&build_example("counting_host"));
 }
