@@ -124,11 +124,12 @@ fn each_layer_uses_only_the_layers_that_it_lists() {
 fn every_inner_crate_is_tested_and_optimised() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let tested = manifest.lines().find(|it| it.starts_with("default-members")).unwrap();
+    let harness = fs::read_to_string(root().join(".cargo/harness.toml")).unwrap();
     let folders = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap().path());
     for folder in folders.filter(|it| it.join("Cargo.toml").exists()) {
         let name = folder.file_name().unwrap().display();
         assert!(tested.contains(&format!("\"src/{name}\"")), "{name}");
-        assert!(manifest.contains(&format!("emnetchain-{name}.opt-level")), "{name}");
+        assert!(harness.contains(&format!("emnetchain-{name}.opt-level")), "{name}");
     }
     let helpers = [files("tests/fuzz", &[".rs"]), files("tests/support", &[".rs"])].concat();
     no_line(&helpers, |line| line.ends_with("test]").then(|| "this test never runs".to_owned()));

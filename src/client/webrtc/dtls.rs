@@ -140,7 +140,7 @@ impl DtlsSession {
                     return Err(DataChannelError::Fingerprint);
                 }
                 Output::ApplicationData(it) if self.is_connected => payloads.push(it.to_vec()),
-                // Only a certificate is longer than a datagram, and the handshake's limit bounds it.
+                // Only a certificate can exceed a datagram. The handshake's limit bounds it.
                 Output::BufferTooSmall { needed } => self.buffer.resize(needed, 0),
                 Output::CloseNotify => return Err(DataChannelError::Closed),
                 Output::Timeout(at) => {
