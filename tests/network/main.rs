@@ -30,6 +30,7 @@ mod joining;
 mod ledger;
 mod links;
 mod lobby;
+mod main_job;
 mod manual;
 mod partial;
 mod readme;

@@ -91,7 +91,7 @@ stage_test() {
 }
 
 # CI's other tests, in two stages, so that the first can run while the second's builds are made.
-readonly NEEDS_BUILDS='binary(releases) | binary(network) & test(/^web::/)'
+readonly NEEDS_BUILDS='binary(releases) | binary(network) & test(/^(main_job|web)::/)'
 stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($NEEDS_BUILDS)"; }
 stage_suites-pages-and-releases() { tests_of_ci | run_tests --profile ci -E "$NEEDS_BUILDS"; }
 

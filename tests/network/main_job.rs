@@ -1,0 +1,109 @@
+//! The main job: three instances under one DNS name serve netcat, Python and Node.js, through a
+//! killed leader and a restart of all.
+
+use crate::{
+    hosted::{Hosted, INSTANCES},
+    support::{
+        eventually,
+        net::{Access, SERVICE_NAME},
+        privileged::require,
+        python::wheel_python,
+        repaired, told,
+    },
+    terminal::{Terminal, open_shell},
+    web::browser::{PACKAGE, build_package},
+};
+
+const PYTHON_SITE: u8 = 10;
+const NODEJS_SITE: u8 = 11;
+const NETCAT_SITE: u8 = 12;
+
+/// Both chats broadcast the lines of their input, and print what they receive.
+const PYTHON_CHAT: &str = "
+import sys, threading, emnetchain
+with emnetchain.BlockingNode(sys.argv[1]) as node:
+    threading.Thread(target=lambda: [node.broadcast(line.encode()) for line in sys.stdin]).start()
+    for event in node:
+        print(event, flush=True)";
+
+const NODEJS_CHAT: &str = "
+import { createInterface } from 'node:readline';
+import { join } from 'emnetchain';
+await using node = await join(process.argv[1]);
+console.log(`joined as ${node.id}`);
+createInterface(process.stdin).on('line', (line) => node.broadcast(line));
+for await (const event of node) console.log(event);";
+
+fn start_nodejs(hosted: &Hosted) -> Terminal {
+    let mut command = hosted.net.host(NODEJS_SITE).command("env");
+    command.args(["-C", PACKAGE, "node", "--input-type=module", "--eval", NODEJS_CHAT]);
+    let chat = Terminal::named("Node.js", command.arg(format!("ws://{SERVICE_NAME}:8081/chat")));
+    chat.expect("joined as n");
+    chat
+}
+
+fn netcat(hosted: &Hosted, port: u16, request: &str) -> Terminal {
+    let typed = format!("nc {SERVICE_NAME} {port} <<< '{request}'");
+    open_shell(hosted.net.host(NETCAT_SITE), &hosted.home(1), &typed)
+}
+
+/// Joins a plain JSON client whose head has this port, and whose tail the next.
+fn connect(hosted: &Hosted, head: u16) -> Terminal {
+    let (ip, tail) = (hosted.net.ip(NETCAT_SITE), head + 1);
+    let request = format!(r#"{{"msg":"CONNECT","head":"{ip}:{head}","tail":"{ip}:{tail}"}}"#);
+    netcat(hosted, 8081, &request)
+}
+
+fn talk(python: &Terminal, nodejs: &Terminal, text: &str) {
+    for (sender, recipient) in [(python, nodejs), (nodejs, python)] {
+        let line = format!("{text}, from {}", sender.name);
+        sender.type_line(&line);
+        recipient.expect(&line);
+    }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, nc, python3, maturin, npm, clang"]
+fn netcat_python_and_nodejs_are_served_through_a_killed_leader_and_a_restart() {
+    require(&["nc"]);
+    build_package();
+    wheel_python();
+    let mut hosted = Hosted::new(20);
+    hosted.add_client(PYTHON_SITE, Access::Home);
+    hosted.add_client(NODEJS_SITE, Access::Home);
+    hosted.add_client(NETCAT_SITE, Access::Public);
+    let ip = hosted.net.ip(NETCAT_SITE);
+    let socket = |port: u16| format!("{ip}:{port}");
+
+    let _first = connect(&hosted, 1222);
+    eventually("it has joined", || (hosted.metric(1, "clients") > 0.0).then_some(()));
+    let nodejs = start_nodejs(&hosted);
+    let mut command = hosted.net.host(PYTHON_SITE).command(wheel_python());
+    command.args(["-Ic", PYTHON_CHAT, &format!("emnet://{SERVICE_NAME}/chat")]);
+    let python = Terminal::named("Python", &mut command);
+    nodejs.expect_times("type: 'joined'", 2);
+    talk(&python, &nodejs, "at first");
+    let second = connect(&hosted, 1224);
+    second.expect(&told("tail", &socket(1222)));
+
+    let leads = |id: &u8| hosted.metric(*id, "raft_is_leader") > 0.0;
+    let leader = eventually("an instance leads", || INSTANCES.into_iter().find(leads));
+    hosted.kill(leader);
+    talk(&python, &nodejs, "without the leader");
+    let third = connect(&hosted, 1226);
+    third.expect(&told("tail", &socket(1224)));
+
+    INSTANCES.into_iter().filter(|id| *id != leader).for_each(|id| hosted.kill(id));
+    INSTANCES.into_iter().for_each(|id| hosted.start(id));
+    hosted.wait_ready();
+    talk(&python, &nodejs, "after the restart");
+    assert!(!nodejs.output().contains("type: 'left'"), "{}", nodejs.output());
+    talk(&python, &start_nodejs(&hosted), "with a newcomer");
+    // The ids differ, so only the stored chain can link the second client's neighbours.
+    let [first, third] = [(1, 1222), (2, 1227)].map(|(id, port)| {
+        let request = format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"{ip}:{port}"}}"#);
+        netcat(&hosted, 8080, &request)
+    });
+    first.expect(&repaired(&socket(1227)));
+    third.expect(&repaired(&socket(1222)));
+}
