@@ -116,7 +116,8 @@ fn the_data_directory_of_f93c3b4c_keeps_its_matches_and_a_grant_to_write() {
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
     let url = format!("emnet://{}/duel", service.chain());
-    let player = Terminal::spawn(Current.chat(&url, "ned").args(["--seats", "2", "--quick-match"]));
+    let player =
+        Terminal::named("ned", Current.chat(&url, "ned").args(["--seats", "2", "--quick-match"]));
     player.expect("* max is here");
     let room = read_status(&service, "/api/v1/room?chain=notes").to_string();
     assert!(room.contains(r#""write":true"#), "{room}");

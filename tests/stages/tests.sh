@@ -10,11 +10,11 @@ list_tests() { cargo nextest list --locked --cargo-quiet --message-format onelin
 # ignored_tests FILTER
 ignored_tests() { list_tests "${HARNESS[@]}" --run-ignored only -E "$1"; }
 
-# ungrouped_tests long|other: the ignored tests of no group that are marked `#[ignore = "long"]`, or the
-# others. A list does not show why a test is ignored, but a run that skips the test does.
+# ungrouped_tests long|other: the ignored tests of no group (to nextest, the group `@global`) that are marked
+# `#[ignore = "long"]`, or the others. A list does not show why a test is ignored, but a run that skips it does.
 ungrouped_tests() {
     local list reasons
-    list=$(ignored_tests 'not group(*)') || return
+    list=$(ignored_tests 'group(@global)' | grep .) || return
     # shellcheck disable=SC2046 # a list of names
     reasons=$(cargo harness --locked --quiet --tests -- --format pretty --exact $(cut -d' ' -f2 <<<"$list")) || return
     awk -v wanted="$1" 'NR == FNR { if (/^test .* ignored, long$/) long[$2]; next }

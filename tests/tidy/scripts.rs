@@ -109,7 +109,7 @@ fn select(command: &str, failing: &str) -> (i32, String) {
             case $* in
                 $FAILING) return 1 ;;
                 'nextest run'*) echo "ran ${*: -4}" ;;
-                *'not group(*)') printf 'app %s\n' slow long ;;
+                *'group(@global)') printf 'app %s\n' slow long ;;
                 *'group(release)') echo 'app root' ;;
                 'nextest list'*extra-tests) printf 'app %s\n' quick extra ;;
                 'nextest list'*) echo 'app quick' ;;
@@ -135,10 +135,10 @@ fn ci_and_a_release_divide_the_tests_that_cargo_test_leaves_out() {
 #[ignore = "needs bash, awk"]
 fn a_stage_fails_if_its_list_of_tests_is_empty_or_incomplete() {
     assert_ne!(select(": | run_tests", "").0, 0);
-    for failing in ["*oneline", "*extra-tests", "*not group*", "harness*"] {
+    for failing in ["*oneline", "*extra-tests", "*global*", "harness*"] {
         assert_ne!(select("tests_of_ci | run_tests", failing).0, 0, "{failing}");
     }
-    for failing in ["*group(release)", "*not group*", "harness*"] {
+    for failing in ["*group(release)", "*global*", "harness*"] {
         assert_ne!(select("tests_of_release | run_tests", failing).0, 0, "{failing}");
     }
 }
