@@ -90,10 +90,13 @@ stage_test() {
     TOKIO_WORKER_THREADS=4 bounded cargo test --locked --no-fail-fast
 }
 
-# CI's other tests, in two stages, so that the first can run while the second's builds are made.
+# CI's other tests. Some need the npm package or the last release, which are built while the first stage
+# runs. The simulations run in virtual time, so they can run in the background.
 readonly NEEDS_BUILDS='binary(releases) | binary(network) & test(/^(main_job|web)::/)'
-stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($NEEDS_BUILDS)"; }
+readonly SIMULATIONS='binary(model) | binary(sim) | package(emnetchain-client) & test(/^client::core::/)'
+stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($NEEDS_BUILDS | $SIMULATIONS)"; }
 stage_suites-pages-and-releases() { tests_of_ci | run_tests --profile ci -E "$NEEDS_BUILDS"; }
+stage_simulations() { tests_of_ci | run_tests --profile ci --test-threads 6 -E "$SIMULATIONS"; }
 
 # The last release's Rust examples compile against today's library.
 stage_released-examples() { tests/releases/build examples; }

@@ -86,7 +86,7 @@ fn search(seeds: Range<u64>) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "long"]
 fn random_histories_keep_the_guarantees() {
     if let Ok(text) = env::var("EMNETCHAIN_HISTORY") {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
