@@ -120,7 +120,8 @@ stage_gate() {
     stage_build-wheel
     proto-docs/clients/c/build
     for part in program package wheel; do tests/releases/build "$part"; done
-    tests_of_release | EMNETCHAIN_TEST_PROGRAM=$shipped/EMNetChain run_tests
+    export EMNETCHAIN_TEST_DIST=$TARGET/artifacts EMNETCHAIN_TEST_PROGRAM=$shipped/EMNetChain
+    tests_of_release | run_tests
 }
 
 # The tests that exist only with `otlp` or `test-rules`, and those of stored bytes, which new rules must

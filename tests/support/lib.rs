@@ -737,10 +737,11 @@ pub fn make_fifo(path: &Path) {
     assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
 }
 
-/// Builds an example, which `cargo test --test NAME` leaves out, and returns its path.
+/// Builds an example as `cargo harness` does, and returns its path. `--test NAME` leaves it out.
 pub fn build_example(name: &str) -> PathBuf {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--profile=test", "--example", name]);
+    cargo.args(["--config=.cargo/harness.toml", "--features=extra-tests"]);
     cargo.arg("--message-format=json-render-diagnostics").current_dir(repository());
     let messages = python::run_build_command(&mut cargo);
     let path_in = |line: &str| {

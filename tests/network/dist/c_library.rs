@@ -1,5 +1,5 @@
 //! The released C library. To build and test it alone:
-//! `EMNETCHAIN_TEST_DIST=c cargo harness --test network dist::c_library -- --ignored`.
+//! `EMNETCHAIN_TEST_DIST=$(.ci/dist c) cargo harness --test network dist::c_library -- --ignored`.
 
 use std::env::consts::ARCH;
 

@@ -18,7 +18,7 @@ use crate::{
     manual::{ROOT, blocks, page},
     support::{
         net::{Access, Net},
-        python::run_build_command,
+        python::{run_build, run_build_command},
     },
     web::tutorial::follow_after_install,
 };
@@ -30,13 +30,11 @@ ln -s /bin/false /usr/local/bin/cargo
 ln -s /bin/false /usr/local/bin/rustc
 ";
 
-/// Returns the released files. The first call builds them and installs the browser's driver.
-/// `EMNETCHAIN_TEST_DIST` may limit the build to the parts that the selected tests need.
+/// Returns the released files: those in the folder `EMNETCHAIN_TEST_DIST`, or else of a new build.
 fn artifacts() -> impl Iterator<Item = PathBuf> {
     static BUILT: LazyLock<String> = LazyLock::new(|| {
-        let parts = std::env::var("EMNETCHAIN_TEST_DIST").unwrap_or_default();
-        let mut dist = Command::new(Path::new(ROOT).join(".ci/dist"));
-        run_build_command(dist.args(parts.split_whitespace()))
+        std::env::var("EMNETCHAIN_TEST_DIST")
+            .unwrap_or_else(|_| run_build(&Path::new(ROOT).join(".ci/dist")))
     });
     fs::read_dir(&*BUILT).unwrap().map(|file| file.unwrap().path())
 }
