@@ -62,17 +62,18 @@ avoid_urandom() {
 }
 
 # use_toolchain_for TARGET: selects the second compiler of `.ci/install` if the default toolchain lacks
-# that target's standard library. Pass the array `toolchain_options` to Cargo.
-# shellcheck disable=SC2034 # the scripts that source this file read the array
+# that target's standard library. That compiler may be one release behind, so pass
+# `${second_compiler:+--ignore-rust-version}` to Cargo.
+# shellcheck disable=SC2034 # the scripts that source this file read the variable
 use_toolchain_for() {
     local sysroot second=${XDG_CACHE_HOME:-$HOME/.cache}/emnetchain/second-rust
     sysroot=$(rustc --print sysroot)
-    toolchain_options=()
+    second_compiler=
     [ ! -d "$sysroot/lib/rustlib/$1" ] || return 0
     [ -x "$second/rustc" ] ||
         { echo "Rust's library for $1 is needed: run rustup target add $1, or .ci/install second-rust" >&2; exit 1; }
-    # It may be one release behind, and it has no rust-lld of its own.
-    toolchain_options=(--ignore-rust-version)
+    second_compiler=yes
+    # It has no rust-lld of its own.
     PATH=$PATH:$sysroot/lib/rustlib/$(rustc --print host-tuple)/bin
     export RUSTC=$second/rustc
     # It has the library's source, which RUSTC_BOOTSTRAP lets a stable compiler build.
