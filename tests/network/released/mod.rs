@@ -87,7 +87,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         let example = browser.open(&format!("{SITE}/new/"));
         tabs[0].hear("hello, you");
         example.expect_log(&tabs[0].say());
-        let demo = browser.open(&format!("{SITE}/new/demo/?name=cy"));
+        let demo = browser.open(&format!("{SITE}/new/demo/?name=cy&url=ws://127.0.0.1:8081"));
         demo.expect("document.querySelector('#members li') !== null");
         demo.ask("type", "from the demo\n");
         tabs[0].hear("cy: from the demo");
