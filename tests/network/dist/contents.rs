@@ -46,7 +46,7 @@ fn each_package_has_its_dependencies_licence_notices() {
 fn packages_state_minimum_runtimes_and_readmes_have_no_relative_links() {
     let (package, metadata) = (unpack(".tgz"), read_from_wheel(".dist-info/METADATA"));
     let manifest: Value = read(&package, "package.json").parse().unwrap();
-    assert_eq!(manifest["engines"]["node"], ">=22");
+    assert_eq!(manifest["engines"]["node"], ">=26");
     assert!(metadata.contains("Requires-Python: >=3.9"));
     for readme in [read(&package, "README.md"), metadata] {
         for link in readme.split("](").skip(1).map(|rest| rest.split(')').next().unwrap()) {
