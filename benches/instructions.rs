@@ -28,15 +28,17 @@ use std::{
     process::{Command as Program, ExitCode},
 };
 
-use emnetchain::{
-    codec,
-    ids::{Endpoint, Part},
-    registry::{Proposal, Registry},
+use emnetchain_common::{
+    base::{
+        codec,
+        ids::{Endpoint, Part},
+    },
     wire::{
         chain::{self, ConnectRequest},
         reflector,
     },
 };
+use emnetchain_service::registry::{Proposal, Registry};
 use entries::{ENTRY, entry, understood};
 use report::{Table, whole};
 

@@ -30,9 +30,6 @@
 //!
 //! **To run an instance of the service inside a program,** read a [`config::Config`] from
 //! [`config::Sources`], and pass both to [`instance::run`]. Most operators run the binary instead.
-//!
-//! All other modules are internals of the service. They stay compatible between releases, but gain
-//! no new items, and a new program should not need them.
 
 #![cfg_attr(
     not(feature = "server"),
@@ -42,13 +39,36 @@
 #[cfg(all(feature = "test-rules", not(debug_assertions)))]
 compile_error!("the feature `test-rules` is a made-up version of the rules, for tests only");
 
+// Public only for the binary.
 #[cfg(feature = "server")]
+#[doc(hidden)]
 pub mod cli;
-mod facade;
 
+#[cfg(feature = "client")]
+pub use emnetchain_client::client;
 #[cfg(test)]
 use emnetchain_fuzz as fuzz;
-pub use facade::*;
+
+/// The configuration of an instance.
+#[cfg(feature = "server")]
+pub mod config {
+    pub use emnetchain_service::config::{Config, ConfigError, ConfigErrors, Sources};
+}
+
+/// Runs an instance of the service inside a program.
+#[cfg(feature = "server")]
+pub mod instance {
+    pub use emnetchain_common::platform::console::Exit;
+    pub use emnetchain_service::instance::run;
+}
+
+/// Starts the log that [`instance::run`] needs.
+#[cfg(feature = "server")]
+pub mod logging {
+    pub use emnetchain_service::telemetry::logging::{
+        LogFormat, LogHandle, LogLevel, LoggingError, OtlpEndpoint, start,
+    };
+}
 
 #[cfg(test)]
 #[global_allocator]

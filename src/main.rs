@@ -2,13 +2,15 @@
 
 use std::{env, io, process::ExitCode, sync::mpsc, thread, time::Duration};
 
-use emnetchain::{
-    cli::{self, Task},
+use emnetchain::cli::{self, Task};
+use emnetchain_common::{
+    base::runtime::serving_threads,
+    platform::console::{self, Exit},
+};
+use emnetchain_service::{
     config::{Config, Sources},
-    console::{self, Exit},
     instance::{self, offline},
-    logging,
-    runtime::serving_threads,
+    telemetry::logging,
 };
 use tokio::{
     runtime::{Builder, Handle},

@@ -6,10 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::{
-    client::{Chain, LinkPath, MemberId, NodeEvent, NodeSender, Part},
-    clock,
-};
+use emnetchain::client::{Chain, LinkPath, MemberId, NodeEvent, NodeSender, Part};
+use emnetchain_common::base::clock;
 use tokio::{runtime::Runtime, sync::oneshot};
 
 use emnetchain_test_support::{eventually, net::Net};

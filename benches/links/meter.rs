@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use emnetchain_test_support::{eventually, net::Host};
 

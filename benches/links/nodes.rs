@@ -2,10 +2,8 @@
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use emnetchain::{
-    client::{Chain, Congestion, LinkPath, Neighbour, Node, NodeEvent, Part},
-    clock,
-};
+use emnetchain::client::{Chain, Congestion, LinkPath, Neighbour, Node, NodeEvent, Part};
+use emnetchain_common::base::clock;
 use tokio::time::sleep;
 
 use crate::{

@@ -18,16 +18,18 @@ use std::{
 };
 
 use clap::Parser;
-use emnetchain::{
+use emnetchain_common::base::{
     clock,
     ids::{
         ChainName, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId, SessionId,
         Socket, Source, TailAddr, Timestamp,
     },
     limits,
-    registry::{Client, Command, Effect, Message, Place, Proposal, Registry},
 };
 use emnetchain_fuzz::TestRng;
+use emnetchain_service::registry::{
+    Client, Command, Effect, Message, Proposal, Registry, WindowEntry,
+};
 use report::{Table, whole};
 
 const INSTANCE: InstanceId = InstanceId(1);
@@ -241,7 +243,7 @@ impl World {
 
     /// Returns the numbers of the clients on the chain's main run, from the first to the tip.
     fn path(&self) -> Vec<u32> {
-        let window = self.registry.window(&ChainName::default(), Place::Start, 1);
+        let window = self.registry.window(&ChainName::default(), WindowEntry::Start, 1);
         let first = window.and_then(|window| window.clients.first().copied());
         let next = |serial: &_| self.registry.neighbour(*serial, Part::Head);
         let clients = std::iter::successors(first, next);

@@ -7,13 +7,15 @@ mod report;
 
 use std::{hint::black_box, net::Ipv4Addr, time::Duration};
 
-use emnetchain::{
+use emnetchain_common::base::{
     clock,
     ids::{
         ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr,
         Timestamp,
     },
     limits::ENTRY_COMMANDS_MAX,
+};
+use emnetchain_service::{
     registry::{Command, Policy, Profile, Proposal, Registry, Rules, SignIn},
     server::hash_of,
     storage::RunningDigest,

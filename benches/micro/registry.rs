@@ -18,13 +18,15 @@ use std::{
 };
 
 use clap::Parser;
-use emnetchain::{
+use emnetchain_common::base::{
     clock,
     ids::{
         ChainName, HeadAddr, Incarnation, InstanceId, OrphanAddr, RepairId, SessionId, Socket,
         Source, TailAddr, Timestamp,
     },
     limits,
+};
+use emnetchain_service::{
     registry::{BatchId, Command, Effect, Policy, Proposal, Registry},
     storage::RunningDigest,
 };

@@ -14,11 +14,13 @@ mod report;
 
 use std::{path::Path, time::Duration};
 
-use emnetchain::{
-    clock,
-    metrics::Metrics,
-    raft::{Entry, LeaderId, LogId, Vote},
-    storage::{Stores, fault},
+use emnetchain_common::base::clock;
+use emnetchain_service::{
+    storage::{
+        Stores, fault,
+        raft_types::{Entry, LeaderId, LogId, Vote},
+    },
+    telemetry::metrics::Metrics,
 };
 use entries::{ENTRY, INSTANCE};
 use futures_util::stream;

@@ -21,7 +21,7 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use emnetchain_test_support as support;
 use report::{Table, milliseconds};
 use support::{Client, Service, cluster::Cluster, eventually, reconnect, repaired};

@@ -20,7 +20,7 @@ use std::{
 
 use clap::Parser;
 use client::{Asker, End, Wire, address, link, signers};
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use emnetchain_test_support as support;
 use messages::{Ask, channel_data};
 use report::{Table, median, ratio, whole};

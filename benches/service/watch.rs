@@ -14,7 +14,7 @@ use std::{
 };
 
 use clap::Parser;
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use emnetchain_test_support as support;
 use report::{Table, median, milliseconds, ratio, whole};
 use serde_json::json;

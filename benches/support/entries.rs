@@ -2,11 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use emnetchain::{
-    ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
-    registry::{BatchId, Command, Proposal},
+use emnetchain_common::{
+    base::ids::{ChainName, Incarnation, InstanceId, SessionId, Source, Timestamp},
     wire::{AddressPolicy, Decoder, Dialect, chain::ConnectRequest},
 };
+use emnetchain_service::registry::{BatchId, Command, Proposal};
 
 use super::protocol;
 

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -9,7 +9,6 @@ mod admin_client;
 mod args;
 mod backup;
 mod cluster;
-mod compat;
 mod dev;
 mod doctor;
 mod endpoint;
@@ -39,11 +38,10 @@ use std::{ffi::OsString, path::PathBuf};
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 use emnetchain_common::{
     base::ids::InstanceId,
-    platform::console::{say, try_say},
+    platform::console::{Exit, complain, say, try_say},
 };
 use emnetchain_service::config::{Config, Sources, check_with_warning, key};
 
-pub use self::compat::{Exit, announce, complain};
 use self::{
     admin_client::AdminClient,
     args::{ChainCommand, Cli, CliCommand, ConfigCommand, MigrateCommand},

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tempfile::TempDir;
 
 use crate::{

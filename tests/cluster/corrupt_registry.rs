@@ -3,12 +3,11 @@
 
 use std::{fs, net::IpAddr, path::Path};
 
-use emnetchain::{
-    ids::{InstanceId, Source},
-    metrics::Metrics,
-    raft::Entry,
+use emnetchain_common::base::ids::{InstanceId, Source};
+use emnetchain_service::{
     registry::Command,
-    storage::{Stores, fault},
+    storage::{Stores, fault, raft_types::Entry},
+    telemetry::metrics::Metrics,
 };
 use futures_util::stream;
 use openraft::{

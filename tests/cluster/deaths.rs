@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::chains::expect_neighbours;
 use crate::{

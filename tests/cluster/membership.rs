@@ -120,7 +120,7 @@ fn invalid_membership_changes_are_refused_with_a_remedy() {
     refused(&alone, &["promote", "7"], &["7 is not a member; members are 1"]);
     refused(&alone, &["remove", "1"], &["is the only voter; promote another one first"]);
     refused(&alone, &["transfer-leader"], &["no other voter is reachable"]);
-    let newest = emnetchain::registry::Rules::NEWEST.0;
+    let newest = emnetchain_service::registry::Rules::NEWEST.0;
     let current = format!("rules version {newest} is in force, and no instance knows a newer one");
     let raised = done(&alone, &["upgrade"]);
     assert!(raised.contains(&current) || newest > 2, "{raised}");

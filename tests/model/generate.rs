@@ -10,16 +10,14 @@ use std::{
     sync::Arc,
 };
 
-use emnetchain::{
-    ids::{
-        ChainName, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
-        SessionId, Socket, Source, TailAddr,
-    },
-    registry::{
-        BoundKeys, ChainOperation, Command, Effect, IdentifiedSignIn, IssuerSeed, LinkSignal,
-        Message, News, OperationAction, PathReport, Policy, PolicyFields, Profile, Rules,
-        SecretHash, Serial, SignIn, Terms, Then,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId, SessionId,
+    Socket, Source, TailAddr,
+};
+use emnetchain_service::registry::{
+    AfterSend, BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal,
+    Message, Notification, OperatorAction, OperatorCommand, PathReport, Policy, PolicyFields,
+    Profile, Rules, SecretHash, Serial, SignIn,
 };
 
 use emnetchain_fuzz::TestRng;
@@ -326,17 +324,19 @@ impl Generator {
     pub(crate) fn observe(&mut self, effects: &[Effect]) {
         for effect in effects {
             if let Effect::Tell {
-                session, message: Message::News(News::Partner(partner)), ..
+                session,
+                message: Message::News(Notification::Partner(partner)),
+                ..
             } = effect
             {
                 self.links.insert((*session, partner.part), partner.link);
             }
             let closed = match effect {
-                Effect::Tell { session, then: Then::Confirm, .. } => {
+                Effect::Tell { session, then: AfterSend::Confirm, .. } => {
                     self.offered.push(*session);
                     false
                 }
-                Effect::Tell { then, .. } => *then == Then::Close,
+                Effect::Tell { then, .. } => *then == AfterSend::Close,
                 Effect::Release { .. } => true,
                 Effect::Refuse { .. } => false,
             };
@@ -465,7 +465,7 @@ impl Generator {
         let extra = &mut self.extra;
         if extra.percent(3) {
             self.pending.push(Command::SetIssuer(IssuerSeed::new([extra.pick(&[1, 2]); 32])));
-            self.pending.push(Command::SetTerms(Box::new(Terms {
+            self.pending.push(Command::SetTerms(Box::new(JoinPolicy {
                 chain: ChainName(Arc::from("blue")),
                 token: None,
                 connected_max: None,
@@ -587,7 +587,7 @@ impl Generator {
     }
 
     /// Returns a random operation of the operator (rule 42), which the registry may refuse.
-    fn operation(&mut self) -> ChainOperation {
+    fn operation(&mut self) -> OperatorCommand {
         let (extra, mut fields) = (&mut self.extra, PolicyFields::default());
         fields.token = extra.pick(&[None, None, Some(None), Some(Some(TOKEN))]);
         fields.connected_max = extra.pick(&[None, None, Some(None), Some(Some(2))]);
@@ -595,12 +595,12 @@ impl Generator {
         (fields.takes_legacy, fields.requires_encryption, fields.is_strict) =
             (flag(), flag(), flag());
         let (chain, action) = match extra.under(20) {
-            0 => (extra.pick(&["", "blue"]), OperationAction::DropClients),
-            1..5 => ("blue", OperationAction::DeletePolicy),
-            5..11 => ("blue", OperationAction::CreatePolicy(fields)),
-            _ => ("blue", OperationAction::ChangePolicy(fields)),
+            0 => (extra.pick(&["", "blue"]), OperatorAction::DropClients),
+            1..5 => ("blue", OperatorAction::DeletePolicy),
+            5..11 => ("blue", OperatorAction::CreatePolicy(fields)),
+            _ => ("blue", OperatorAction::ChangePolicy(fields)),
         };
-        ChainOperation::new(ChainName(chain.into()), extra.next(), action)
+        OperatorCommand::new(ChainName(chain.into()), extra.next(), action)
     }
 
     /// Sets or drops the join policy of the chain "blue". The default chain never has a policy.
@@ -609,7 +609,7 @@ impl Generator {
         if self.random.percent(20) {
             return Command::DropTerms { chain };
         }
-        Command::SetTerms(Box::new(Terms {
+        Command::SetTerms(Box::new(JoinPolicy {
             chain,
             token: self.random.percent(50).then_some(TOKEN),
             connected_max: self.random.percent(30).then(|| self.random.under(3)),

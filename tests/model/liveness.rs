@@ -3,15 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
-    ids::{
-        ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId,
-        SessionId, Socket, Source, TailAddr,
-    },
-    registry::{
-        Client, Command, Effect, Line, Message, Place, Policy, Proposal, Registry, Request, Serial,
-        Side,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId, SessionId,
+    Socket, Source, TailAddr,
+};
+use emnetchain_service::registry::{
+    Client, Command, ConnectionState, Effect, Message, Policy, Proposal, Registry, Request, Serial,
+    Side, WindowEntry,
 };
 
 use crate::{
@@ -87,7 +85,8 @@ impl World {
     }
 
     fn path(&self, chain: &ChainName) -> Vec<Client> {
-        let window = self.registry.window(chain, Place::Start, usize::MAX).unwrap_or_default();
+        let window =
+            self.registry.window(chain, WindowEntry::Start, usize::MAX).unwrap_or_default();
         let clients = window.clients.into_iter();
         clients.map(|serial| self.registry.client(serial).expect("it is shown").clone()).collect()
     }
@@ -103,7 +102,7 @@ impl World {
             let offered = asks
                 .flatten()
                 .chain(strangers)
-                .find(|ask| matches!(ask.line, Line::Offered(_)))
+                .find(|ask| matches!(ask.line, ConnectionState::Offered(_)))
                 .map(|ask| ask.session);
             let Some(session) = offered else { break };
             self.apply(0, Command::Delivered { session });
@@ -187,7 +186,8 @@ impl World {
     /// Draws the runs for a failure message. Dead clients are in brackets. A socket is `?` if it
     /// waits, `=` if linked, `p` if paired, `!` if reported and `.` if open.
     fn picture(&self, chain: &ChainName, living: &BTreeSet<Endpoint>) -> String {
-        let window = self.registry.window(chain, Place::Start, usize::MAX).unwrap_or_default();
+        let window =
+            self.registry.window(chain, WindowEntry::Start, usize::MAX).unwrap_or_default();
         let sign = |side: &Side| match side {
             Side::Asking(_) => '?',
             Side::Linked { .. } => '=',
@@ -225,7 +225,7 @@ impl World {
                 let neighbour = neighbour.and_then(|serial| self.registry.client(serial));
                 let is_lost = match client.side(part) {
                     Side::Open(_) => true,
-                    Side::Asking(ask) => ask.line == Line::Detached,
+                    Side::Asking(ask) => ask.line == ConnectionState::Detached,
                     Side::Paired { .. } => true, // paired by a repair id in the random sequence
                     Side::Linked { .. } => {
                         !neighbour.is_some_and(|it| living.contains(&it.head.0.endpoint()))

@@ -27,8 +27,8 @@ mod rooms;
 mod run;
 
 use client_sim::Scenario;
-use emnetchain::registry::{Registry, Rules};
 use emnetchain_fuzz::TestRng;
+use emnetchain_service::registry::{Registry, Rules};
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, LEGACY_MIXES, OUTAGES, PROTOCOL_2,
     PROTOCOL_2_MIXES, RUNS, TIGHT, Weights, under_newest_rules,

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::ChainName,
-    registry::{FeedChange, FeedEvent, MemberFacts, Record, Registry, Serial},
-};
+use emnetchain_common::base::ids::ChainName;
+use emnetchain_service::registry::{FeedChange, FeedEvent, MemberFacts, Record, Registry, Serial};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct MirroredRoom {

@@ -11,16 +11,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
-    ids::{
-        ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr,
-        Timestamp,
-    },
-    registry::{
-        ApplyOutcome, BanTarget, BoundKeys, CheckedSignIn, Command, Expulsion, IceEffect,
-        OrderAction, Policy, Profile, Proposal, Registry, RoomAction, RoomCommand, RoomNotice,
-        RoomOrder, Rules, SecretHash, Serial, SignIn, TokenAccess,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr, Timestamp,
+};
+use emnetchain_service::registry::{
+    ApplyOutcome, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command,
+    Expulsion, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry, RoomNotice, Rules,
+    SecretHash, Serial, SessionEffect, SignIn, TokenAccess,
 };
 
 use crate::{TestRng, mirror::Mirror, rooms::welcome_in};
@@ -196,12 +193,12 @@ impl World {
                     0 => self.remove(player, RETENTION_MS, false),
                     _ => self.ban(player, room),
                 }
-                RoomAction::Remove(Expulsion::new(id, String::new(), ban_ms))
+                MemberAction::Remove(Expulsion::new(id, String::new(), ban_ms))
             }
-            _ => RoomAction::SetClosed(!self.closed.remove(&room) && self.closed.insert(room)),
+            _ => MemberAction::SetClosed(!self.closed.remove(&room) && self.closed.insert(room)),
         };
         self.counter += 1;
-        self.apply(Command::Room(Box::new(RoomCommand::new(session, self.counter, action))));
+        self.apply(Command::Room(Box::new(MemberCommand::new(session, self.counter, action))));
     }
 
     fn step(&mut self, random: &mut TestRng) {
@@ -231,8 +228,8 @@ impl World {
             (8, _, Some(room)) => self.moderate(room, random),
             (9, _, Some(room)) if random.percent(20) => {
                 let (target, reason) = (BanTarget::User(player.to_string().into()), String::new());
-                let action = OrderAction::Ban { target, reason, ban_ms: BAN_MS };
-                let order = RoomOrder::new(ChainName(room.as_str().into()), 0, action);
+                let action = BackEndAction::Ban { target, reason, ban_ms: BAN_MS };
+                let order = BackEndCommand::new(ChainName(room.as_str().into()), 0, action);
                 self.apply(Command::Order(Box::new(order)));
                 self.ban(player, room);
             }
@@ -264,10 +261,10 @@ impl World {
 
 fn refusal_in(outcome: &ApplyOutcome) -> &'static str {
     match &outcome.ice_effects[..] {
-        [IceEffect::Room(_, RoomNotice::Displaced)] => "displaced",
-        [IceEffect::Room(_, RoomNotice::Expelled { .. })] => "removed",
-        [IceEffect::Room(_, RoomNotice::Closed | RoomNotice::Deserted)] => "closed",
-        [IceEffect::Room(_, RoomNotice::Full)] => "full",
+        [SessionEffect::Room(_, RoomNotice::Displaced)] => "displaced",
+        [SessionEffect::Room(_, RoomNotice::Expelled { .. })] => "removed",
+        [SessionEffect::Room(_, RoomNotice::Closed | RoomNotice::Deserted)] => "closed",
+        [SessionEffect::Room(_, RoomNotice::Full)] => "full",
         _ => panic!("{outcome:?}"),
     }
 }

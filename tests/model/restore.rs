@@ -1,10 +1,8 @@
 //! Restores backups that are taken in the middle of random sequences. A restored registry must keep
 //! its invariants while its deadlines pass, although no client returns.
 
-use emnetchain::{
-    ids::{InstanceId, Timestamp},
-    registry::{Command, Proposal, Registry},
-};
+use emnetchain_common::base::ids::{InstanceId, Timestamp};
+use emnetchain_service::registry::{Command, Proposal, Registry};
 
 use crate::generate::{Generator, Weights};
 

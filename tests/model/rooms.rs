@@ -11,18 +11,15 @@
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::{
-        ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr,
-        Timestamp,
-    },
-    registry::{
-        ApplyOutcome, BanTarget, ChainOperation, CheckedSignIn, Command, Effect, Expulsion, Grants,
-        IceEffect, Message, Notification, OperationAction, OperationOutcome, OperationRefusal,
-        OperationVerdict, OrderAction, Policy, PolicyFields, Profile, Proposal, Refusal, Registry,
-        RoomAction, RoomCommand, RoomError, RoomNotice, RoomOrder, Rules, SecretHash, Serial,
-        SignIn, StateBytes, TokenAccess,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr, Timestamp,
+};
+use emnetchain_service::registry::{
+    ApplyOutcome, BackEndAction, BackEndCommand, BanTarget, CheckedSignIn, Command, Effect,
+    Expulsion, Grants, MemberAction, MemberCommand, Message, Notification, OperationOutcome,
+    OperationRefusal, OperationVerdict, OperatorAction, OperatorCommand, Policy, PolicyFields,
+    Profile, Proposal, Refusal, Registry, RoomError, RoomNotice, Rules, SecretHash, Serial,
+    SessionEffect, SignIn, StateBytes, TokenAccess,
 };
 
 use crate::{TestRng, mirror::Mirror};
@@ -62,7 +59,7 @@ struct World {
     /// The secrets whose current process is refused, with the reason and the end of the refusal.
     dismissed: BTreeMap<u8, (&'static str, u64)>,
     /// For each client, its last successful change to the room, and the result (rule 40).
-    receipts: BTreeMap<u64, (RoomCommand, u64)>,
+    receipts: BTreeMap<u64, (MemberCommand, u64)>,
     /// The user and the id of each replaced client, the oldest first.
     replaced: Vec<(Option<u8>, u64)>,
     /// Whether the back end has closed the room, so that a host cannot open it.
@@ -137,11 +134,11 @@ impl World {
         let (target, user) = (BanTarget::User(user.to_string().into()), Some(user));
         let (kind, version) = (random.under(5), self.state.0 + random.under(5) / 4);
         let action = match kind {
-            0 => OrderAction::SetState { version, data: StateBytes([7].into()) },
+            0 => BackEndAction::SetState { version, data: StateBytes([7].into()) },
             1 => {
                 self.is_held = random.percent(40);
                 self.is_closed = self.is_held;
-                OrderAction::SetClosed(self.is_held)
+                BackEndAction::SetClosed(self.is_held)
             }
             2 => {
                 let removed = Vec::from_iter(self.clients.extract_if(.., |_, it| it.user == user));
@@ -152,14 +149,14 @@ impl World {
                     until: self.now + ban_ms,
                     is_by_host: false,
                 });
-                OrderAction::Ban { target, reason: String::new(), ban_ms }
+                BackEndAction::Ban { target, reason: String::new(), ban_ms }
             }
             _ => {
                 self.bans.retain(|ban| ban.user != user);
-                OrderAction::Unban(target)
+                BackEndAction::Unban(target)
             }
         };
-        let order = RoomOrder::new(ChainName::default(), 0, action);
+        let order = BackEndCommand::new(ChainName::default(), 0, action);
         let (_, result) = self.apply(Command::Order(Box::new(order))).order_results[0];
         if kind == 0 && version != self.state.0 {
             return assert_eq!(result, Err(RoomError::Conflict));
@@ -172,8 +169,8 @@ impl World {
         }
     }
 
-    fn operate(&mut self, chain: &str, action: OperationAction) -> OperationVerdict {
-        let operation = ChainOperation::new(ChainName(chain.into()), 0, action);
+    fn operate(&mut self, chain: &str, action: OperatorAction) -> OperationVerdict {
+        let operation = OperatorCommand::new(ChainName(chain.into()), 0, action);
         self.apply(Command::Operate(Box::new(operation))).operation_verdicts.remove(0).1
     }
 
@@ -183,7 +180,7 @@ impl World {
         let secret = 1 + random.under(6) as u8;
         let Some(Client { id, user, .. }) = self.clients.get(&secret).cloned() else { return };
         let removal =
-            |ban_ms| OperationAction::RemoveMember(Expulsion::new(id, String::new(), ban_ms));
+            |ban_ms| OperatorAction::RemoveMember(Expulsion::new(id, String::new(), ban_ms));
         let ban_ms = random.pick(&[0, 5_000, 60_000]);
         assert_eq!(self.operate("other", removal(90_000)), Err(OperationRefusal::NoSuchMember));
         let name = user.map(|user| user.to_string().into());
@@ -200,8 +197,8 @@ impl World {
         let mut fields = PolicyFields::default();
         fields.token = Some(Some(SHARED_TOKEN));
         let action = match self.has_shared_token {
-            true => OperationAction::DeletePolicy,
-            false => OperationAction::CreatePolicy(fields),
+            true => OperatorAction::DeletePolicy,
+            false => OperatorAction::CreatePolicy(fields),
         };
         self.operate("", action).unwrap();
         self.has_shared_token ^= true;
@@ -295,10 +292,10 @@ impl World {
         });
         let id = match (outcome.ice_effects.first(), welcome_in(&outcome)) {
             (_, Some((id, _))) => Ok(id),
-            (Some(IceEffect::Room(_, RoomNotice::TokenRequired)), _) => Err("token"),
-            (Some(IceEffect::Room(_, notice)), _) if is_expulsion(notice) => Err("banned"),
-            (Some(IceEffect::Room(_, RoomNotice::Replaced)), _) => Err("replaced"),
-            (Some(IceEffect::Room(_, RoomNotice::Closed)), _) => Err("closed"),
+            (Some(SessionEffect::Room(_, RoomNotice::TokenRequired)), _) => Err("token"),
+            (Some(SessionEffect::Room(_, notice)), _) if is_expulsion(notice) => Err("banned"),
+            (Some(SessionEffect::Room(_, RoomNotice::Replaced)), _) => Err("replaced"),
+            (Some(SessionEffect::Room(_, RoomNotice::Closed)), _) => Err("closed"),
             _ if outcome.applied.effects
                 == [Effect::Refuse { session, why: Refusal::ChainFull }] =>
             {
@@ -317,7 +314,7 @@ impl World {
             for witness in witnesses.filter_map(|(_, it)| it.session) {
                 assert!(is_shut_out_at(witness, id, &outcome));
             }
-            let notice = session.map(|it| IceEffect::Room(it, RoomNotice::Replaced));
+            let notice = session.map(|it| SessionEffect::Room(it, RoomNotice::Replaced));
             assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
             self.dismissed.insert(rival, ("replaced", u64::MAX));
         }
@@ -338,15 +335,15 @@ impl World {
     fn ask(
         &mut self,
         session: SessionId,
-        action: RoomAction,
+        action: MemberAction,
     ) -> (Result<u64, RoomError>, ApplyOutcome) {
         self.counter += 1;
-        let command = RoomCommand::new(session, self.counter, action);
+        let command = MemberCommand::new(session, self.counter, action);
         let outcome = self.apply(Command::Room(Box::new(command.clone())));
         match outcome.ice_effects.last() {
-            Some(IceEffect::Room(to, RoomNotice::Done { result, .. })) if *to == session => {
+            Some(SessionEffect::Room(to, RoomNotice::Done { result, .. })) if *to == session => {
                 if let Ok(version) = result
-                    && !matches!(command.action, RoomAction::SetData(_))
+                    && !matches!(command.action, MemberAction::SetData(_))
                 {
                     let asker = self.clients.values().find(|it| it.session == Some(session));
                     self.receipts.insert(asker.unwrap().id, (command, *version));
@@ -364,14 +361,14 @@ impl World {
         let done = RoomNotice::Done { id: command.id, result: Ok(version) };
         let before = self.registry.clone();
         let outcome = self.apply(Command::Room(Box::new(command)));
-        assert_eq!(outcome.ice_effects, [IceEffect::Room(session, done)]);
+        assert_eq!(outcome.ice_effects, [SessionEffect::Room(session, done)]);
         assert_eq!(self.registry, before);
     }
 
     fn write(&mut self, session: SessionId, own_epoch: Option<u64>, random: &mut TestRng) {
         let epoch = self.members()[0].1 + random.under(5) / 4;
         let (version, data) = (self.state.0 + random.under(5) / 4, vec![random.under(256) as u8]);
-        let action = RoomAction::SetState { epoch, version, data: StateBytes(data[..].into()) };
+        let action = MemberAction::SetState { epoch, version, data: StateBytes(data[..].into()) };
         let (result, _) = self.ask(session, action);
         let may_write =
             self.clients.values().any(|it| it.session == Some(session) && it.grants.write);
@@ -390,8 +387,8 @@ impl World {
         let secret = 1 + random.under(6) as u8;
         let Some(target) = self.clients.get(&secret).cloned() else { return };
         let ban_ms = random.pick(&[0, 5_000, 60_000]);
-        let (result, outcome) =
-            self.ask(session, RoomAction::Remove(Expulsion::new(target.id, String::new(), ban_ms)));
+        let (result, outcome) = self
+            .ask(session, MemberAction::Remove(Expulsion::new(target.id, String::new(), ban_ms)));
         let is_by_host = !self.clients[&host].grants.is_moderator();
         let is_protected =
             self.clients.values().any(|it| it.user == target.user && it.grants.is_moderator());
@@ -411,7 +408,7 @@ impl World {
         self.keep_out(&removed, ban_ms, is_by_host);
         let notices = |session| {
             outcome.ice_effects.iter().filter_map(move |effect| match effect {
-                IceEffect::Room(to, notice) if *to == session => Some(notice),
+                SessionEffect::Room(to, notice) if *to == session => Some(notice),
                 _ => None,
             })
         };
@@ -449,12 +446,12 @@ impl World {
             }
             4 => {
                 let data = self.counter.to_string();
-                assert_eq!(self.ask(session, RoomAction::SetData(data.clone())).0, Ok(0));
+                assert_eq!(self.ask(session, MemberAction::SetData(data.clone())).0, Ok(0));
                 self.clients.get_mut(&secret).unwrap().data = Some(data);
             }
             5 => {
                 let is_closed = random.percent(40);
-                let (result, _) = self.ask(session, RoomAction::SetClosed(is_closed));
+                let (result, _) = self.ask(session, MemberAction::SetClosed(is_closed));
                 let is_overruled =
                     self.is_held && !is_closed && !self.clients[&secret].grants.is_moderator();
                 let verdict = if is_overruled { Err(RoomError::Forbidden) } else { Ok(0) };
@@ -519,7 +516,7 @@ impl World {
 
 fn is_shut_out_at(session: SessionId, id: u64, outcome: &ApplyOutcome) -> bool {
     outcome.ice_effects.iter().any(|effect| {
-        matches!(effect, IceEffect::Room(to, RoomNotice::Removed(ids))
+        matches!(effect, SessionEffect::Room(to, RoomNotice::Removed(ids))
             if *to == session && ids.contains(&Serial(id)))
     })
 }

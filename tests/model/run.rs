@@ -6,12 +6,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use emnetchain::{
+use emnetchain_common::base::{
     codec,
     ids::{ChainName, Part, Timestamp},
+};
+use emnetchain_service::{
     registry::{
-        Applied, Command, Effect, IceEffect, Image, LinkedBy, MemberChange, Message, Meta, News,
-        PartnerNews, PathReport, Proposal, Record, Registry, Serial, Table,
+        Applied, Command, Effect, Image, LinkedBy, MemberChange, Message, Meta, Notification,
+        PartnerUpdate, PathReport, Proposal, Record, Registry, Serial, SessionEffect, Table,
     },
     storage::{RunningDigest, digest},
 };
@@ -82,7 +84,7 @@ impl Run {
         same_effects(&applied.effects, &expected)?;
         self.same_departures(&outcome.member_changes, &expected)?;
         for effect in &mut expected.ice_effects {
-            if let IceEffect::Signal(signal) = effect {
+            if let SessionEffect::Signal(signal) = effect {
                 signal.link.0 = self.numbers.get(&signal.link.0).copied().unwrap_or_default();
             }
         }
@@ -91,7 +93,7 @@ impl Run {
         equal("the model's deadline", &self.registry.next_deadline(), &self.model.next_deadline())?;
         let is_refused = matches!(
             outcome.ice_effects[..],
-            [IceEffect::EncryptionRequired(_) | IceEffect::IdentityRequired(_)]
+            [SessionEffect::EncryptionRequired(_) | SessionEffect::IdentityRequired(_)]
         );
         self.told.see(Seen {
             command: if is_refused { &Command::Tick } else { &step.command },
@@ -245,13 +247,13 @@ impl Run {
 fn numbers_in(effect: &mut Effect) -> Vec<&mut Serial> {
     let Effect::Tell { message: Message::News(news), .. } = effect else { return Vec::new() };
     match news {
-        News::Welcome { node, .. } => vec![node],
-        News::Partner(partner) => {
-            let PartnerNews { link, peer, .. } = &mut **partner;
+        Notification::Welcome { node, .. } => vec![node],
+        Notification::Partner(partner) => {
+            let PartnerUpdate { link, peer, .. } = &mut **partner;
             peer.iter_mut().map(|(node, _)| node).chain([link]).collect()
         }
-        News::Alone { link, .. } | News::Suspect { link, .. } => vec![link],
-        News::Status(_) => Vec::new(),
+        Notification::Alone { link, .. } | Notification::Suspect { link, .. } => vec![link],
+        Notification::Status(_) => Vec::new(),
     }
 }
 
@@ -265,7 +267,8 @@ fn same_effects(ours: &[Effect], expected: &ModelOutcome) -> Result<(), String> 
             tails_first(&mut effects);
         }
         for effect in &mut effects {
-            if let Effect::Tell { message: Message::News(News::Partner(partner)), .. } = effect
+            if let Effect::Tell { message: Message::News(Notification::Partner(partner)), .. } =
+                effect
                 && partner.by != LinkedBy::Join
             {
                 partner.by = LinkedBy::Repair; // the kind of repair does not matter to a client

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use crate::support::{
     PATIENCE, SILENCE,

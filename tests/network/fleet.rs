@@ -2,7 +2,8 @@
 
 use std::{fmt::Write as _, fs, ops::Range, path::Path, thread, time::Instant};
 
-use emnetchain::{client::Part, clock};
+use emnetchain::client::Part;
+use emnetchain_common::base::clock;
 use serde_json::Value;
 
 use crate::{

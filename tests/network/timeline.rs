@@ -152,7 +152,7 @@ impl Timeline {
 
 #[test]
 fn only_lasting_mutual_links_between_awake_nodes_count() {
-    let (start, mut timeline) = (emnetchain::clock::now(), Timeline::new(4));
+    let (start, mut timeline) = (emnetchain_common::base::clock::now(), Timeline::new(4));
     let at = |millis| start + Duration::from_millis(millis);
     let link = |timeline: &mut Timeline, [one, other]: [u64; 2], first, second| {
         timeline.record(at(other), second, Change::Link(Part::Tail, Some(first)));

@@ -5,7 +5,6 @@ mod c_library;
 mod chat;
 mod fixtures;
 mod legacy;
-mod paths;
 mod rolling;
 mod rooms;
 mod wheel;
@@ -33,7 +32,7 @@ impl Version {
     fn rules(self) -> u32 {
         match self {
             Self::Released => 13,
-            Self::Current => emnetchain::registry::Rules::NEWEST.0,
+            Self::Current => emnetchain_service::registry::Rules::NEWEST.0,
         }
     }
 

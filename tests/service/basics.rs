@@ -406,9 +406,10 @@ fn a_duplicate_instance_reports_the_locked_directory_and_exits_at_once() {
 #[test]
 #[cfg(target_os = "linux")]
 fn the_metrics_of_the_process_agree_with_the_kernel() {
-    let (dir, before) = (TempDir::new().unwrap(), emnetchain::clock::unix_seconds() as f64);
+    let (dir, before) =
+        (TempDir::new().unwrap(), emnetchain_common::base::clock::unix_seconds() as f64);
     let service = Service::start_with_files_max(dir.path(), 1000, &[]);
-    let after = emnetchain::clock::unix_seconds() as f64;
+    let after = emnetchain_common::base::clock::unix_seconds() as f64;
     let metric = |name| service.metric(&format!("process_{name}"));
     // Allow 2 s, because the boot time and the time since boot are each rounded down.
     assert!((before - 2.0..=after).contains(&metric("start_time_seconds")));

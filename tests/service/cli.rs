@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::config::{Config, Preset};
+use emnetchain_service::config::{Config, Preset};
 use tempfile::TempDir;
 
 use crate::support::{self, Finish as _, output_of, process::ChildGuard};
@@ -307,7 +307,7 @@ fn the_flags_that_certs_prints_start_an_instance() {
 #[test]
 #[ignore = "slow"]
 fn startup_waits_for_a_missing_local_address_then_fails() {
-    let begun = emnetchain::clock::now();
+    let begun = emnetchain_common::base::clock::now();
     let nowhere = ["-chain-addr", "203.0.113.7:0", "-dis-addr", "127.0.0.1:0", "-http-addr", "off"];
     let output = run(&nowhere);
     assert_eq!(output.status.code(), Some(71), "{output:?}");

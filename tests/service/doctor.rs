@@ -182,7 +182,7 @@ fn the_doctor_the_log_and_the_alerts_metric_warn_in_the_last_sixth_of_a_certific
         let [cert, key] = make_certificate(dir.path()).map(|path| path.display().to_string());
         let pair = rcgen::KeyPair::from_pem(&fs::read_to_string(&key).unwrap()).unwrap();
         let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
-        let now = emnetchain::clock::unix_seconds();
+        let now = emnetchain_common::base::clock::unix_seconds();
         let until = now + hours_left * HOUR;
         [params.not_before, params.not_after] = [until - days * 24 * HOUR, until]
             .map(|time| rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(time));

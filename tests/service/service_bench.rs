@@ -119,7 +119,7 @@ fn links_and_repairs(defect: Option<Defect>) -> [Outcome; 2] {
 
 /// Returns a ledger with the links in `told`. A client is closed once its head has a partner.
 fn ledger_of(clients: usize, told: &[(usize, Part, usize)]) -> Ledger {
-    let now = emnetchain::clock::now();
+    let now = emnetchain_common::base::clock::now();
     let mut ledger = Ledger::default();
     for _ in 0..clients {
         let number = ledger.enter(None);

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use emnetchain::{ids::InstanceId, registry::Policy};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::registry::Policy;
 
 use crate::{
     now,

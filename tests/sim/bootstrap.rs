@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::ids::InstanceId;
+use emnetchain_common::base::ids::InstanceId;
 
 /// How a disk lost its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::server::ClientStream;
+use emnetchain_service::server::ClientStream;
 use futures_util::future::BoxFuture;
 use tokio::{io::AsyncReadExt as _, task::AbortHandle, time::Sleep};
 

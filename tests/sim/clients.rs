@@ -3,10 +3,8 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use emnetchain::{
-    ids::{Endpoint, InstanceId, Part, RepairId, Socket},
-    server::Protocol,
-};
+use emnetchain_common::base::ids::{Endpoint, InstanceId, Part, RepairId, Socket};
+use emnetchain_service::server::Protocol;
 use serde_json::{Deserializer, Value};
 
 use crate::{

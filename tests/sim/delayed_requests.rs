@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use emnetchain::ids::{InstanceId, Part, RepairId};
+use emnetchain_common::base::ids::{InstanceId, Part, RepairId};
 
 use crate::{
     sim_client::{Request, SimClient},

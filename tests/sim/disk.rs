@@ -8,9 +8,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use emnetchain::{
-    raft::{LogId, Vote},
-    storage,
+use emnetchain_service::storage::{
+    self,
+    raft_types::{LogId, Vote},
 };
 
 use crate::{

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use emnetchain::{cluster::change::Change, ids::InstanceId};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::cluster::membership::change::Change;
 
 use crate::{
     disk::DIRS,

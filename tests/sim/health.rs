@@ -10,7 +10,8 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{ids::InstanceId, server::Protocol};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::server::Protocol;
 use tokio::time::Instant;
 
 use crate::{

@@ -11,24 +11,22 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{
-    cluster::{
-        Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
-        found::Founding,
-        gate::RaftGate,
-        patience::Patience,
-        service::{ServeError, Service},
-        transport::NodeName,
-    },
+use emnetchain_common::base::{
     ids::{InstanceId, StoreId},
     limits::PROPOSER_QUEUE_MAX,
-    metrics::Metrics,
-    queue::Queued,
-    raft::Member,
-    registry::{Command, Policy, Rules},
     runtime,
-    server::{Doors, Outbox, Phase, Protocol, ServerOptions},
-    storage::{ClusterId, LogGuard, Pulses, Stores, fault},
+};
+use emnetchain_service::{
+    cluster::{
+        Bootstrap, Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
+        rpc::transport::NodeName,
+        service::{ServeError, Service},
+        state::{gate::RaftGate, timeouts::Timeouts},
+    },
+    registry::{Command, Policy, Rules, queue::Queued},
+    server::{Outbox, Phase, Protocol, ServerOptions, SessionFactory},
+    storage::{ClusterId, LogGuard, StallMonitors, Stores, fault, raft_types::Member},
+    telemetry::metrics::Metrics,
 };
 use tokio::{
     sync::{mpsc, watch},
@@ -92,7 +90,7 @@ pub(crate) struct Instance {
 struct Running {
     witness: Arc<Witness>,
     progress: watch::Receiver<String>,
-    doors: Doors,
+    doors: SessionFactory,
     commands: mpsc::Sender<Queued>,
     metrics: Metrics,
     cluster: Arc<OnceLock<Cluster>>,
@@ -252,8 +250,13 @@ impl Instance {
         let (_, options) = watch::channel(ServerOptions::default());
         let (phase, phases) = watch::channel(Phase::Serving);
         let reports = commands.clone();
-        let doors =
-            Doors::new(commands.clone(), Arc::clone(&outbox), options, metrics.clone(), phases);
+        let doors = SessionFactory::new(
+            commands.clone(),
+            Arc::clone(&outbox),
+            options,
+            metrics.clone(),
+            phases,
+        );
         let witness = Witness::new((self.id, boot), planted, oracle, outbox, reports, said);
         let process = Process {
             id: self.id,
@@ -341,12 +344,12 @@ impl Instance {
 }
 
 /// Returns the instance's timeouts, as changed by a planted bug.
-fn patience(planted: Planted) -> Patience {
-    let usual = Patience::default();
+fn patience(planted: Planted) -> Timeouts {
+    let usual = Timeouts::default();
     match planted {
-        Planted::HeirsUnasked => Patience { heir: None, ..usual },
-        Planted::LeaderNeverQuiet => Patience { quiet_turn: None, ..usual },
-        Planted::VotesHurried => Patience { vote: Duration::from_millis(250), ..usual },
+        Planted::HeirsUnasked => Timeouts { heir: None, ..usual },
+        Planted::LeaderNeverQuiet => Timeouts { quiet_turn: None, ..usual },
+        Planted::VotesHurried => Timeouts { vote: Duration::from_millis(250), ..usual },
         _ => usual,
     }
 }
@@ -459,7 +462,7 @@ impl Process {
         let log = LogStore::new(log, self.boot, disk, witness).await?;
         self.witness.set_view(view.clone());
         let pulses = match planted {
-            Planted::HangsUnseen => Pulses::default(),
+            Planted::HangsUnseen => StallMonitors::default(),
             _ => pulses,
         };
         let guard = match planted {
@@ -514,7 +517,7 @@ impl Process {
             Planted::StrangerTaken => &self.shared.members,
             _ => &self.list,
         };
-        let (bootstrap, progress) = (Founding::With(list.clone()), self.progress.clone());
+        let (bootstrap, progress) = (Bootstrap::With(list.clone()), self.progress.clone());
         MainLoop::new(cluster.clone(), &*self.witness, bootstrap, self.shared.policy, progress)
     }
 }

@@ -3,10 +3,10 @@
 
 use std::{collections::BTreeMap, mem::take};
 
-use emnetchain::{
-    ids::InstanceId,
-    raft::{Entry, LogId, TypeConfig},
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{
     registry::{Proposal, Registry},
+    storage::raft_types::{Entry, LogId, TypeConfig},
 };
 use openraft::{EntryPayload, vote::RaftLeaderIdExt as _};
 

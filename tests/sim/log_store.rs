@@ -3,10 +3,10 @@
 
 use std::{collections::VecDeque, fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
-use emnetchain::{
-    raft::{Entry, LogId, TypeConfig, Vote},
-    runtime,
-    storage::{LogReader as RealReader, LogStore as RealLog},
+use emnetchain_common::base::runtime;
+use emnetchain_service::storage::{
+    LogReader as RealReader, LogStore as RealLog,
+    raft_types::{Entry, LogId, TypeConfig, Vote},
 };
 use futures_util::stream::{self, Stream};
 use openraft::{

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::ids::InstanceId;
+use emnetchain_common::base::ids::InstanceId;
 
 use crate::{
     TestRng,
@@ -223,7 +223,7 @@ fn assert_passes(number: usize, case: &Case, outcome: &Outcome) {
 #[ignore = "long"]
 fn lost_disks() {
     let cases: Vec<(usize, Case)> = Case::all().into_iter().enumerate().collect();
-    let (begun, budget) = (emnetchain::clock::now(), given_budget());
+    let (begun, budget) = (emnetchain_common::base::clock::now(), given_budget());
     let mut rng = TestRng::from_seed(TestRng::seed());
     let mut chosen = cases.clone();
     if let Ok(number) = std::env::var("EMNETCHAIN_SIM_CASE") {
@@ -235,7 +235,7 @@ fn lost_disks() {
     let next = AtomicUsize::new(0);
     let work = || {
         while let Some((number, case)) = chosen.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if budget.is_some_and(|budget| emnetchain::clock::now() - begun > budget) {
+            if budget.is_some_and(|budget| emnetchain_common::base::clock::now() - begun > budget) {
                 return;
             }
             assert_passes(*number, case, &run_case(*number as u64, case));

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use emnetchain::ids::InstanceId;
+use emnetchain_common::base::ids::InstanceId;
 use tokio::sync::Notify;
 
 /// An event for the world's event loop.

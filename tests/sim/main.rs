@@ -102,7 +102,7 @@ thread_local! {
 
 /// Returns the current virtual time.
 fn now() -> Instant {
-    Instant::from_std(emnetchain::clock::now())
+    Instant::from_std(emnetchain_common::base::clock::now())
 }
 
 /// Marks the start of a run, from which [`now_ms`] counts.
@@ -193,14 +193,14 @@ fn assert_coverage(all: &[Stats], seeds: u64) {
 /// Runs `count` seeds from `first` on, however long that takes and even if some fail. It then runs
 /// more seeds while the budget lasts and none has failed.
 fn run_seeds(first: u64, count: u64, budget: Duration) -> Vec<Stats> {
-    let begun = emnetchain::clock::now();
+    let begun = emnetchain_common::base::clock::now();
     let next = AtomicU64::new(0);
     let failed = Mutex::new(BTreeMap::new());
     let work = || {
         let mut all = Vec::new();
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
-            let is_over = emnetchain::clock::now() - begun >= budget;
+            let is_over = emnetchain_common::base::clock::now() - begun >= budget;
             if number >= count && (is_over || !failed.lock().unwrap().is_empty()) {
                 break;
             }

@@ -3,8 +3,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use emnetchain::{
-    ids::ChainName,
+use emnetchain_common::base::ids::ChainName;
+use emnetchain_service::{
     registry::{Applied, Command, Effect, Message, Notification, Registry, Serial},
     server::Protocol,
 };
@@ -227,10 +227,10 @@ pub(crate) async fn play(world: &mut World) {
 
 #[test]
 fn the_check_rejects_a_needless_room() {
-    use emnetchain::{
-        ids::{HeadAddr, Incarnation, InstanceId, SessionId, Source, TailAddr, Timestamp},
-        registry::{Profile, Proposal, Rules, SecretHash, SignIn},
+    use emnetchain_common::base::ids::{
+        HeadAddr, Incarnation, InstanceId, SessionId, Source, TailAddr, Timestamp,
     };
+    use emnetchain_service::registry::{Profile, Proposal, Rules, SecretHash, SignIn};
 
     let mut registry = Registry::default();
     let mut apply = |command: Command| {

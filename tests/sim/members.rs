@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
-    cluster::change::Change,
-    ids::InstanceId,
-    raft::{LogId, Member},
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{
+    cluster::membership::change::Change,
+    storage::raft_types::{LogId, Member},
 };
 use openraft::Membership;
 

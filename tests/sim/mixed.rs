@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use emnetchain::{cluster::change::Change, ids::InstanceId, registry::Rules};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{cluster::membership::change::Change, registry::Rules};
 
 use crate::{faults::Fault, world::World};
 

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{
-    cluster::transport::{Lane, Stream, Transport},
-    ids::InstanceId,
-    raft::Member,
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{
+    cluster::rpc::transport::{Lane, Stream, Transport},
+    storage::raft_types::Member,
 };
 use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, time::sleep};

@@ -11,14 +11,16 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use emnetchain::{
-    ids::{Endpoint, Incarnation, InstanceId, SessionId, Source},
-    raft::{Entry, LogId, Vote},
+use emnetchain_common::base::ids::{Endpoint, Incarnation, InstanceId, SessionId, Source};
+use emnetchain_service::{
     registry::{
-        Applied, Command, Effect, Note, OrderAction, Proposal, Record, Registry, Rules, Verdict,
-        What,
+        Applied, BackEndAction, Command, Effect, EventKind, Proposal, Record, Registry,
+        RegistryEvent, Rules, Verdict,
     },
-    storage::{self, RegistryView, RunningDigest},
+    storage::{
+        self, RegistryView, RunningDigest,
+        raft_types::{Entry, LogId, Vote},
+    },
 };
 use openraft::{EntryPayload, vote::RaftLeaderId as _};
 
@@ -468,7 +470,9 @@ impl State {
     }
 
     fn count_links(&mut self, applied: &Applied) {
-        let is_link = |note: &&Note| matches!(note.what, What::Linked { .. } | What::Paired { .. });
+        let is_link = |note: &&RegistryEvent| {
+            matches!(note.what, EventKind::Linked { .. } | EventKind::Paired { .. })
+        };
         self.stats.links += applied.notes.iter().filter(is_link).count() as u64;
     }
 
@@ -537,7 +541,7 @@ impl State {
 /// ends links. A write to a room's state must not affect links, so it is checked as a `Tick`.
 fn for_chain_rules(command: &Command) -> &Command {
     match command {
-        Command::Order(order) if matches!(order.action, OrderAction::SetState { .. }) => {
+        Command::Order(order) if matches!(order.action, BackEndAction::SetState { .. }) => {
             &Command::Tick
         }
         _ => command,
@@ -561,20 +565,18 @@ fn request_of(command: &Command) -> Option<(SessionId, String)> {
 
 #[test]
 fn the_answer_checks_accept_a_set_state_order_and_reject_a_ban() {
-    use emnetchain::{
-        ids::ChainName,
-        registry::{BanTarget, RoomOrder, Serial, StateBytes},
-    };
+    use emnetchain_common::base::ids::ChainName;
+    use emnetchain_service::registry::{BackEndCommand, BanTarget, Serial, StateBytes};
 
     crate::begin_time();
     let check = |action| {
-        let order = Command::Order(Box::new(RoomOrder::new(ChainName::default(), 1, action)));
+        let order = Command::Order(Box::new(BackEndCommand::new(ChainName::default(), 1, action)));
         let mut state = State::default();
         let proposal = Proposal { at: state.registry.now(), batch: None, commands: vec![order] };
         let applied = state.registry.apply(&proposal);
         state.check_commands(&proposal, &applied)
     };
-    assert_eq!(check(OrderAction::SetState { version: 0, data: StateBytes::default() }), Ok(()));
+    assert_eq!(check(BackEndAction::SetState { version: 0, data: StateBytes::default() }), Ok(()));
     let target = BanTarget::Client(Serial(1));
-    assert!(check(OrderAction::Ban { target, reason: String::new(), ban_ms: 1 }).is_err());
+    assert!(check(BackEndAction::Ban { target, reason: String::new(), ban_ms: 1 }).is_err());
 }

@@ -6,9 +6,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use emnetchain::{
-    ids::{ChainName, InstanceId},
-    registry::{Place, Registry, Serial},
+use emnetchain_common::base::ids::{ChainName, InstanceId};
+use emnetchain_service::{
+    registry::{Registry, Serial, WindowEntry},
     server::Protocol,
 };
 use serde_json::{Value, json};
@@ -172,7 +172,7 @@ type Standing = (Vec<Serial>, Vec<(Serial, Serial)>);
 
 fn standing(registry: &Registry) -> Standing {
     let chain = ChainName::default();
-    let path = registry.window(&chain, Place::Start, usize::MAX).unwrap_or_default().clients;
+    let path = registry.window(&chain, WindowEntry::Start, usize::MAX).unwrap_or_default().clients;
     let members = registry.chain_members(&chain, Serial(0));
     (path, members.map(|(rank, account)| (rank, account.client)).collect())
 }

@@ -4,7 +4,8 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use emnetchain::{cluster::change::Change, ids::InstanceId, server::Protocol};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{cluster::membership::change::Change, server::Protocol};
 
 use crate::{
     assert_scenario_passes,

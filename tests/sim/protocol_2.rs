@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use emnetchain::{
+use emnetchain_common::base::{
     ids::{ChainName, Endpoint, Part, Socket},
     limits::MOVE_WITHIN,
-    server::{Protocol, hash_of},
 };
+use emnetchain_service::server::{Protocol, hash_of};
 use serde_json::{Value, json};
 
 use crate::{

@@ -1,10 +1,8 @@
 //! Checks that the cluster has recovered after the last fault (I7): it has one leader and equal
 //! registries, and the surviving clients form one path and know their partners.
 
-use emnetchain::{
-    ids::{ChainName, InstanceId, Part},
-    registry::{Client, Place, Side},
-};
+use emnetchain_common::base::ids::{ChainName, InstanceId, Part};
+use emnetchain_service::registry::{Client, Side, WindowEntry};
 
 use crate::{sim_client::SimClient, world::World};
 
@@ -46,7 +44,7 @@ impl World {
     fn survivors_are_one_path(&self) -> Result<(), String> {
         // The second field is `None` if the client is dead, or has changed its sockets since.
         let path: Vec<(Client, Option<&SimClient>)> = self.oracle.read(|registry| {
-            let window = registry.window(&ChainName::default(), Place::Start, usize::MAX);
+            let window = registry.window(&ChainName::default(), WindowEntry::Start, usize::MAX);
             let members = window.unwrap_or_default().clients.into_iter();
             let owner = |client: &Client| {
                 let head = client.head.0.endpoint();

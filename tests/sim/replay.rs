@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use emnetchain::{cluster::change::Change, raft::Member};
+use emnetchain_service::{cluster::membership::change::Change, storage::raft_types::Member};
 
 use crate::{
     planted::Planted,

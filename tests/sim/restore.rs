@@ -3,7 +3,11 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
-use emnetchain::{cluster::change::Change, ids::InstanceId, raft::Member, storage};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{
+    cluster::membership::change::Change,
+    storage::{self, raft_types::Member},
+};
 use tempfile::TempDir;
 
 use crate::{

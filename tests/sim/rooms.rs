@@ -5,10 +5,8 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use emnetchain::{
-    ids::{ChainName, InstanceId},
-    registry::{Registry, Serial},
-};
+use emnetchain_common::base::ids::{ChainName, InstanceId};
+use emnetchain_service::registry::{Registry, Serial};
 use serde_json::{Value, json};
 
 use crate::{

@@ -3,11 +3,13 @@
 
 use std::{future::Future, time::Duration};
 
-use emnetchain::{
+use emnetchain_common::base::{
     ids::{ClusterId, InstanceId},
-    raft::Member,
-    registry::{Policy, Rules},
     runtime,
+};
+use emnetchain_service::{
+    registry::{Policy, Rules},
+    storage::raft_types::Member,
 };
 
 use crate::{

@@ -6,14 +6,13 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{
+use emnetchain_common::base::{ids::InstanceId, limits::DISK_WAIT_MAX};
+use emnetchain_service::{
     cluster::{
-        change::{Change, ChangeError},
-        contact::LOST_AFTER,
+        membership::change::{Change, ChangeError},
+        state::lease::LOST_AFTER,
     },
-    ids::InstanceId,
-    limits::DISK_WAIT_MAX,
-    raft::Member,
+    storage::raft_types::Member,
 };
 
 use crate::{

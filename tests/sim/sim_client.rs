@@ -6,10 +6,8 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use emnetchain::{
-    ids::{Endpoint, Part, RepairId, Socket},
-    server::Protocol,
-};
+use emnetchain_common::base::ids::{Endpoint, Part, RepairId, Socket};
+use emnetchain_service::server::Protocol;
 use serde_json::json;
 
 use crate::client_stream::ClientEnd;

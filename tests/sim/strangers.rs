@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{cluster::change::Change, ids::InstanceId};
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::cluster::membership::change::Change;
 
 use crate::{
     assert_scenario_passes,

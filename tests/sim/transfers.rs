@@ -3,11 +3,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use emnetchain::{
-    cluster::change::Change,
-    ids::{ChainName, InstanceId},
-    raft::Member,
-    registry::{Command, OrderAction, RoomOrder, StateBytes},
+use emnetchain_common::base::ids::{ChainName, InstanceId};
+use emnetchain_service::{
+    cluster::membership::change::Change,
+    registry::{BackEndAction, BackEndCommand, Command, StateBytes},
+    storage::raft_types::Member,
 };
 
 use crate::{
@@ -149,7 +149,8 @@ impl World {
             let version = self.oracle.read(|it| it.room(&chain).map_or(0, |it| it.state.version));
             self.events += 1;
             let data = StateBytes(Arc::from([self.events.to_le_bytes()[0]; ROOM_STATE_BYTES_MAX]));
-            let order = RoomOrder::new(chain, self.events, OrderAction::SetState { version, data });
+            let order =
+                BackEndCommand::new(chain, self.events, BackEndAction::SetState { version, data });
             self.instances[&at].propose(Command::Order(Box::new(order)));
         }
     }

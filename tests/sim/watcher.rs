@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
-    ids::InstanceId,
+use emnetchain_common::base::ids::InstanceId;
+use emnetchain_service::{
     registry::{ChainScope, Registry, Rules},
     storage::{FeedId, RegistryView, ResetCause},
 };

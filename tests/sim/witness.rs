@@ -11,17 +11,18 @@ use std::{
     },
 };
 
-use emnetchain::{
+use emnetchain_common::base::ids::{ChainName, Incarnation, InstanceId, Part};
+use emnetchain_service::{
     cluster::ClientSessions,
-    ids::{ChainName, Incarnation, InstanceId, Part},
-    queue::Queued,
-    raft::{Entry, LogId, Vote},
     registry::{
-        ApplyOutcome, BatchId, Command, Effect, Message, News, Proposal, Record, Registry,
-        RoomAction, Rules, Serial,
+        ApplyOutcome, BatchId, Command, Effect, MemberAction, Message, Notification, Proposal,
+        Record, Registry, Rules, Serial, queue::Queued,
     },
     server::Outbox,
-    storage::RegistryView,
+    storage::{
+        RegistryView,
+        raft_types::{Entry, LogId, Vote},
+    },
 };
 use openraft::EntryPayload;
 use tokio::sync::mpsc;
@@ -233,14 +234,19 @@ impl Witness {
     fn alter_told(&self, effect: &mut Effect) {
         let Effect::Tell { session, message: Message::News(news), .. } = effect else { return };
         match (self.planted, news) {
-            (Planted::LinksGoBack, News::Partner(partner)) => mirror_number(&mut partner.link),
-            (Planted::LinksGoBack, News::Alone { link, .. } | News::Suspect { link, .. }) => {
+            (Planted::LinksGoBack, Notification::Partner(partner)) => {
+                mirror_number(&mut partner.link)
+            }
+            (
+                Planted::LinksGoBack,
+                Notification::Alone { link, .. } | Notification::Suspect { link, .. },
+            ) => {
                 mirror_number(link);
             }
-            (Planted::NumbersMixed, News::Suspect { link, .. }) => link.0 -= 1,
-            (Planted::SidesSwapped, News::Partner(partner)) => swap(&mut partner.part),
-            (Planted::SidesSwapped, News::Alone { part, .. }) => swap(part),
-            (Planted::SuspectsTear, News::Suspect { part, link }) => {
+            (Planted::NumbersMixed, Notification::Suspect { link, .. }) => link.0 -= 1,
+            (Planted::SidesSwapped, Notification::Partner(partner)) => swap(&mut partner.part),
+            (Planted::SidesSwapped, Notification::Alone { part, .. }) => swap(part),
+            (Planted::SuspectsTear, Notification::Suspect { part, link }) => {
                 let report = Command::Lose { session: *session, part: *part, link: *link };
                 let _ = self.reports.try_send(report.into());
             }
@@ -301,7 +307,7 @@ impl Witness {
     /// Planted bugs: alters a `SetState` request so that it passes the version or the epoch check.
     fn forge_write(&self, command: &mut Command) {
         let (Command::Room(request), Some(view)) = (command, self.view.get()) else { return };
-        let RoomAction::SetState { epoch, version, .. } = &mut request.action else { return };
+        let MemberAction::SetState { epoch, version, .. } = &mut request.action else { return };
         view.read(|registry| {
             let chain = ChainName::default();
             if self.planted == Planted::VersionsIgnored {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::ids::{Endpoint, InstanceId, Part};
+use emnetchain_common::base::ids::{Endpoint, InstanceId, Part};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{

@@ -1,6 +1,6 @@
 //! Errors must be types, because a caller cannot match on a string or follow its `source()`.
 
-use crate::modules::{is_compat, sources};
+use crate::modules::sources;
 
 /// Errors that carry their cause as a string. The list may only shrink.
 const KNOWN: &[&str] = &[
@@ -75,7 +75,7 @@ fn string_errors(code: &str) -> Vec<String> {
 #[test]
 fn errors_are_types_and_not_strings() {
     let mut found = Vec::new();
-    for source in sources(false).into_iter().filter(|source| !is_compat(&source.path)) {
+    for source in sources(false) {
         let layer = source.path.split("::").next().unwrap();
         found.extend(string_errors(&source.code).iter().map(|name| format!("{layer} {name}")));
     }

@@ -13,7 +13,7 @@ mod scripts;
 
 use modules::{Modules, sources};
 
-use emnetchain::metrics::{Declaration, Metrics};
+use emnetchain_service::telemetry::metrics::{Declaration, Metrics};
 use std::{
     fmt::Write,
     fs,
@@ -98,7 +98,7 @@ fn every_top_level_module_is_a_layer_and_lists_only_lower_layers() {
     let all = ["src", "src/common", "src/service"].map(|it| fs::read_dir(root().join(it)).unwrap());
     let all = all.into_iter().flatten().map(|entry| entry.unwrap().path());
     let names = all.map(|path| path.file_stem().unwrap().to_string_lossy().into_owned());
-    before.extend(["Cargo", "LICENSE", "bindings", "common", "facade", "lib", "service"]);
+    before.extend(["Cargo", "LICENSE", "bindings", "common", "lib", "service"]);
     let without: Vec<_> = names.filter(|name| !before.contains(&name.as_str())).collect();
     assert!(without.is_empty(), "not among the layers: {without:?}");
 }
@@ -133,12 +133,6 @@ fn every_inner_crate_is_tested_and_optimised() {
     }
     let helpers = [files("tests/fuzz", &[".rs"]), files("tests/support", &[".rs"])].concat();
     no_line(&helpers, |line| line.ends_with("test]").then(|| "this test never runs".to_owned()));
-}
-
-#[test]
-fn old_names_are_used_by_compat_modules_only() {
-    let uses = Modules::new(&sources(false)).uses_of_old_names();
-    assert!(uses.is_empty(), "use the current names: {uses:#?}");
 }
 
 /// A port to a new operating system would overlook platform-specific code in any other module.
@@ -181,7 +175,7 @@ fn only_four_files_mention_wasm32() {
 
 /// The macros of `tracing` would put an inner crate's name into the target, which users filter by.
 #[test]
-fn log_events_keep_their_released_targets() {
+fn log_targets_name_no_inner_crate() {
     let macros = ["error", "warn", "info", "debug", "trace", "event", "span", "instrument", "*"];
     let all = sources(false);
     let modules = Modules::new(&all);

@@ -26,7 +26,7 @@ pub(crate) fn sources(with_tests: bool) -> Vec<Source> {
         let name = name.to_string_lossy().replace(['/', '\\'], "::");
         let path = name.strip_suffix("::mod").unwrap_or(&name);
         let path = path.trim_start_matches("common::").trim_start_matches("service::");
-        if name.ends_with("::lib") || name.starts_with("facade") {
+        if name.ends_with("::lib") {
             continue; // they only declare and re-export
         }
         let path = if path == "lib" { "" } else { path }.to_owned();
@@ -61,11 +61,6 @@ fn join(path: &str, name: &str) -> String {
     if path.is_empty() { name.to_owned() } else { format!("{path}::{name}") }
 }
 
-/// Returns whether a module is a `compat` module, which only preserves a release's public API.
-pub(crate) fn is_compat(path: &str) -> bool {
-    path.rsplit("::").next() == Some("compat")
-}
-
 pub(crate) fn is_within(path: &str, outer: &str) -> bool {
     path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
@@ -78,8 +73,6 @@ struct Named {
     /// Modules from which it imports everything.
     globs: Vec<String>,
     paths: Vec<String>,
-    /// The names that it re-exports, and its public inline modules.
-    exports: BTreeSet<String>,
 }
 
 /// Adds the paths of an import, such as `a::{b, c::d as e}`, with the names that they get.
@@ -116,18 +109,12 @@ fn paths_named(code: &str) -> Named {
     let mut named = Named::default();
     let mut rest = String::new();
     let mut statement: Option<String> = None;
-    let mut is_export = false;
     for line in code.lines() {
         let imports = || {
             let (before, tree) = line.split_once("use ")?;
             let before = before.trim();
             (before.is_empty() || before.starts_with("pub")).then(|| tree.to_owned())
         };
-        if statement.is_none() {
-            is_export = line.starts_with("pub use ");
-            let module = line.strip_prefix("pub mod ").and_then(|it| it.strip_suffix(" {"));
-            named.exports.extend(module.map(str::to_owned));
-        }
         let begun = match statement.take() {
             Some(begun) => Some(begun + " " + line.trim()),
             None => imports(),
@@ -136,11 +123,6 @@ fn paths_named(code: &str) -> Named {
             Some(tree) if tree.contains(';') => {
                 let tree = tree.split(';').next().unwrap();
                 expand(tree, "", &mut named);
-                if is_export {
-                    let mut exported = Named::default();
-                    expand(tree, "", &mut exported);
-                    named.exports.extend(exported.imports.into_keys());
-                }
             }
             Some(tree) => statement = Some(tree),
             None => rest.extend([line, "\n"]),
@@ -230,28 +212,11 @@ impl Modules {
         }
     }
 
-    /// Returns every path that reaches its item through a re-export in a `compat` module. `main`
-    /// is a crate of its own, and sees only public paths.
-    pub(crate) fn uses_of_old_names(&self) -> Vec<String> {
-        let mut uses = Vec::new();
-        for (module, named) in self.0.iter().filter(|(it, _)| !is_compat(it) && *it != "main") {
-            for path in named.paths.iter().filter_map(|path| self.absolute(module, path)) {
-                let owner = self.home(&path, 0);
-                let item = path[owner.len()..].trim_start_matches("::").split("::").next().unwrap();
-                let compat = self.0.get(&join(&owner, "compat"));
-                if compat.is_some_and(|it| it.exports.contains(item)) {
-                    uses.push(format!("{module} uses {path}"));
-                }
-            }
-        }
-        uses
-    }
-
     /// Returns the dependencies between sibling modules, by folder. The crate root's key is empty.
     /// Uses between a folder's `mod.rs` and its submodules are not counted.
     pub(crate) fn folders(&self) -> BTreeMap<String, Folder> {
         let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
-        for (module, named) in self.0.iter().filter(|(module, _)| !is_compat(module)) {
+        for (module, named) in &self.0 {
             for path in named.paths.iter().filter_map(|path| self.absolute(module, path)) {
                 let home = self.home(&path, 8);
                 let mut folder = String::new();
@@ -361,21 +326,4 @@ fn a_cycle_is_found_through_re_exports() {
     all[3].code = "pub struct Tool(crate::Front);".to_owned();
     all[5].code = "pub fn g() { super::b::f() }".to_owned();
     assert_eq!(found(&all), [": b c", "a: inner other"]);
-}
-
-#[test]
-fn a_use_of_an_old_name_is_found() {
-    let uses = |code: &str| {
-        let all = [
-            ("", ""),
-            ("a", "pub struct New;"),
-            ("a::compat", "use super::New;\npub use super::New as Old;\npub mod old {\n}"),
-            ("b", code),
-        ];
-        let all = all.map(|(path, code)| Source { path: path.into(), code: code.into() });
-        Modules::new(&all).uses_of_old_names()
-    };
-    assert!(uses("use crate::a::New;").is_empty());
-    assert_eq!(uses("use crate::a::{New, Old};"), ["b uses a::Old"]);
-    assert_eq!(uses("fn f() { crate::a::old::g() }"), ["b uses a::old::g"]);
 }

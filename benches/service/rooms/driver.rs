@@ -6,17 +6,17 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{
+use emnetchain_common::base::{
     clock,
     ids::{
         ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr,
         Timestamp,
     },
     limits,
-    registry::{
-        BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, Message, News, Profile, Proposal,
-        Registry, Rules, SecretHash, SignIn,
-    },
+};
+use emnetchain_service::registry::{
+    BoundKeys, Command, Effect, IdentifiedSignIn, IssuerSeed, Message, Notification, Profile,
+    Proposal, Registry, Rules, SecretHash, SignIn,
 };
 
 const INSTANCE: InstanceId = InstanceId(1);
@@ -153,7 +153,7 @@ impl Driver {
             let entry = commands.by_ref().take(limits::ENTRY_COMMANDS_MAX).collect();
             for effect in self.apply_entry(self.registry.now().plus_ms(1), entry) {
                 if let Effect::Tell { session, message: Message::News(news), .. } = effect
-                    && let News::Suspect { part, link } = news
+                    && let Notification::Suspect { part, link } = news
                 {
                     reports.push(Command::Lose { session, part, link });
                 }

@@ -20,8 +20,9 @@ use std::{
 
 use clap::{Parser, ValueEnum};
 use driver::{Driver, Payload};
-use emnetchain::{ids::Age, registry::Totals};
+use emnetchain_common::base::ids::Age;
 use emnetchain_fuzz::memory;
+use emnetchain_service::registry::Totals;
 use emnetchain_test_support as support;
 use report::{Table, whole};
 use support::cpu_time;

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tempfile::TempDir;
 
 use crate::{

@@ -3,7 +3,7 @@
 
 use std::{io, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tokio::time::{sleep, timeout};
 
 use super::{

@@ -4,8 +4,7 @@
 
 use std::{cell::RefCell, io, path::Path, rc::Rc, sync::Arc};
 
-use emnetchain::clock;
-use emnetchain_common::platform::tls_provider::tls_provider;
+use emnetchain_common::{base::clock, platform::tls_provider::tls_provider};
 use emnetchain_test_support::proofs::self_signed;
 use serde::Deserialize;
 use tokio::{task::LocalSet, try_join};

@@ -137,9 +137,9 @@ pub(crate) fn wait_until(
     patience: Duration,
     is_ready: impl Fn() -> bool,
 ) -> io::Result<()> {
-    let end = emnetchain::clock::now() + patience;
+    let end = emnetchain_common::base::clock::now() + patience;
     while !is_ready() {
-        if emnetchain::clock::now() > end {
+        if emnetchain_common::base::clock::now() > end {
             return Err(io::Error::other(format!("{program} is not ready in time")));
         }
         std::thread::sleep(Duration::from_millis(20));

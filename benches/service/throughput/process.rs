@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use emnetchain_test_support::cluster::{make_certificates, member_list, tls_flags};
 use tempfile::TempDir;
 

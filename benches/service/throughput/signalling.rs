@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, process::Command};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 use tokio::{task::LocalSet, try_join};
 

@@ -10,9 +10,6 @@
 use super::Object;
 use crate::base::{ids::PeerId, limits::PEER_TEXT_BYTES_MAX};
 
-// The name that this type had in 0.2.0, kept for compatibility.
-pub use self::PeerRequest as Request;
-
 /// An EMNet request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerRequest {

@@ -10,9 +10,6 @@ use std::net::IpAddr;
 use super::stun;
 use crate::base::{ids::Endpoint, limits::SOCKET_TEXT_BYTES_MAX};
 
-// The name that this type had in 0.2.0, kept for compatibility.
-pub use self::Reflection as Answer;
-
 /// Ports below this number belong to services (echo, chargen, DNS, NTP and so on), not to clients.
 const CLIENT_PORT_MIN: u16 = 1024;
 

@@ -13,13 +13,12 @@
 //!   consistency checks and the watchdog.
 //!
 //! The effects of committed commands leave the state machine on every instance as
-//! [`crate::registry::Applied`]. The other public modules here are the paths of earlier releases.
+//! [`crate::registry::Applied`].
 
 pub mod rpc;
 pub mod service;
 pub mod tcp;
 
-mod compat;
 pub(crate) mod handshake;
 pub mod membership;
 pub(crate) mod node;
@@ -28,8 +27,8 @@ pub mod state;
 #[cfg(test)]
 mod tests;
 
-pub use compat::*;
 pub use membership::upgrade::RulesOptions;
+pub use node::bootstrap::Bootstrap;
 pub use node::main_loop::{ClientSessions, MainLoop};
 pub use node::status::{ClusterMember, ClusterStatus};
 pub use node::{

@@ -9,7 +9,6 @@
 //! before anything starts ([`ConfigErrors`]).
 
 mod cluster;
-mod compat;
 mod dev;
 mod error;
 #[cfg(test)]
@@ -32,7 +31,6 @@ use std::{
 };
 
 pub use cluster::{InitialCluster, parse_member};
-pub use compat::*;
 pub use dev::{DevConfig, DevPlan};
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
 pub use origin::Origin;

@@ -15,13 +15,11 @@ pub mod readiness;
 pub mod token;
 
 mod backend;
-mod compat;
 mod link_health;
 mod running;
 
 pub use self::{
     backend::{Backend, BackupFile, NoBackup, ReadAt},
-    compat::*,
     readiness::Readiness,
     running::Running,
 };

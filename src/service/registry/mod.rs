@@ -62,7 +62,6 @@ mod account;
 mod census;
 pub(crate) mod collections;
 mod command;
-mod compat;
 mod effect;
 mod feed;
 mod ice;
@@ -93,7 +92,6 @@ pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
-pub use compat::*;
 pub use effect::{
     AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,

@@ -26,7 +26,6 @@
 mod access_token;
 mod admission;
 mod certifier;
-mod compat;
 mod connection;
 mod counters;
 mod dispatch;
@@ -70,7 +69,6 @@ use tokio::{
 };
 
 pub(crate) use access_token::{AccessClaims, AccessKeys, AccessRefusal, KeyFileError, is_user};
-pub use compat::*;
 pub(crate) use dispatch::dispatch_outcome;
 pub use factory::SessionFactory;
 pub(crate) use members::{MemberLists, RegistryReader};

@@ -37,7 +37,6 @@
 
 pub mod fault;
 
-mod compat;
 mod contradictions;
 mod data_dir;
 mod disk;
@@ -67,7 +66,6 @@ pub(crate) mod sim_disk;
 mod tests;
 
 pub use crate::base::ids::ClusterId;
-pub use compat::*;
 pub use data_dir::{DataDir, Identity, refuse};
 pub use digests::{DigestPoint, Digests};
 pub use disk::stall::{StallGuard, StallMonitor, StallMonitors};

@@ -1,7 +1,7 @@
 //! The invariants on the answers to legacy clients. `proto-docs/protocol/chains.md` defines I1, I2
 //! and so on, and `proto-docs/internals/simulation.md` defines S1, S2 and so on.
 
-use emnetchain::ids::{Endpoint, RepairId, SessionId, Source};
+use emnetchain_common::base::ids::{Endpoint, RepairId, SessionId, Source};
 
 use super::{Fact, Key, KnownClient, Request, Seen, Tell, Told, covers, told};
 
@@ -177,9 +177,10 @@ fn require(holds: bool, promise: &str) -> Result<(), String> {
 mod tests {
     use std::net::IpAddr;
 
-    use emnetchain::{
-        ids::{Incarnation, InstanceId, Socket, Timestamp},
-        registry::{Applied, Command, Effect, Ended, Note, Policy, Rules, Then, What, Why},
+    use emnetchain_common::base::ids::{Incarnation, InstanceId, Socket, Timestamp};
+    use emnetchain_service::registry::{
+        AfterSend, Applied, CloseReason, Command, Effect, Ended, EventKind, Policy, RegistryEvent,
+        Rules,
     };
 
     use super::*;
@@ -195,11 +196,11 @@ mod tests {
 
     /// Answers a RECONNECT with a protocol 2 partner. `Then::Confirm` makes the answer an offer to
     /// a client's socket; any other value answers the same socket after its client was removed.
-    fn answer(told: &mut Told, id: &str, port: u16, then: Then) -> Result<bool, String> {
+    fn answer(told: &mut Told, id: &str, port: u16, then: AfterSend) -> Result<bool, String> {
         let [socket, partner] =
             [1, port].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
         let source = Source::from(IpAddr::from([10, 0, 0, 1]));
-        let (id, stranger) = (Some(RepairId(id.into())), then != Then::Confirm);
+        let (id, stranger) = (Some(RepairId(id.into())), then != AfterSend::Confirm);
         let me = (socket, source, id.clone().filter(|_| stranger));
         let (session, sockets) = (SESSION, vec![(socket, None)]);
         let request = Request { session, source, chain: None, sockets, id, stranger, gone: false };
@@ -212,8 +213,8 @@ mod tests {
     fn a_retry_may_get_only_the_partner_that_its_id_was_offered() {
         for (id, port, expected) in [("a", 2, None), ("a", 3, REFUSAL), ("b", 2, REFUSAL)] {
             let mut told = Told::default();
-            answer(&mut told, "a", 2, Then::Confirm).unwrap();
-            assert_eq!(answer(&mut told, id, port, Then::Close).err().as_deref(), expected);
+            answer(&mut told, "a", 2, AfterSend::Confirm).unwrap();
+            assert_eq!(answer(&mut told, id, port, AfterSend::Close).err().as_deref(), expected);
         }
     }
 
@@ -246,13 +247,13 @@ mod tests {
     fn a_retry_may_not_get_the_partner_of_an_offer_that_expired() {
         for (expires, expected) in [(false, None), (true, REFUSAL)] {
             let (mut told, mut applied) = (Told::default(), Applied::default());
-            answer(&mut told, "a", 2, Then::Confirm).unwrap();
-            let what = What::Ended(Ended::HungUp);
-            let expiry = Note { about: [None, None], session: Some(SESSION), what };
+            answer(&mut told, "a", 2, AfterSend::Confirm).unwrap();
+            let what = EventKind::Ended(Ended::HungUp);
+            let expiry = RegistryEvent { about: [None, None], session: Some(SESSION), what };
             applied.notes.extend(expires.then_some(expiry));
-            applied.effects.push(Effect::Release { session: SESSION, why: Why::Answered });
+            applied.effects.push(Effect::Release { session: SESSION, why: CloseReason::Answered });
             told.see(tick(&applied, &Policy::default())).unwrap();
-            assert_eq!(answer(&mut told, "a", 2, Then::Close).err().as_deref(), expected);
+            assert_eq!(answer(&mut told, "a", 2, AfterSend::Close).err().as_deref(), expected);
         }
     }
 }

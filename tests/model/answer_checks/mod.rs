@@ -14,11 +14,12 @@ mod invariant;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
-    ids::{ChainName, Endpoint, Part, RepairId, SessionId, Socket, Source, Timestamp},
-    registry::{
-        Applied, Command, Effect, Ended, Message, Note, Policy, Rules, SignIn, Then, What, Why,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, Endpoint, Part, RepairId, SessionId, Socket, Source, Timestamp,
+};
+use emnetchain_service::registry::{
+    AfterSend, Applied, CloseReason, Command, Effect, Ended, EventKind, Message, Policy,
+    RegistryEvent, Rules, SignIn,
 };
 
 /// A socket and the source that sent its request. An unknown socket also has its repair id.
@@ -160,7 +161,7 @@ impl Told {
         for effect in &seen.applied.effects {
             match effect {
                 Effect::Tell { session, message, then } => {
-                    closed.extend((*then == Then::Close).then_some(*session));
+                    closed.extend((*then == AfterSend::Close).then_some(*session));
                     let Some(partner) = partner_of(message) else { continue };
                     let request = self.requests.iter().rfind(|r| r.session == *session).cloned();
                     let request = request.ok_or("S9: told one that did not ask")?;
@@ -170,7 +171,7 @@ impl Told {
                     let new = self.told(&tell, *then, seen, unsure)?;
                     fresh.extend(new.then_some((tell.me, partner)));
                 }
-                Effect::Release { session, why: Why::Answered } => {
+                Effect::Release { session, why: CloseReason::Answered } => {
                     if has_ended(seen, *session, Ended::HungUp) {
                         self.offered_repairs.remove(session);
                     }
@@ -199,7 +200,8 @@ impl Told {
     /// Marks as deleted the cached answers that were given to, or that name, a socket of a client
     /// that this step has removed (rule 14).
     fn delete_answers(&mut self, seen: Seen<'_>) {
-        let removals = seen.applied.notes.iter().filter(|it| matches!(it.what, What::TakenOut(_)));
+        let removals =
+            seen.applied.notes.iter().filter(|it| matches!(it.what, EventKind::TakenOut(_)));
         let taken_out = Vec::from_iter(removals.flat_map(|note| note.about).flatten());
         if !self.deletes_answers || taken_out.is_empty() && seen.known.starts_with(&self.known) {
             return;
@@ -405,7 +407,7 @@ impl Told {
     fn told(
         &mut self,
         tell: &Tell<'_>,
-        then: Then,
+        then: AfterSend,
         seen: Seen<'_>,
         unsure: bool,
     ) -> Result<bool, String> {
@@ -423,7 +425,7 @@ impl Told {
         let repeated = answer.is_some_and(|(partner, _)| *partner == tell.partner)
             || self.facts.get(&tell.me).is_some_and(|fact| fact.partner == tell.partner)
             || self.was_answered(&tell.me, tell.partner);
-        if then == Then::Confirm {
+        if then == AfterSend::Confirm {
             if !is_v2 {
                 self.invariant_s9_i5_no_phantom(tell)?;
             }
@@ -492,8 +494,8 @@ impl Told {
 
     /// Records the return of cut-off runs, which puts them behind all clients that have joined so
     /// far.
-    fn return_runs(&mut self, notes: &[Note]) {
-        let returned = notes.iter().filter(|note| matches!(note.what, What::Returned { .. }));
+    fn return_runs(&mut self, notes: &[RegistryEvent]) {
+        let returned = notes.iter().filter(|note| matches!(note.what, EventKind::Returned { .. }));
         for tail in returned.filter_map(|note| note.about[0]) {
             let first = self.clients.iter_mut().filter(|client| client.tail == tail);
             first.for_each(|client| client.back = self.clock);
@@ -504,9 +506,11 @@ impl Told {
     /// removals that the command accounts for. If so, any earlier answer may be out of date.
     fn unsure(&self, seen: Seen<'_>, explained: usize) -> bool {
         let notes = &seen.applied.notes;
-        let is_over =
-            |note: &&Note| matches!(note.what, What::Ended(Ended::Expired(_)) | What::Forgotten(_));
-        let taken_out = notes.iter().filter(|note| matches!(note.what, What::TakenOut(_))).count();
+        let is_over = |note: &&RegistryEvent| {
+            matches!(note.what, EventKind::Ended(Ended::Expired(_)) | EventKind::Forgotten(_))
+        };
+        let taken_out =
+            notes.iter().filter(|note| matches!(note.what, EventKind::TakenOut(_))).count();
         let has_expired = notes.iter().any(|note| is_over(&note));
         taken_out > if seen.since < seen.now { 0 } else { explained } || has_expired
     }
@@ -551,7 +555,8 @@ fn superseded(seen: Seen<'_>) -> Option<SessionId> {
 
 /// Whether the step has ended a request of this session, for this reason.
 fn has_ended(seen: Seen<'_>, session: SessionId, why: Ended) -> bool {
-    let ends = |note: &Note| note.what == What::Ended(why) && note.session == Some(session);
+    let ends =
+        |note: &RegistryEvent| note.what == EventKind::Ended(why) && note.session == Some(session);
     seen.applied.notes.iter().any(ends)
 }
 

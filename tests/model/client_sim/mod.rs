@@ -12,12 +12,12 @@ pub(crate) use scenarios::Scenario;
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::{
-        ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId,
-        SessionId, Socket, Source, TailAddr, Timestamp,
-    },
-    registry::{Command, Effect, Message, Proposal, Record, Registry, Rules, Then},
+use emnetchain_common::base::ids::{
+    ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, OrphanAddr, Part, RepairId, SessionId,
+    Socket, Source, TailAddr, Timestamp,
+};
+use emnetchain_service::registry::{
+    AfterSend, Command, Effect, Message, Proposal, Record, Registry, Rules,
 };
 
 use crate::{TestRng, model::Model};
@@ -261,10 +261,10 @@ impl<S: Service> World<S> {
                     self.receive(who, session, message, *then);
                     *then
                 }
-                Effect::Release { .. } => Then::Close,
-                Effect::Refuse { .. } => Then::Stay,
+                Effect::Release { .. } => AfterSend::Close,
+                Effect::Refuse { .. } => AfterSend::Stay,
             };
-            if then == Then::Close {
+            if then == AfterSend::Close {
                 let sides = self.clients[who].sides.iter_mut();
                 let its = sides.filter(|side| side.session == Some(session.connection));
                 its.for_each(|side| side.session = None);
@@ -272,7 +272,7 @@ impl<S: Service> World<S> {
         }
     }
 
-    fn receive(&mut self, who: usize, session: SessionId, message: &Message, then: Then) {
+    fn receive(&mut self, who: usize, session: SessionId, message: &Message, then: AfterSend) {
         let asked = |side: &Side| side.session == Some(session.connection);
         let (part, ip) = match message {
             Message::Link { part: Part::Tail, ip } => (TAIL, ip.endpoint()),
@@ -293,7 +293,7 @@ impl<S: Service> World<S> {
         ));
         let (now, is_deaf) = (self.now, self.clients[who].behaviour == Behaviour::AsksDeaf);
         let is_gone = self.clients[who].exits <= now;
-        if then == Then::Confirm && (is_deaf || is_gone) {
+        if then == AfterSend::Confirm && (is_deaf || is_gone) {
             let timeout_ms = acknowledgement_timeout_ms(self.rules);
             return self.later.push((now + timeout_ms, Command::Disconnect { session }));
         }
@@ -305,11 +305,11 @@ impl<S: Service> World<S> {
             let ways = format!("client {who} has {:?}, and is told {ip}", side.partner);
             self.failure.get_or_insert(ways);
         }
-        let read = (then == Then::Confirm).then_some(ip);
+        let read = (then == AfterSend::Confirm).then_some(ip);
         let side = &mut self.clients[who].sides[part];
         (side.partner, side.since, side.had, side.silent) = (Some(ip), now, true, None);
         side.read = read;
-        if then == Then::Confirm {
+        if then == AfterSend::Confirm {
             // The connection is reset before the client's kernel has acknowledged the offer.
             for side in &mut self.clients[who].sides {
                 side.session = None;

@@ -1,6 +1,6 @@
 //! The scenarios that [`super`] runs, and the clients of each scenario.
 
-use emnetchain::ids::Endpoint;
+use emnetchain_common::base::ids::Endpoint;
 
 use emnetchain_fuzz::TestRng;
 

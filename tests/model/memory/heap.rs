@@ -1,11 +1,11 @@
 //! Measures the heap memory that the registry uses per entry, and checks that it is freed when
 //! entries expire.
 
-use emnetchain::{
+use emnetchain_common::base::{
     ids::{Incarnation, InstanceId, OrphanAddr, PeerId, RepairId, SessionId, Socket, Source},
     limits,
-    registry::{Command, Totals},
 };
+use emnetchain_service::registry::{Command, Totals};
 
 use super::{
     allocator::allocated,

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::{ChainName, Network, Source},
-    registry::Why,
-};
+use emnetchain_common::base::ids::{ChainName, Network, Source};
+use emnetchain_service::registry::CloseReason;
 
 use super::{Answer, Ask, Asker, Client, Model, Name, Partner, Past, Planted};
 
@@ -40,7 +38,7 @@ impl Model {
                 }
             };
             let Some(victim) = victim else { return evicted > 0 };
-            self.forget(victim, Why::TakenOut);
+            self.forget(victim, CloseReason::TakenOut);
             self.settle();
         }
         true
@@ -135,7 +133,7 @@ impl Model {
             let waits: Vec<(Name, Source)> = self.asks.iter().filter_map(waits).collect();
             let (table_max, quota) = (self.policy.repairs_max, self.policy.repairs_per_source_max);
             let Some(victim) = self.victim_for(&waits, source, table_max, quota) else { break };
-            self.give_up(victim, Why::TakenOut);
+            self.give_up(victim, CloseReason::TakenOut);
         }
     }
 
@@ -264,7 +262,7 @@ fn oldest(entries: &[(Name, Source)], is_theirs: impl Fn(Source) -> bool) -> Opt
 
 #[test]
 fn the_registry_chooses_only_among_the_oldest_answers() {
-    use emnetchain::ids::{RepairId, Socket, Timestamp};
+    use emnetchain_common::base::ids::{RepairId, Socket, Timestamp};
 
     let socket = Socket::parse("10.0.0.1:1").unwrap();
     let source = Source::from(std::net::IpAddr::from([10, 0, 0, 1]));

@@ -24,15 +24,13 @@ pub(crate) use view::view_of;
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::{
-        ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
-        Socket, Source, TailAddr, Timestamp,
-    },
-    registry::{
-        Command, DepartureReason, Effect, IceEffect, Message, OperationVerdict, Policy, ProbeState,
-        Refusal, Rules, Terms, Then, Why,
-    },
+use emnetchain_common::base::ids::{
+    ChainName, Endpoint, HeadAddr, Incarnation, InstanceId, Part, PeerId, RepairId, SessionId,
+    Socket, Source, TailAddr, Timestamp,
+};
+use emnetchain_service::registry::{
+    AfterSend, CloseReason, Command, DepartureReason, Effect, JoinPolicy, Message,
+    OperationVerdict, Policy, ProbeState, Refusal, Rules, SessionEffect,
 };
 
 /// The id of a client, ask or other entry. An older entry has a lower id.
@@ -164,7 +162,7 @@ pub(crate) struct Model {
     pub(crate) kept_answers: Vec<(RepairId, Endpoint, Source)>,
     peers: BTreeMap<PeerId, (Name, Source, String, Timestamp)>,
     incarnations: BTreeMap<InstanceId, Incarnation>,
-    terms: BTreeMap<ChainName, Terms>,
+    terms: BTreeMap<ChainName, JoinPolicy>,
     /// Whether a link is relayed, by its number.
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
@@ -181,7 +179,7 @@ pub(crate) struct Model {
     returns: u64,
     has_returned: bool,
     effects: Vec<Effect>,
-    ice_effects: Vec<IceEffect>,
+    ice_effects: Vec<SessionEffect>,
     verdicts: Vec<(u64, OperationVerdict)>,
     /// A planted bug, which tests that the sequences can detect it.
     planted: Planted,
@@ -193,7 +191,7 @@ pub(crate) struct Model {
 pub(crate) struct ModelOutcome {
     /// The order of the effects matters only within each session.
     pub(crate) effects: Vec<Effect>,
-    pub(crate) ice_effects: Vec<IceEffect>,
+    pub(crate) ice_effects: Vec<SessionEffect>,
     /// For each new link or pair, the messages to its two sockets, in the required order.
     pub(crate) pairs: Vec<(Effect, Effect)>,
     /// The clients whose memberships have ended, and why (rule 28).
@@ -304,7 +302,7 @@ impl Model {
         match due {
             Due::Ask(_, name) => match self.found(name).offered {
                 Some(other) if self.is_attached(name) => self.fail_offer(name, other), // rule 15
-                Some(_) | None => self.give_up(name, Why::Expired),                    // rule 18
+                Some(_) | None => self.give_up(name, CloseReason::Expired),            // rule 18
             },
             Due::Forget(account) if self.owner_of(account).is_some() => {
                 self.member_is_due(self.owner_of(account).expect("just found")); // rules 28 and 29
@@ -314,7 +312,7 @@ impl Model {
             }
             Due::Forget(name) => {
                 if self.clients.iter().any(|client| client.name == name) {
-                    self.forget(name, Why::Expired);
+                    self.forget(name, CloseReason::Expired);
                 }
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
@@ -368,7 +366,7 @@ impl Model {
             Command::Leave { session } => {
                 if let Some(name) = self.client_of_session(*session) {
                     self.end_member(name, DepartureReason::Left); // rule 28
-                    self.forget(name, Why::Left);
+                    self.forget(name, CloseReason::Left);
                 }
             }
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
@@ -404,7 +402,7 @@ impl Model {
         }
     }
 
-    fn record_verdict(&mut self, operation: &emnetchain::registry::ChainOperation) {
+    fn record_verdict(&mut self, operation: &emnetchain_service::registry::OperatorCommand) {
         let verdict = self.operate(operation);
         self.verdicts.push((operation.id, verdict));
     }
@@ -426,14 +424,14 @@ impl Model {
             Some((_, _, address, _)) => Message::PeerFound { address },
             None => Message::PeerFailed,
         };
-        self.tell(session, message, Then::Stay);
+        self.tell(session, message, AfterSend::Stay);
     }
 
     fn drop_chain(&mut self, chain: &ChainName) {
         while let Some(client) = self.clients.iter().find(|it| it.chain == *chain) {
             let name = client.name;
             self.end_member(name, DepartureReason::Removed); // rule 28
-            self.forget(name, Why::Expired); // rule 22
+            self.forget(name, CloseReason::Expired); // rule 22
         }
     }
 
@@ -444,7 +442,7 @@ impl Model {
         let until = self.now.plus_ms(self.policy.retention_ms);
         let entry = (self.new_name(), source, address.to_owned(), until);
         self.peers.insert(id, entry);
-        self.tell(session, Message::PeerAdded { id }, Then::Stay);
+        self.tell(session, Message::PeerAdded { id }, AfterSend::Stay);
     }
 
     fn connect(
@@ -489,7 +487,7 @@ impl Model {
             false => [None, None],
         };
         for owner in owners {
-            self.forget(owner.name, Why::TakenOut); // rule 3
+            self.forget(owner.name, CloseReason::TakenOut); // rule 3
         }
         let name = self.new_name();
         self.clients.push(Client {
@@ -549,7 +547,7 @@ impl Model {
             PARTS.iter().filter_map(|part| Some((*part, self.partner(name, *part)?))).collect();
         for (n, (part, ip)) in partners.iter().enumerate() {
             let last = n + 1 == partners.len();
-            let then = if last { self.then(session) } else { Then::Stay };
+            let then = if last { self.then(session) } else { AfterSend::Stay };
             self.tell(session, Message::Link { part: *part, ip: ip.clone() }, then);
         }
     }
@@ -575,7 +573,7 @@ impl Model {
         let stranger = Asker::Stranger(socket.clone(), source);
         let before = self.asks.iter().find(|ask| is_same(ask, &stranger, id)).cloned();
         if let Some(ask) = before.filter(|ask| owner.is_some() && self.source(&ask.by) == source) {
-            self.give_up(ask.name, Why::Superseded); // rule 13
+            self.give_up(ask.name, CloseReason::Superseded); // rule 13
         }
         let waiting = self.asks.iter().find(|ask| is_same(ask, &by, id)).cloned();
         let theirs = waiting.filter(|ask| self.source(&ask.by) != source);
@@ -720,7 +718,7 @@ impl Model {
             self.client_mut(*left).pasts[at(*part)] = Past::Parted(parted);
         }
         self.end_ask(name);
-        self.release_if_done(silent.session, Why::Answered);
+        self.release_if_done(silent.session, CloseReason::Answered);
     }
 
     fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
@@ -757,7 +755,7 @@ impl Model {
             (true, true) | (false, true) => (b, a),
             (true, false) => (a, b),
         };
-        self.tell_partner(&first, &self.socket(&other.by), Then::Confirm); // rule 15
+        self.tell_partner(&first, &self.socket(&other.by), AfterSend::Confirm); // rule 15
         let lasts_ms = if self.planted == Planted::OffersLast { 60_000 } else { OFFER_MS };
         let ends = if self.times_offers() { self.now.plus_ms(lasts_ms) } else { first.until };
         let ask = self.asks.iter_mut().find(|ask| ask.name == first.name).expect("just found");
@@ -848,7 +846,9 @@ impl Model {
             match offered {
                 _ if matches!(one.by, Asker::Client(name, _) if self.client(name).v2.is_some()) => {
                 }
-                Some(name) if name == one.name => self.release_if_done(one.session, Why::Answered),
+                Some(name) if name == one.name => {
+                    self.release_if_done(one.session, CloseReason::Answered)
+                }
                 Some(_) | None => {
                     self.tell_partner(one, &self.socket(&other.by), self.then(one.session))
                 }
@@ -862,8 +862,8 @@ impl Model {
     }
 
     /// Removes a client, ends its links and closes its sessions (rule 16).
-    fn forget(&mut self, name: Name, why: Why) {
-        if why == Why::TakenOut {
+    fn forget(&mut self, name: Name, why: CloseReason) {
+        if why == CloseReason::TakenOut {
             self.end_member(name, DepartureReason::Removed); // rule 28
         }
         for ask in self.asks_of(name) {
@@ -928,7 +928,7 @@ impl Model {
         self.rules >= Rules::V8 && self.client(name).v2.as_ref().is_some_and(|it| it.keys.is_some())
     }
 
-    fn give_up(&mut self, name: Name, why: Why) {
+    fn give_up(&mut self, name: Name, why: CloseReason) {
         self.conclude_offer(name); // rule 15
         if let Some(ask) = self.find(name) {
             self.end_ask(name);
@@ -955,7 +955,7 @@ impl Model {
             let (old, name, offered) = (ask.session, ask.name, ask.offered.take());
             (ask.session, ask.until, ask.id, ask.half_closed) = (session, until, id, false);
             if old != session {
-                self.release_if_done(old, Why::Superseded);
+                self.release_if_done(old, CloseReason::Superseded);
             }
             if let Some(other) = offered {
                 self.conclude(name, other, None); // rule 15
@@ -997,7 +997,7 @@ impl Model {
         }
     }
 
-    fn tell_partner(&mut self, ask: &Ask, ip: &Socket, then: Then) {
+    fn tell_partner(&mut self, ask: &Ask, ip: &Socket, then: AfterSend) {
         let ip = ip.clone();
         let message = match (&ask.id, &ask.by) {
             (None, Asker::Client(_, part)) => Message::Link { part: *part, ip },
@@ -1006,7 +1006,7 @@ impl Model {
         self.tell(ask.session, message, then);
     }
 
-    fn tell(&mut self, session: SessionId, message: Message, then: Then) {
+    fn tell(&mut self, session: SessionId, message: Message, then: AfterSend) {
         self.effects.push(Effect::Tell { session, message, then });
     }
 
@@ -1014,14 +1014,14 @@ impl Model {
         self.effects.push(Effect::Refuse { session, why });
     }
 
-    fn release_if_done(&mut self, session: SessionId, why: Why) {
+    fn release_if_done(&mut self, session: SessionId, why: CloseReason) {
         if self.held_by(session).is_empty() && self.client_of_session(session).is_none() {
             self.effects.push(Effect::Release { session, why });
         }
     }
 
-    fn then(&self, session: SessionId) -> Then {
-        if self.held_by(session).is_empty() { Then::Close } else { Then::Stay }
+    fn then(&self, session: SessionId) -> AfterSend {
+        if self.held_by(session).is_empty() { AfterSend::Close } else { AfterSend::Stay }
     }
 
     fn held_by(&self, session: SessionId) -> Vec<Ask> {

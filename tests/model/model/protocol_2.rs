@@ -1,11 +1,10 @@
 //! The model's protocol 2 clients (rule 21).
 
-use emnetchain::{
-    ids::{Part, SessionId, Source, Timestamp},
-    registry::{
-        BoundKeys, DepartureReason, Effect, IceEffect, Lack, LinkedBy, Message, News, PartnerNews,
-        ProbeState, Profile, Refusal, Rules, SecretHash, Serial, SignIn, Then, Why,
-    },
+use emnetchain_common::base::ids::{Part, SessionId, Source, Timestamp};
+use emnetchain_service::registry::{
+    AfterSend, BoundKeys, CloseReason, DepartureReason, Effect, LinkedBy, Message, Notification,
+    PartnerUpdate, ProbeState, Profile, Refusal, Rules, SecretHash, Serial, SessionEffect, SignIn,
+    UnlinkedReason,
 };
 
 use super::{
@@ -24,7 +23,7 @@ pub(super) struct Protocol2State {
     pub(super) profile: Profile,
     /// The last update for the client's tail and head: the link number, and the reason if the
     /// socket has no partner.
-    last_updates: [(u64, Option<Lack>); 2],
+    last_updates: [(u64, Option<UnlinkedReason>); 2],
     /// Whether the state of both sockets must be sent again, after a resume or a spreading probe.
     pub(super) again: bool,
     /// The id of the client's account, which breaks ties between equal deadlines.
@@ -53,12 +52,12 @@ impl Model {
         }
         let is_strict = self.terms.get(chain).is_some_and(|it| it.is_strict);
         if is_strict && keys.is_none() && self.planted != Planted::StrictAdmitsAll {
-            return self.ice_effects.push(IceEffect::IdentityRequired(*session)); // rule 22
+            return self.ice_effects.push(SessionEffect::IdentityRequired(*session)); // rule 22
         }
         if self.terms.get(chain).is_some_and(|it| it.requires_encryption)
             && !request.profile.has_ice
         {
-            return self.ice_effects.push(IceEffect::EncryptionRequired(*session)); // rule 22
+            return self.ice_effects.push(SessionEffect::EncryptionRequired(*session)); // rule 22
         }
         let newest = known.as_ref().and_then(|known| known.v2.as_ref()).map(|it| it.seq);
         let stale = newest.filter(|newest| *seq <= *newest && self.planted != Planted::OldSeqs);
@@ -91,7 +90,7 @@ impl Model {
         }
         holders.sort_unstable();
         holders.dedup();
-        holders.into_iter().for_each(|holder| self.forget(holder, Why::TakenOut));
+        holders.into_iter().for_each(|holder| self.forget(holder, CloseReason::TakenOut));
         match known {
             Some(name) => {
                 self.rebind(name, keys);
@@ -254,7 +253,7 @@ impl Model {
             }
         }
         if let Some(before) = before.filter(|before| *before != session) {
-            self.effects.push(Effect::Release { session: before, why: Why::Superseded });
+            self.effects.push(Effect::Release { session: before, why: CloseReason::Superseded });
         }
         self.welcome(name, session, true);
         for part in PARTS.into_iter().filter(|_| has_moved) {
@@ -274,7 +273,7 @@ impl Model {
 
     fn welcome(&mut self, name: Name, session: SessionId, is_resumed: bool) {
         let chain = self.client(name).chain.clone();
-        self.tell_news(session, News::Welcome { node: Serial(name), chain, is_resumed });
+        self.tell_news(session, Notification::Welcome { node: Serial(name), chain, is_resumed });
     }
 
     pub(super) fn session_of(&self, name: Name) -> Option<SessionId> {
@@ -318,7 +317,7 @@ impl Model {
                     self.report(other, part);
                 }
                 let link = Serial(self.client(other).links[at(part)]);
-                self.tell_news(session, News::Suspect { part, link });
+                self.tell_news(session, Notification::Suspect { part, link });
             }
         }
     }
@@ -361,7 +360,7 @@ impl Model {
             (None, None) => return,
             (None, Some(_)) if v2.probe == ProbeState::Pending => match before {
                 (_, Some(_)) => before,
-                (_, None) => (self.new_name(), Some(Lack::Lost)), // rule 23
+                (_, None) => (self.new_name(), Some(UnlinkedReason::Lost)), // rule 23
             },
             (None, Some(_)) => match self.lack(name, part) {
                 lack if before.1 == Some(lack) => before,
@@ -384,25 +383,26 @@ impl Model {
                     let profile = other.v2.as_ref()?.profile.clone();
                     Some((Serial(other.name), Profile { has_ice, ..profile }))
                 });
-                News::Partner(Box::new(PartnerNews { part, ip, link, by, peer }))
+                Notification::Partner(Box::new(PartnerUpdate { part, ip, link, by, peer }))
             }
-            (why, _) => News::Alone { part, link, why: why.expect("it has no partner") },
+            (why, _) => Notification::Alone { part, link, why: why.expect("it has no partner") },
         };
-        let then = if v2.probe == ProbeState::Pending { Then::Confirm } else { Then::Stay };
+        let then =
+            if v2.probe == ProbeState::Pending { AfterSend::Confirm } else { AfterSend::Stay };
         self.tell(session, Message::News(news), then);
     }
 
-    pub(super) fn tell_news(&mut self, session: SessionId, news: News) {
-        self.tell(session, Message::News(news), Then::Stay);
+    pub(super) fn tell_news(&mut self, session: SessionId, news: Notification) {
+        self.tell(session, Message::News(news), AfterSend::Stay);
     }
 
-    fn lack(&self, name: Name, part: Part) -> Lack {
+    fn lack(&self, name: Name, part: Part) -> UnlinkedReason {
         let Run { cut, .. } = self.run(name);
         let Some(other) = self.neighbour(name, part) else {
             return match (cut, part) {
-                (Some(_), _) => Lack::Waiting,
-                (None, Part::Tail) => Lack::First,
-                (None, Part::Head) => Lack::Tip,
+                (Some(_), _) => UnlinkedReason::Waiting,
+                (None, Part::Tail) => UnlinkedReason::First,
+                (None, Part::Head) => UnlinkedReason::Tip,
             };
         };
         let ends = [(name, part, other), (other, part.opposite(), name)];
@@ -410,16 +410,16 @@ impl Model {
         let holds_down =
             |(name, part, of)| self.hold_down(name, part).is_some_and(|(it, _)| it == of);
         if ends.into_iter().all(asks) && ends.into_iter().any(holds_down) {
-            Lack::Unreachable
+            UnlinkedReason::Unreachable
         } else if part == Part::Tail
             && self.client(name).counts_as_first
             && self.client(other).is_abandoned
         {
-            Lack::First // rule 12
+            UnlinkedReason::First // rule 12
         } else if self.client(name).pasts[at(part)] == Past::New {
-            Lack::Waiting
+            UnlinkedReason::Waiting
         } else {
-            Lack::Lost
+            UnlinkedReason::Lost
         }
     }
 }

@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use emnetchain::{
-    ids::{ChainName, Part, Timestamp},
-    registry::{Rules, Why},
-};
+use emnetchain_common::base::ids::{ChainName, Part, Timestamp};
+use emnetchain_service::registry::{CloseReason, Rules};
 
 use super::{
     Ask, Asker, Due, Model, Name, PARTS, Parted, Partner, Past, Planted, Run, at, order, owns_any,
@@ -99,7 +97,7 @@ impl Model {
         let ends = first.filter(|ask| ask.id.is_none() && self.has_no_offer(ask)).cloned();
         let Some(Ask { name, session, by: Asker::Client(..), .. }) = ends else { return false };
         self.asks.retain(|other| other.name != name); // rule 6
-        self.release_if_done(session, Why::Answered);
+        self.release_if_done(session, CloseReason::Answered);
         true
     }
 

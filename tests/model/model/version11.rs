@@ -1,9 +1,7 @@
 //! What rules version 11 adds: a node's own grace (rule 41).
 
-use emnetchain::{
-    ids::{Part, Timestamp},
-    registry::{DepartureReason, News, Serial},
-};
+use emnetchain_common::base::ids::{Part, Timestamp};
+use emnetchain_service::registry::{DepartureReason, Notification, Serial};
 
 use super::{Client, Model, Name, at};
 
@@ -45,7 +43,7 @@ impl Model {
         let link = Serial(self.client(reported).links[at(part)]);
         for other in self.linked_from(reported, part.opposite()).into_iter().take(32) {
             if let Some(session) = self.session_of(other).filter(|_| self.own_grace_ms(other) > 0) {
-                self.tell_news(session, News::Suspect { part, link });
+                self.tell_news(session, Notification::Suspect { part, link });
             }
         }
     }

@@ -1,21 +1,21 @@
 //! What rules version 12 adds: an operator's operations (rule 42). The removal of a member is in
 //! the model of rooms.
 
-use emnetchain::registry::{
-    ChainOperation, OperationAction, OperationOutcome, OperationRefusal, OperationVerdict,
-    PolicyFields, Terms,
+use emnetchain_service::registry::{
+    JoinPolicy, OperationOutcome, OperationRefusal, OperationVerdict, OperatorAction,
+    OperatorCommand, PolicyFields,
 };
 
 use super::Model;
 
 impl Model {
-    pub(super) fn operate(&mut self, operation: &ChainOperation) -> OperationVerdict {
+    pub(super) fn operate(&mut self, operation: &OperatorCommand) -> OperationVerdict {
         let chain = &operation.chain;
         let known = self.terms.get(chain).cloned();
         match (&operation.action, known) {
-            (OperationAction::CreatePolicy(_), Some(_)) => Err(OperationRefusal::PolicyExists),
-            (OperationAction::CreatePolicy(fields), None) => {
-                let blank = Terms {
+            (OperatorAction::CreatePolicy(_), Some(_)) => Err(OperationRefusal::PolicyExists),
+            (OperatorAction::CreatePolicy(fields), None) => {
+                let blank = JoinPolicy {
                     chain: chain.clone(),
                     token: None,
                     connected_max: None,
@@ -25,15 +25,15 @@ impl Model {
                 };
                 self.set_fields(blank, fields)
             }
-            (OperationAction::ChangePolicy(fields), Some(terms)) => self.set_fields(terms, fields),
-            (OperationAction::DeletePolicy, Some(terms)) => {
+            (OperatorAction::ChangePolicy(fields), Some(terms)) => self.set_fields(terms, fields),
+            (OperatorAction::DeletePolicy, Some(terms)) => {
                 self.terms.remove(chain);
                 Ok(OperationOutcome::PolicyDeleted(terms))
             }
-            (OperationAction::ChangePolicy(_) | OperationAction::DeletePolicy, None) => {
+            (OperatorAction::ChangePolicy(_) | OperatorAction::DeletePolicy, None) => {
                 Err(OperationRefusal::NoPolicy)
             }
-            (OperationAction::DropClients, terms) => {
+            (OperatorAction::DropClients, terms) => {
                 let clients = self.clients.iter().filter(|it| it.chain == *chain).count() as u64;
                 if clients == 0 {
                     return Err(OperationRefusal::EmptyChain);
@@ -45,7 +45,7 @@ impl Model {
         }
     }
 
-    fn set_fields(&mut self, mut terms: Terms, fields: &PolicyFields) -> OperationVerdict {
+    fn set_fields(&mut self, mut terms: JoinPolicy, fields: &PolicyFields) -> OperationVerdict {
         overwrite(&mut terms.token, fields.token);
         overwrite(&mut terms.connected_max, fields.connected_max);
         overwrite(&mut terms.takes_legacy, fields.takes_legacy);

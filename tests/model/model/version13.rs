@@ -1,7 +1,7 @@
 //! What rules version 13 adds: a removed client's cached answers are deleted (rule 14), and an
 //! offer has no timeout of its own (rule 15).
 
-use emnetchain::registry::Rules;
+use emnetchain_service::registry::Rules;
 
 use super::{Answer, Model, Name, Planted, same};
 

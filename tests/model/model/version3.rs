@@ -1,9 +1,9 @@
 //! What rules version 3 adds: probes (rule 23), abandoned clients (rule 24) and superseded requests
 //! (rule 25).
 
-use emnetchain::{
-    ids::{Part, RepairId, SessionId, Socket, Source, Timestamp},
-    registry::{Command, Effect, LateRequest, Message, ProbeState, Rules, Then, Why},
+use emnetchain_common::base::ids::{Part, RepairId, SessionId, Socket, Source, Timestamp};
+use emnetchain_service::registry::{
+    AfterSend, CloseReason, Command, Effect, LateRequest, Message, ProbeState, Rules,
 };
 
 use super::{
@@ -179,8 +179,8 @@ impl Model {
     /// Ends the session of a superseded request (rule 25).
     pub(super) fn ignore(&mut self, session: SessionId, side: Option<(Name, Part)>) {
         match side.and_then(|(name, part)| self.partner(name, part)) {
-            Some(ip) => self.tell(session, Message::Repair { ip }, Then::Close),
-            None => self.effects.push(Effect::Release { session, why: Why::Superseded }),
+            Some(ip) => self.tell(session, Message::Repair { ip }, AfterSend::Close),
+            None => self.effects.push(Effect::Release { session, why: CloseReason::Superseded }),
         }
     }
 }

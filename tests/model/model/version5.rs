@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use emnetchain::{
-    ids::{ChainName, Endpoint, Part, Timestamp},
-    registry::{DepartureReason, ProbeState, Rules},
-};
+use emnetchain_common::base::ids::{ChainName, Endpoint, Part, Timestamp};
+use emnetchain_service::registry::{DepartureReason, ProbeState, Rules};
 
 use super::{Model, Name, Planted, at};
 

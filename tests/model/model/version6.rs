@@ -1,10 +1,8 @@
 //! What rules version 6 adds: excused members (rule 29), spreading probes (rule 30) and cutting off
 //! the lost end of the path (rule 31).
 
-use emnetchain::{
-    ids::{InstanceId, Part, Timestamp},
-    registry::{ProbeState, Rules},
-};
+use emnetchain_common::base::ids::{InstanceId, Part, Timestamp};
+use emnetchain_service::registry::{ProbeState, Rules};
 
 use super::{Ask, Due, Model, Name, PARTS, Partner, Past, Planted, at};
 

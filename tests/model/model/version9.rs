@@ -1,6 +1,6 @@
 //! What rules version 9 adds: the extended recovery (rule 39).
 
-use emnetchain::registry::SecretHash;
+use emnetchain_service::registry::SecretHash;
 
 use super::{Model, Name};
 

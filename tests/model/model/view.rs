@@ -3,10 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use emnetchain::{
+use emnetchain_common::base::{
     codec,
     ids::{ChainName, Endpoint, Part, RepairId, SessionId, Source, Timestamp},
-    registry::{self, AskRef, Line, Past, Place, Record, Registry, Serial, Totals},
+};
+use emnetchain_service::registry::{
+    self, ConnectionState, Past, PendingRef, Record, Registry, Serial, Totals, WindowEntry,
 };
 
 use super::{Ask, Asker, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
@@ -175,7 +177,8 @@ pub(crate) fn view_of(registry: &Registry) -> View {
             let until = account.membership.expect("it is a member").until;
             view.members.entry(chain.clone()).or_default().push((head, until));
         }
-        let window = registry.window(&chain, Place::Start, usize::MAX).expect("it has clients");
+        let window =
+            registry.window(&chain, WindowEntry::Start, usize::MAX).expect("it has clients");
         for run in window.cut_off {
             let next = |serial: &Serial| registry.neighbour(*serial, Part::Head);
             let run = std::iter::successors(Some(run.first), next).collect();
@@ -243,10 +246,10 @@ fn past_of(registry: &Registry, past: Past) -> SideView {
     }
 }
 
-fn ask_of(registry: &Registry, ask: &registry::Ask) -> AskView {
+fn ask_of(registry: &Registry, ask: &registry::PendingRequest) -> AskView {
     let socket = |at| match at {
-        AskRef::Side(serial, part) => registry.client(serial)?.socket(part).endpoint().into(),
-        AskRef::Caller(serial) => {
+        PendingRef::Side(serial, part) => registry.client(serial)?.socket(part).endpoint().into(),
+        PendingRef::Caller(serial) => {
             let caller = registry.image().records.get(serial)?.caller()?;
             Some(caller.socket.endpoint())
         }
@@ -260,10 +263,10 @@ fn ask_of(registry: &Registry, ask: &registry::Ask) -> AskView {
             registry::Request::Reconnect(id) => Some(id.clone()),
         },
         past: past_of(registry, ask.past).into(),
-        half_closed: ask.line == Line::HalfClosed,
+        half_closed: ask.line == ConnectionState::HalfClosed,
         offered: match ask.line {
-            Line::Offered(to) => socket(to),
-            Line::Open | Line::HalfClosed | Line::Detached => None,
+            ConnectionState::Offered(to) => socket(to),
+            ConnectionState::Open | ConnectionState::HalfClosed | ConnectionState::Detached => None,
         },
     }
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::cpu_time;

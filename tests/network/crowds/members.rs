@@ -12,8 +12,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
-use emnetchain_common::platform::process::raise_descriptor_limit;
+use emnetchain_common::{base::clock, platform::process::raise_descriptor_limit};
 use serde_json::{Value, json};
 
 use super::instances::Setup;

@@ -4,7 +4,7 @@
 
 use std::thread;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::json;
 
 use super::{

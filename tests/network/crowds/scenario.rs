@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     instances::{Instances, Setup},

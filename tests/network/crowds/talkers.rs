@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 
 use super::{baseline, instances::Instances};

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{clock, limits::DISK_WAIT_MAX};
+use emnetchain_common::base::{clock, limits::DISK_WAIT_MAX};
 use tempfile::TempDir;
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     crowd::{Crowd, assert_all_is_as_told},

@@ -4,7 +4,7 @@
 
 use std::{path::Path, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::LoneService;
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{path::Path, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::LoneService;
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use emnetchain_fuzz::guarantees;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     FIRST_SITE, KINDS, Sites, can_be_direct, concurrently, in_pool,

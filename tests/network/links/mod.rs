@@ -25,7 +25,7 @@ mod unreachable;
 
 use std::{iter, sync::Mutex, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use crate::{
     hosted::Hosted,

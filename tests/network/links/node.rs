@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::Value;
 
 use super::{Sites, can_be_direct, poll};

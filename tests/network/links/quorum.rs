@@ -34,7 +34,7 @@ fn link_at(hosted: &Hosted, sites: Sites, ids: [u8; 2]) -> Pair {
             node
         });
         hosted.net.name(&INSTANCES);
-        let started = emnetchain::clock::now();
+        let started = emnetchain_common::base::clock::now();
         let mut pair = Pair { sites, nodes, started, first_message: None };
         assert!(pair.wait_for_route(Route::Relayed), "{:?} do not link", sites.kinds);
         let granted = eventually("both have asked", || {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     Sites, add_pairs, concurrently,

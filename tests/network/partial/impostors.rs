@@ -3,7 +3,7 @@
 
 use std::{process::Command, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::joins::visit;
 use crate::{

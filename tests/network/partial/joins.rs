@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::json;
 
 /// The timeout for each response. It is longer than a join takes on the slowest disks.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::json;
 
 use super::{

@@ -3,7 +3,7 @@
 
 use std::{thread, time::Duration};
 
-use emnetchain::{clock, limits::PROPOSALS_IN_FLIGHT_MAX};
+use emnetchain_common::base::{clock, limits::PROPOSALS_IN_FLIGHT_MAX};
 
 use super::rig::{Rig, Row, Serving, pause};
 use crate::{

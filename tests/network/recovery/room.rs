@@ -2,7 +2,7 @@
 
 use std::{ops::RangeFrom, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::Value;
 
 use crate::{

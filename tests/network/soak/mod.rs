@@ -21,7 +21,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use self::{
     bystanders::Bystanders,

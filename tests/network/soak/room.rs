@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -45,7 +45,7 @@ impl Watcher {
     pub(super) fn start(hosted: &mut Hosted) -> Self {
         hosted.add_client(SITE, Access::Public);
         let _files = TempDir::new().unwrap();
-        let exp = emnetchain::clock::unix_seconds() + 86_400;
+        let exp = emnetchain_common::base::clock::unix_seconds() + 86_400;
         let claims = serde_json::json!({"chain": CHAIN, "exp": exp, "emnet": {"manage": true}});
         let token = _files.path().join("token");
         write_token(&token, &sign(claims));

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use crate::{faults::fleet::Fleet, support::net::Bottleneck};
 

@@ -2,7 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use emnetchain::{clock, limits::SNAPSHOT_AFTER_LOG_BYTES};
+use emnetchain_common::base::{clock, limits::SNAPSHOT_AFTER_LOG_BYTES};
 
 use super::{
     catch_up::{Compacted, by_entries, status},

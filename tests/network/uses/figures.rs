@@ -3,7 +3,7 @@
 
 use std::{fs, path::Path, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     Lab,

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use emnetchain::{
-    client::{MemberId, MemberKey, MemberPath, Node, NodeEvent},
-    clock,
-};
+use emnetchain::client::{MemberId, MemberKey, MemberPath, Node, NodeEvent};
+use emnetchain_common::base::clock;
 use tempfile::TempDir;
 use tokio::time::timeout;
 

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 
 use crate::{

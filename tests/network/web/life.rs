@@ -1,6 +1,6 @@
 //! Tests the package's API, and tabs that are reloaded, closed, hidden, busy or frozen.
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::Value;
 
 use super::{

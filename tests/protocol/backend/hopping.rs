@@ -187,7 +187,8 @@ fn a_watcher_stays_consistent_through_kills_restarts_a_snapshot_and_a_restore() 
     cluster.kill(behind);
     churn.run(&running(&cluster), 15);
     let last_entry = |id| cluster.status(id)["last_log_index"].as_u64().unwrap();
-    let goal = last_entry(cluster.leader()) + emnetchain::limits::LOG_ENTRIES_KEPT * 32 / 25;
+    let goal =
+        last_entry(cluster.leader()) + emnetchain_common::base::limits::LOG_ENTRIES_KEPT * 32 / 25;
     // Concurrent reads at one instance would share entries, so each instance has a single reader.
     let read_on = |id| {
         for _ in (0..500).take_while(|_| last_entry(id) < goal) {

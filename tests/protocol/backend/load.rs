@@ -2,8 +2,7 @@
 
 use std::{thread, time::Duration};
 
-use emnetchain::clock;
-use emnetchain_common::platform::process::raise_descriptor_limit;
+use emnetchain_common::{base::clock, platform::process::raise_descriptor_limit};
 
 use super::*;
 use crate::support::{

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::*;
 use crate::support::Finish as _;

@@ -3,10 +3,8 @@
 
 use std::{fs, net::Shutdown, time::Duration};
 
-use emnetchain::{
-    client::{self, LinkPath, NodeEvent, Part},
-    clock,
-};
+use emnetchain::client::{self, LinkPath, NodeEvent, Part};
+use emnetchain_common::base::clock;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use socket2::{Socket, Type};
 

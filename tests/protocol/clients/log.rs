@@ -53,11 +53,11 @@ fn a_node_logs_a_warning_when_the_service_stays_unreachable() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.args(["node", &closed.local_addr().unwrap().to_string(), "--log-level", "warn"]);
     command.stderr(File::create(&log).unwrap());
-    let started = emnetchain::clock::now();
+    let started = emnetchain_common::base::clock::now();
     let _node = Node::start(command);
     eventually("the node warns", || {
         let text = fs::read_to_string(&log).unwrap();
         text.lines().any(|line| line.contains("WARN") && line.contains("refused")).then_some(())
     });
-    assert!((emnetchain::clock::now() - started).as_secs() >= 5);
+    assert!((emnetchain_common::base::clock::now() - started).as_secs() >= 5);
 }

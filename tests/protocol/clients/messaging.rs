@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use emnetchain::{
-    client::{
-        self, Chain, ChainBuilder, DeliveryError, Event, MemberId, NodeEvent, Part, SendError,
-    },
-    limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+use emnetchain::client::{
+    self, Chain, ChainBuilder, DeliveryError, Event, MemberId, NodeEvent, Part, SendError,
 };
+use emnetchain_common::base::limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use futures_util::StreamExt;
 use tokio::time::{sleep, timeout};
 

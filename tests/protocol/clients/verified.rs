@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use emnetchain::{
-    client::{self, DeliveryError, MemberId, MemberKey, MemberPath, NodeEvent, Part},
-    limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
-};
+use emnetchain::client::{self, DeliveryError, MemberId, MemberKey, MemberPath, NodeEvent, Part};
+use emnetchain_common::base::limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use tokio::time::{sleep, timeout};
 
 use super::{

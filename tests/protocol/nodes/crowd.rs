@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{
     ledger::{Book, Ledger},

@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 /// Collects the lines that the nodes report.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ mod own;
 
 use std::{thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use crowd::Crowd;
 

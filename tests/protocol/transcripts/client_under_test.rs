@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, thread, time::Duration};
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Deserializer, Value};
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
     net::{Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
 };
 
-use emnetchain::{ids::Endpoint, wire::reflector};
+use emnetchain_common::{base::ids::Endpoint, wire::reflector};
 use serde_json::{Deserializer, Value};
 
 use super::transcript::Server;

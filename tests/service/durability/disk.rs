@@ -10,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::{
+use emnetchain_common::base::{
     clock,
     ids::{ClusterId, InstanceId},
-    storage::DataDir,
 };
+use emnetchain_service::storage::DataDir;
 use tempfile::TempDir;
 
 use super::{

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::{clock, limits::SNAPSHOT_AFTER_ENTRIES};
+use emnetchain_common::base::{clock, limits::SNAPSHOT_AFTER_ENTRIES};
 use tempfile::TempDir;
 
 use super::{

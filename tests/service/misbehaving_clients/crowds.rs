@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tempfile::TempDir;
 
 use super::{

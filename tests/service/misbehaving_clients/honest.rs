@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use crate::support::{Client, Member, Service, eventually, reconnect, repaired, told};
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use ring::hmac;
 use serde_json::json;
 use tempfile::TempDir;

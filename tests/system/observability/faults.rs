@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use emnetchain::config::{Config, InitialCluster, Setting};
+use emnetchain_service::config::{Config, InitialCluster, Setting};
 
 use super::{read, words};
 

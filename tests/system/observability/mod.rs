@@ -35,7 +35,7 @@ fn words<'a>(text: &'a str, beginning: &str) -> Vec<&'a str> {
 /// Fails if the text names a metric that no instance has.
 fn assert_metrics_exist(text: &str, place: &str) {
     for word in words(text, "emnetchain_") {
-        let known = emnetchain::metrics::Metrics::TABLE.iter().any(|metric| {
+        let known = emnetchain_service::telemetry::metrics::Metrics::TABLE.iter().any(|metric| {
             let rest = word.strip_prefix(metric.name);
             match (rest, metric.kind) {
                 (Some(""), kind) => kind != "Histogram",

@@ -46,7 +46,7 @@ fn tiles_use_instant_queries() {
 fn every_metric_is_on_a_dashboard_or_in_an_alert() {
     let shown = DASHBOARDS.iter().flat_map(|name| queries(name)).map(|query| query.text);
     let text = shown.collect::<Vec<_>>().join("\n") + &read("prometheus/rules.yml");
-    for metric in emnetchain::metrics::Metrics::TABLE {
+    for metric in emnetchain_service::telemetry::metrics::Metrics::TABLE {
         assert!(text.contains(metric.name), "no panel shows {}", metric.name);
     }
 }

@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 use tempfile::TempDir;
 
 use super::{cluster::Cluster, crowd::Crowd};

@@ -186,9 +186,9 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     let count: usize = asked.map_or(5000, |count| count.parse().unwrap());
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let began = emnetchain::clock::now();
+    let began = emnetchain_common::base::clock::now();
     let tip = chain_of(&service, count);
-    eprintln!("{count} clients joined in {:?}", emnetchain::clock::now() - began);
+    eprintln!("{count} clients joined in {:?}", emnetchain_common::base::clock::now() - began);
 
     let browser = look_at(&service);
     browser.until_text("#summary", &[&format!("{} members", with_commas(count))]);

@@ -1,7 +1,7 @@
 //! The status page with mocked API responses that are hard to provoke with real clients: hostile
 //! names and ids, every socket state, and a thousand chains. The page's requests are checked too.
 
-use emnetchain::plain::plain;
+use emnetchain_common::base::sanitise::plain;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -74,7 +74,7 @@ pub(in crate::cluster) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2
 const CALLERS_MAX: usize = 64;
 
 /// The members as they are in this instance's own log.
-pub type Roster = BTreeMap<InstanceId, Member>;
+pub(crate) type Roster = BTreeMap<InstanceId, Member>;
 
 /// Identifies this instance to its peers, and decides whether to accept them. Clones share their
 /// state.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A transport that performs the handshake on each connection.
-pub struct VerifiedTransport {
+pub(crate) struct VerifiedTransport {
     transport: Arc<dyn Transport>,
     handshaker: Handshaker,
     /// Whether it dials members at their addresses in the current membership.
@@ -30,7 +30,7 @@ impl std::fmt::Debug for VerifiedTransport {
 
 impl VerifiedTransport {
     /// Wraps `transport`, so that each of its connections begins with the handshake.
-    pub fn new(transport: Arc<dyn Transport>, handshaker: Handshaker) -> Self {
+    pub(crate) fn new(transport: Arc<dyn Transport>, handshaker: Handshaker) -> Self {
         Self { transport, handshaker, follows_membership: true }
     }
 

@@ -19,8 +19,7 @@ use crate::{
     registry::{Command, Registry, queue::Queued},
 };
 
-// Re-exported for compatibility with version 0.2.0.
-pub use crate::cluster::membership::change::{Change, ChangeError, PROMOTE_LAG_MAX};
+use crate::cluster::membership::change::{Change, ChangeError};
 
 /// How long to wait for a remote leader's response; the leader itself times out earlier.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(12);

@@ -66,9 +66,6 @@ use crate::{
     },
 };
 
-// Re-exported for compatibility with version 0.2.0.
-pub use crate::cluster::state::gate::RaftGate as Gate;
-
 /// How often an empty instance queries the listed members.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -14,14 +14,11 @@ use crate::{
     registry::Command,
 };
 
-// Re-exported for compatibility with version 0.2.0.
-pub use crate::cluster::state::lease::LOST_AFTER;
-
 /// Why an incarnation has ended, if the leader ended it.
-pub const GIVEN_UP: &str = "the leader declared this instance lost";
+pub(crate) const GIVEN_UP: &str = "the leader declared this instance lost";
 
 /// Why the incarnation of a removed instance has ended: it could never answer its clients again.
-pub const REMOVED: &str = "this instance was removed from the cluster";
+pub(crate) const REMOVED: &str = "this instance was removed from the cluster";
 
 /// An incarnation that this instance has begun.
 #[derive(Clone, Copy, Debug)]

@@ -7,17 +7,17 @@
 //! Each background loop is a struct that borrows only the handles it needs. The remaining modules
 //! implement the methods of [`Cluster`], by topic.
 
-pub mod admin;
+pub(crate) mod admin;
 mod announcer;
 mod background_purge;
-pub mod backup;
+pub(crate) mod backup;
 pub(crate) mod bootstrap;
 mod bootstrap_status;
 mod catch_up;
 mod commit;
-pub mod consistency;
+pub(crate) mod consistency;
 mod diagnosis;
-pub mod election;
+pub(crate) mod election;
 pub(super) mod error;
 mod failure_detector;
 mod heartbeats;
@@ -39,7 +39,7 @@ mod succession;
 mod tasks;
 #[cfg(feature = "test-rules")]
 mod test_version;
-pub mod watchdog;
+pub(crate) mod watchdog;
 
 use std::net::SocketAddr;
 

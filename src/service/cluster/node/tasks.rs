@@ -24,7 +24,7 @@ impl Cluster {
         tokio::try_join!(
             housekeeping::count_time(self.local.clone(), self.ticker),
             housekeeping::propose_ticks(self.local.clone(), self.view.next_deadline()),
-            housekeeping::compact_log_beside(
+            housekeeping::compact_log(
                 self.transfers(),
                 self.raft.clone(),
                 self.log_bounds,

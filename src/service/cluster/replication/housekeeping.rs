@@ -111,7 +111,7 @@ impl LogBounds {
 ///
 /// # Errors
 /// Never; it runs until it is dropped.
-pub async fn count_time(writer: LocalWriter, ticker: Ticker) -> Result<(), WriteError> {
+pub(crate) async fn count_time(writer: LocalWriter, ticker: Ticker) -> Result<(), WriteError> {
     loop {
         ticker.next().await;
         writer.count_time();
@@ -122,7 +122,7 @@ pub async fn count_time(writer: LocalWriter, ticker: Ticker) -> Result<(), Write
 ///
 /// # Errors
 /// If raft has stopped.
-pub async fn propose_ticks(
+pub(crate) async fn propose_ticks(
     writer: LocalWriter,
     mut deadlines: watch::Receiver<Option<Timestamp>>,
 ) -> Result<(), WriteError> {
@@ -188,20 +188,11 @@ pub(in crate::cluster) async fn store_time(
 
 /// Triggers a snapshot whenever the log has many new entries and is as large as the last snapshot,
 /// or has reached both `SNAPSHOT_AFTER_LOG_BYTES` and twice that snapshot's size. Then purges
-/// the log.
+/// the log, with regard to the followers that are catching up.
 ///
 /// # Errors
 /// If raft has stopped.
-pub async fn compact_log(
-    raft: Raft<TypeConfig, StateMachine>,
-    bounds: LogBounds,
-    metrics: Metrics,
-) -> Result<(), WriteError> {
-    compact_log_beside(&Transfers::default(), raft, bounds, metrics).await
-}
-
-/// As [`compact_log`], but with regard to the followers that are catching up.
-pub(in crate::cluster) async fn compact_log_beside(
+pub(in crate::cluster) async fn compact_log(
     transfers: &Transfers,
     raft: Raft<TypeConfig, StateMachine>,
     bounds: LogBounds,

@@ -4,10 +4,10 @@
 mod gather;
 pub(super) mod heartbeat;
 pub(crate) mod housekeeping;
-pub mod network;
+pub(crate) mod network;
 pub(super) mod pipeline;
-pub mod proposer;
+pub(crate) mod proposer;
 pub(crate) mod signals;
 mod snapshots;
 pub(super) mod tracker;
-pub mod writer;
+pub(crate) mod writer;

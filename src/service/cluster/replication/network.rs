@@ -59,9 +59,6 @@ use crate::{
     },
 };
 
-// Re-exported for compatibility with version 0.2.0.
-pub use self::{MemberClient as Peer, MemberNetwork as Network};
-
 /// The connections to the other members; clones share them. The transport looks up each member's
 /// current address, because openraft keeps the address that the member had at first contact.
 #[derive(Clone)]

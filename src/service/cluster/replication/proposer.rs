@@ -34,10 +34,7 @@ use crate::{
     telemetry::metrics::Metrics,
 };
 
-pub use crate::cluster::rpc::WrittenEntry;
-
-// Re-exported for compatibility with version 0.2.0.
-pub use self::{EntryWriter as Writer, WrittenEntry as Written};
+pub(crate) use crate::cluster::rpc::WrittenEntry;
 
 /// The minimum interval between batches while a batch is in flight. It is small beside the round
 /// trip to a distant leader. Under CPU load it halves the number of entries, each of which costs

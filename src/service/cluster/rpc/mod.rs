@@ -10,7 +10,6 @@
 pub mod hello;
 pub mod snapshot;
 
-mod compat;
 pub(super) mod frame;
 #[cfg(test)]
 mod fuzz;
@@ -26,7 +25,6 @@ pub(super) mod tests;
 pub mod transport;
 mod typed;
 
-pub use compat::*;
 pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use crate::base::ids::InstanceId;
 
 /// Why an incarnation ends when its replica has diverged.
-pub const UNFIT: &str = "the registry of this instance differs from that of others";
+pub(crate) const UNFIT: &str = "the registry of this instance differs from that of others";
 
 /// Whether this instance's registry agrees with the other replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -12,5 +12,5 @@ pub(super) mod own_address;
 pub mod progress;
 pub(super) mod stalls;
 pub(crate) mod ticker;
-pub(crate) mod timeouts;
+pub mod timeouts;
 pub(super) mod transfers;

@@ -8,7 +8,7 @@ use tokio::time::sleep_until;
 use crate::base::clock;
 
 /// The interval between ticks.
-pub const LOOK_EVERY: Duration = Duration::from_millis(100);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// The schedule of an instance's ticks. All copies tick at the same moments.
 #[derive(Clone, Copy, Debug)]

@@ -9,7 +9,6 @@
 
 pub mod certs;
 
-mod compat;
 mod dial;
 mod listen;
 mod names;
@@ -28,7 +27,6 @@ use tokio::net::TcpStream;
 use crate::platform::sockets::{give_up_after, keep_alive};
 
 pub use super::rpc::transport::NodeName;
-pub use compat::*;
 pub use dial::TcpTransport;
 pub use listen::{RpcServer, RpcServerError};
 pub(crate) use sources::SourceAddresses;

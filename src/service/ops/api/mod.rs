@@ -7,7 +7,6 @@
 use std::borrow::Cow;
 
 mod cluster;
-mod compat;
 mod explain;
 mod join_policy;
 mod room;
@@ -22,7 +21,6 @@ pub use self::room::{
 pub use self::status::{RelayReport, StatusReport};
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
-    compat::*,
     explain::{EventLogStats, Explanation, HistoryEvent},
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     room::BanReport,

@@ -13,7 +13,6 @@ pub mod backup;
 mod activity;
 mod chains;
 mod client;
-mod compat;
 mod connections;
 mod errors;
 mod explain;
@@ -55,7 +54,6 @@ use utoipa::{
     openapi::path::{ParameterBuilder, ParameterIn},
 };
 
-pub use self::compat::*;
 use self::{
     connections::Connections,
     route::{ApiRoute, router_of},

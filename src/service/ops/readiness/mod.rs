@@ -1,14 +1,11 @@
 //! Computes readiness for `/readyz` and the service manager: whether the instance can serve
 //! clients, and if not, why.
 
-mod compat;
-
 use std::time::{Duration, Instant};
 
 use prometheus::IntGauge;
 use tokio::{sync::watch, task::JoinSet};
 
-pub use self::compat::*;
 use crate::{
     base::{clock, log},
     cluster::{Cluster, node::rejoin::Rejoin},

@@ -2,7 +2,6 @@
 //! Writes to stdout pass through here too, so that neither stream can block the service. With the
 //! feature `otlp`, request spans can also be exported.
 
-mod compat;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod priority;
@@ -76,7 +75,7 @@ impl LogLevel {
         // The parser panics at white space of more than one byte, such as U+2028.
         let parses = || text.is_ascii() && EnvFilter::builder().parse(&directives).is_ok();
         let is_good = text.split(',').all(is_good) && parses();
-        is_good.then(|| Self { directives: compat::add_moved_targets(&directives) })
+        is_good.then_some(Self { directives })
     }
 
     fn filter(&self) -> EnvFilter {

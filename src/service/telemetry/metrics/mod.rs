@@ -32,11 +32,10 @@ pub struct Declaration {
 }
 
 /// Declares the struct, its registration and the table for the documentation from one list.
-/// Mark each new metric `@crate`, because the other fields are frozen API.
 macro_rules! metrics {
     ($(
         $(#[doc = $help:literal])+
-        $(@$scope:tt)? $field:ident: $kind:ident = $name:literal $([$($label:literal),*])?;
+        $field:ident: $kind:ident = $name:literal $([$($label:literal),*])?;
     )+) => {
         /// Every metric of one instance; clones share them.
         #[derive(Clone, Debug)]
@@ -46,7 +45,7 @@ macro_rules! metrics {
         #[derive(Debug)]
         pub struct All {
             registry: prometheus::Registry,
-            $($(#[doc = $help])+ pub $(($scope))? $field: $kind,)+
+            $($(#[doc = $help])+ pub $field: $kind,)+
         }
 
         impl Deref for Metrics {
@@ -286,10 +285,10 @@ metrics! {
     room_requests: IntCounterVec = "emnetchain_room_requests_total" ["outcome"];
     /// Quick matches in the whole cluster, by outcome: created (the node got a new room), joined
     /// (it got an offered room) or returned (it already had a seat).
-    @crate matches: IntCounterVec = "emnetchain_matches_total" ["outcome"];
+    matches: IntCounterVec = "emnetchain_matches_total" ["outcome"];
     /// Rooms that quick match offers to newcomers, over all pools. Such a room has a member and a
     /// free seat, is open, and keeps nobody out.
-    @crate offered_rooms: IntGauge = "emnetchain_offered_rooms";
+    offered_rooms: IntGauge = "emnetchain_offered_rooms";
     /// Open event streams of the HTTP watch API.
     watch_streams: IntGauge = "emnetchain_watch_streams";
     /// Requests to the HTTP watch API, by outcome: resumed (the reader has missed no event), or
@@ -471,7 +470,7 @@ metrics! {
     snapshot_timestamp: IntGauge = "emnetchain_snapshot_timestamp_seconds";
     /// The share of a snapshot that has arrived at its recipient, from 0 to 1, by the recipient's
     /// instance id. The leader and the recipient report it, only while the snapshot is needed.
-    @crate snapshot_progress: GaugeVec = "emnetchain_snapshot_progress_ratio" ["recipient"];
+    snapshot_progress: GaugeVec = "emnetchain_snapshot_progress_ratio" ["recipient"];
     /// Snapshots installed, by origin: built (locally), received (from the leader).
     snapshots: IntCounterVec = "emnetchain_snapshots_total" ["origin"];
     /// Duration in seconds of building a snapshot.
@@ -495,11 +494,11 @@ metrics! {
     /// Unix time after which the expiry of the raft certificate or its CA deserves a warning: a
     /// sixth of its lifetime before, or 30 days if that is less; 0 if there is no TLS between
     /// instances.
-    @crate raft_certificate_warning: IntGauge =
+    raft_certificate_warning: IntGauge =
         "emnetchain_raft_certificate_warning_timestamp_seconds";
     /// Unix time after which the expiry of the TLS certificate for client connections deserves a
     /// warning, by the same rule; 0 if there is no such certificate.
-    @crate client_certificate_warning: IntGauge =
+    client_certificate_warning: IntGauge =
         "emnetchain_client_certificate_warning_timestamp_seconds";
     /// Log lines dropped because standard error was not read or could not be written. The service
     /// drops lines rather than block on logging.

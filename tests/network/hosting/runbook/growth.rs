@@ -7,7 +7,7 @@ use std::{
     net::{IpAddr, SocketAddr, TcpStream},
 };
 
-use emnetchain::clock;
+use emnetchain_common::base::clock;
 
 use super::{MEMBERS, assert_same_links, cluster_id, expect_voters, section, status};
 use crate::{

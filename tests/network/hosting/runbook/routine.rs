@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use emnetchain::registry::Rules;
+use emnetchain_service::registry::Rules;
 use serde_json::Value;
 
 use super::{

@@ -20,7 +20,7 @@ use super::{
     transfer::TransferWait,
 };
 use crate::{
-    base::ids::MemberId,
+    base::{ids::MemberId, log},
     client::core::channel::{FrameLinks, LinkId, OpenLink, OutStream},
     wire::{
         direct::{
@@ -42,10 +42,6 @@ const INTERRUPTIONS_MAX: u8 = 2;
 
 /// How far an envelope is backdated so that a restarted recipient certainly skips it.
 const BACKDATING: Duration = Duration::from_secs(24 * 3600);
-
-/// The tracing target. It is this module's path in an earlier release, so that users' log filters
-/// still match.
-const LOG_TARGET: &str = "emnetchain::client::core::delivery::addressee";
 
 /// An addressed message that its recipient has not acknowledged, and that is not in the log.
 #[derive(Debug)]
@@ -223,7 +219,7 @@ impl OutgoingMessages {
         let current =
             queue.link.filter(|_| (queue.sent, queue.offset) != (0, 0)).map(|it| it.serial);
         if current.is_some() && queue.progress_at.max(resumed_at) + ABSENCE_MAX <= now {
-            tracing::info!(target: LOG_TARGET, %member, "its link has stalled");
+            log::info!(%member, "its link has stalled");
             queue.stalled = current;
         }
         let usable =
@@ -273,10 +269,7 @@ impl OutgoingMessages {
         // later broadcasts behind the barrier that waits for this number.
         let is_withdrawn = match keying {
             Keying::Plain if transport.keyring.is_strict => {
-                tracing::warn!(
-                    target: LOG_TARGET,
-                    %member, "dropped a message, because its addressee has no key"
-                );
+                log::warn!(%member, "dropped a message, because its addressee has no key");
                 transport.logs.outcomes().count_lost(member, 1);
                 // Unlike a broadcast, an addressed withdrawal keeps its date. So it is no gap for
                 // a process that has started since.

@@ -34,7 +34,7 @@ use super::{
     timing::ABSENCE_MAX,
 };
 use crate::{
-    base::{ids::MemberId, keys::MemberKey},
+    base::{ids::MemberId, keys::MemberKey, log},
     client::core::{
         bound::TableBound,
         keys::{Certified, NodeKeys},
@@ -49,10 +49,6 @@ use crate::{
 /// How many of the service's signing keys are trusted. The previous key stays valid because a
 /// service that starts from empty data has a new key, and members rejoin it one by one.
 const ISSUERS_MAX: usize = 2;
-
-/// The tracing target. It is this module's path in an earlier release, so that users' log filters
-/// still match.
-const LOG_TARGET: &str = "emnetchain::client::core::trust";
 
 const MEMBERS_MAX: TableBound = TableBound::new(4096, 10);
 
@@ -243,10 +239,7 @@ impl Keyring {
     fn reject(&mut self, sender: MemberId, what: &str) {
         self.rejected += 1;
         if self.rejected.is_power_of_two() {
-            tracing::warn!(
-                target: LOG_TARGET,
-                %sender, total = self.rejected, "dropped a message with a wrong {what}"
-            );
+            log::warn!(%sender, total = self.rejected, "dropped a message with a wrong {what}");
         }
     }
 

@@ -5,8 +5,6 @@
 //! nothing for a connection's maximum lifetime is disconnected. Only the client can verify and
 //! store the file, so the backup metric is set when it confirms with `POST /api/v1/backup/kept`.
 
-mod compat;
-
 use std::{
     io,
     sync::{
@@ -29,7 +27,6 @@ use tokio::{
     task::spawn_blocking,
 };
 
-pub use self::compat::*;
 use super::{
     HttpSources,
     activity::{ConnectionActivity, StreamDeadline},

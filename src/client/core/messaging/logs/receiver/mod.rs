@@ -30,15 +30,13 @@ use crate::{
     base::{
         ids::{MemberId, Part, Sides},
         limits::ALONE_LINGER,
+        log,
     },
     wire::{
         direct::LogLength,
         multicast::{EntryFrame, LogOffset, MessageKind, MessageLogId},
     },
 };
-
-/// The tracing target. It is the module path of release 0.4.0, so that users' filters still match.
-const LOG_TARGET: &str = "emnetchain::client::core::messaging::logs::inbox";
 
 /// Stands for the logs of senders that are not known.
 const NO_LOG: MessageLogId = MessageLogId(0);
@@ -516,7 +514,7 @@ impl LogReceiver {
         store: &mut MessageStore,
         view: &NodeView,
     ) {
-        tracing::debug!(target: LOG_TARGET, ?id, ?messages, cause, "missed messages");
+        log::debug!(?id, ?messages, cause, "missed messages");
         let positions = self.positions.entry(id).or_default();
         let count = messages.end.saturating_sub(messages.start.max(positions.missed_until));
         positions.missed_until = positions.missed_until.max(messages.end);

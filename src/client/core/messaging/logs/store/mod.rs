@@ -44,6 +44,7 @@ use crate::{
     base::{
         ids::{MemberId, Part, PartExt as _, Sides},
         limits::ALONE_LINGER,
+        log::debug,
     },
     wire::{
         certificate::MemberCertificate,
@@ -59,9 +60,6 @@ const RECEIPTS_MAX: usize = 1 << 18;
 /// The most receipts kept for chunks that this node has not received yet. A receipt can arrive
 /// first when its chunk took a shortcut while the chain was being repaired.
 const RECEIPTS_AHEAD_MAX: usize = 256;
-
-/// The tracing target. It is the module path of release 0.4.0, so that users' filters still match.
-const LOG_TARGET: &str = "emnetchain::client::core::messaging::logs::retention";
 
 /// All logs that this node holds, including its own.
 #[derive(Debug)]
@@ -552,10 +550,7 @@ impl MessageStore {
     pub(super) fn give_up(&mut self, id: MessageLogId, until: LogOffset, view: &NodeView) {
         let log = self.open_mut(id, view);
         if log.stable < until {
-            tracing::debug!(
-                target: LOG_TARGET,
-                ?id, ?until, "gave up waiting for acknowledgements"
-            );
+            debug!(?id, ?until, "gave up waiting for acknowledgements");
             log.add_doubt(log.stable.messages_until(until));
             self.refresh(id, view);
             self.stabilise(id, until, view);

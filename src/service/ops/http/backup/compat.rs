@@ -1,3 +1,0 @@
-//! Names of earlier releases.
-
-pub use super::PREPARATION_TIMEOUT as PREPARATION_MAX;

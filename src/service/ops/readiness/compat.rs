@@ -1,3 +1,0 @@
-//! Names of earlier releases.
-
-pub use super::ReadinessMonitor as Watching;
