@@ -158,12 +158,9 @@ pub(super) struct JoinArgs {
     pub(super) name: Option<OsString>,
     #[command(flatten)]
     pub(super) access: AccessArgs,
-    /// Refuse links that would not be encrypted
-    #[arg(long, hide_short_help = true)]
-    pub(super) require_encryption: bool,
-    /// Refuse unverified messages, and unencrypted addressed messages
-    #[arg(long)]
-    pub(super) strict: bool,
+    /// Has no effect: every link is encrypted, and every message is verified
+    #[arg(long, alias = "require-encryption", hide = true, overrides_with = "strict")]
+    strict: bool,
     /// Link only to the two neighbours, to hide this IP from the rest
     #[arg(long, hide_short_help = true)]
     pub(super) no_direct_links: bool,
@@ -483,13 +480,11 @@ pub(super) struct JoinPolicyArgs {
     /// Admit legacy clients [default: no if there is a token]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no, long_help = help::LEGACY)]
     pub(super) legacy: Option<bool>,
-    /// Admit only nodes that encrypt their links [default: no]
+    /// Admit no plain JSON clients, which cannot encrypt [default: no]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
-    #[arg(long_help = help::CHAIN_ENCRYPTION)]
     pub(super) require_encryption: Option<bool>,
-    /// Admit only nodes that can run in strict mode [default: no]
+    /// The same as --require-encryption [default: no]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no)]
-    #[arg(long_help = help::CHAIN_STRICT)]
     pub(super) strict: Option<bool>,
 }
 

@@ -241,26 +241,11 @@ means that no token is required. Clients that are already connected stay until t
 reconnect, for example after an instance restarts. They are then refused unless they
 have this token or a valid access token.";
 
-pub(super) const CHAIN_ENCRYPTION: &str = "\
-Admit only nodes that encrypt their links. This excludes legacy clients and the one-file
-Python client. Excluded clients that are already connected stay until they reconnect;
-`room drop` removes all clients at once. Needs server 0.4.0 on all instances.
-[default: no]";
-
-pub(super) const CHAIN_STRICT: &str = "\
-Admit only nodes that have keys, and run them in strict mode. A strict node refuses
-every message whose sender is not verified, and every addressed message that is not
-encrypted for its recipient. This excludes legacy clients, the one-file Python client
-and nodes older than 0.4. Clients that are already connected are unaffected until they
-reconnect; `room drop` removes all clients at once. Needs server 0.4.0 on all
-instances.
-[default: no]";
-
 pub(super) const GRACE: &str = "\
 Keep this node's membership, and its role as host, while it is unreachable for up to
 this long; at most 30s. Idle links between two nodes that both have a grace use less
 data. With this option, even as 0s, --members and a chat also print when a member is away
-and when it is back. Needs server 0.5.0.";
+and when it is back.";
 
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so `yes` lets them join without it.
@@ -278,8 +263,7 @@ Direct links keep working while the service is down.
 With a secret file, a restarted node keeps its identity. It also keeps its position, unless its
 neighbours have closed the gap, which takes about two seconds.
 
-Links are encrypted and messages are signed, unless the other node is too old for that. --strict
-refuses such messages, and --details shows which messages are verified.";
+Links are encrypted, and messages are signed. --details shows the key of each message's sender.";
 
 pub(super) const SEND: &str = "\
 Send files, folders or standard input to every `EMNetChain receive` in a room. The sender does
@@ -347,9 +331,6 @@ URL:
   ws://HOST:PORT, wss://HOST:PORT
       A web page's URL means the same as emnet:// and emnets://, but the default
       ports are 80 and 443. It must lead to an instance, not to an HTTP proxy.
-  emnet+seed://HOST
-      Use only the legacy protocol. A legacy service has one unnamed room; its
-      repair server is one port below the chain server, or at ?dis=[HOST]:PORT.
 
 Examples:
   EMNetChain node 127.0.0.1/chat --stdin --name ada

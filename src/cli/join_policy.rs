@@ -54,14 +54,6 @@ fn warnings(request: &JoinPolicyRequest, clients: u64) -> impl Iterator<Item = S
     let has_token = request.token.as_ref().is_some_and(|token| !token.is_empty());
     let effects = [
         has_token.then(|| "those without this token are refused (BAD_TOKEN) and exit".to_owned()),
-        (request.require_encryption == Some(true)).then(|| {
-            "those that cannot encrypt are refused (ENCRYPTION_REQUIRED) and exit".to_owned()
-        }),
-        (request.strict == Some(true)).then(|| {
-            "those without keys are refused (IDENTITY_REQUIRED) and exit, and the others become \
-             strict"
-                .to_owned()
-        }),
         request
             .max
             .filter(|max| (1..clients).contains(max))

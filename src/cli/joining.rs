@@ -35,9 +35,8 @@ pub(super) fn run_node(
     let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
     let access_token = access_token(&args.access)?;
     warn_of_plaintext_token(&url, [&options.token, &access_token]);
-    let builder = Node::builder(&url).options(options).require_encryption(args.require_encryption);
-    let builder =
-        builder.strict(args.strict).direct_links(!args.no_direct_links).access_token(access_token);
+    let builder = Node::builder(&url).options(options);
+    let builder = builder.direct_links(!args.no_direct_links).access_token(access_token);
     let builder = args.room.iter().fold(builder, ChainBuilder::room);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)

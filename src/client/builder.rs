@@ -10,8 +10,8 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    ChainSender, CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions, NodeSender,
-    ServiceUrl, Status, UrlError,
+    CloseMode, Congestion, IpNetwork, JoinFailed, Node, NodeOptions, NodeSender, ServiceUrl,
+    Status, UrlError,
     core::{
         Core, DeliveryOptions, NodeSettings, link::quic::TransportOptions, service::JoinSettings,
     },
@@ -57,7 +57,6 @@ pub struct ChainBuilder {
     pub(super) options: NodeOptions,
     transport: TransportOptions,
     excluded: Vec<IpNetwork>,
-    requires_encryption: bool,
     watches_members: bool,
     watches_room: bool,
     watches_away: bool,
@@ -96,7 +95,6 @@ impl Node {
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
             excluded: Vec::new(),
-            requires_encryption: false,
             watches_members: false,
             watches_room: false,
             watches_away: false,
@@ -107,7 +105,7 @@ impl Node {
                 message_bytes_max: RELIABLE_BYTES_MAX,
                 is_receiving: true,
                 is_watching: false,
-                is_strict: false,
+                is_strict: true,
             },
             event_queue_bytes: QUEUE_BYTES,
         }
@@ -146,8 +144,7 @@ impl ChainBuilder {
     /// [refused](super::NodeEvent::Refused) with the code `ROOM_FULL`.
     ///
     /// The seats become part of the room's name, as in `K7QF~6`, so nodes meet only if they give
-    /// the same number. The name itself may then have at most 40 characters. This option needs
-    /// server 0.7.0.
+    /// the same number. The name itself may then have at most 40 characters.
     pub fn seats(self, seats: u16) -> Self {
         Self { seats: Some(seats), ..self }
     }
@@ -211,21 +208,13 @@ impl ChainBuilder {
         self
     }
 
-    /// Refuses links that would not be encrypted: links to older clients, and all links if the
-    /// service is too old. The node reports such a neighbour as unreachable. Off by default.
-    pub fn require_encryption(mut self, required: bool) -> Self {
-        self.requires_encryption = required;
+    /// Has no effect, because every link is encrypted.
+    pub fn require_encryption(self, _: bool) -> Self {
         self
     }
 
-    /// Refuses every message whose sender is not verified, and every addressed message that a
-    /// forwarding node could read. The recipient of a refused message gets
-    /// [`Gap`](super::NodeEvent::Gap), and its sender gets [`Lost`](super::DeliveryError::Lost).
-    ///
-    /// Strict mode implies [`Self::require_encryption`]. It is off by default, unless the chain's
-    /// join policy demands it.
-    pub fn strict(mut self, is_strict: bool) -> Self {
-        self.delivery.is_strict = is_strict;
+    /// Has no effect, because every message is verified, and every addressed message is sealed.
+    pub fn strict(self, _: bool) -> Self {
         self
     }
 
@@ -249,13 +238,12 @@ impl ChainBuilder {
     /// The drawback is that a crash looks the same as being away. With a grace of 20 s, a crash is
     /// reported 20 s later, and a crashed host is replaced 20 s later.
     ///
-    /// The default is zero. The join fails if `grace` exceeds [`GRACE_MAX`], which is 30 s. This
-    /// option needs server 0.5.0; an older service ignores it.
+    /// The default is zero. The join fails if `grace` exceeds [`GRACE_MAX`], which is 30 s.
     pub fn grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
     }
 
-    /// Keeps encrypted links out of an IP network: the node neither offers nor uses addresses in
+    /// Keeps links out of an IP network: the node neither offers nor uses addresses in
     /// that network. Call it once for each network.
     ///
     /// A VPN, which carries IP packets over the chain, must exclude its own network. Otherwise a
@@ -265,7 +253,7 @@ impl ChainBuilder {
         self
     }
 
-    /// Chooses the congestion controller of encrypted links.
+    /// Chooses the congestion controller of the links.
     pub fn congestion(mut self, congestion: Congestion) -> Self {
         self.transport.congestion = congestion;
         self
@@ -276,7 +264,7 @@ impl ChainBuilder {
     /// still lowers the rate.
     ///
     /// With the default, 0, up to 8 Mbit/s are sent as long as the link shows neither packet loss
-    /// nor queueing. [`Chain::join`](super::Chain::join) exempts all unreliable messages.
+    /// nor queueing.
     pub fn unreliable_rate(mut self, bits_per_second: u64) -> Self {
         self.transport.unreliable_rate = bits_per_second;
         self
@@ -405,8 +393,11 @@ impl ChainBuilder {
             is_reader_full: false,
             trouble_warning: TroubleWarning::Healthy,
         };
-        let hop_by_hop = ChainSender { commands, shared };
-        Ok((driver, NodeSender { hop_by_hop, reliable, unreliable, queries, status }, Some(close)))
+        Ok((
+            driver,
+            NodeSender { shared, commands, reliable, unreliable, queries, status },
+            Some(close),
+        ))
     }
 
     pub(super) fn settings(
@@ -421,13 +412,11 @@ impl ChainBuilder {
             keys: identity.keys,
             seq: clock::unix_milliseconds(),
             ports,
-            requires_encryption: self.requires_encryption || self.delivery.is_strict,
             watches_members: self.watches_members || self.watches_room || self.watches_away,
             watches_away: self.watches_away,
             grace: self.grace,
             watches_room: self.watches_room,
             has_direct_links: self.has_direct_links,
-            is_strict: self.delivery.is_strict,
         };
         NodeSettings {
             join,

@@ -10,50 +10,6 @@ use crate::{
     },
 };
 
-/// An event returned by [`Chain::next`](super::Chain::next).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
-    /// A link to a neighbour is established.
-    Up {
-        /// This node's side: the head faces the later neighbour, the tail the earlier one.
-        part: Part,
-        /// The neighbour.
-        peer: Arc<PeerInfo>,
-    },
-    /// A link has ended. The node asks the service for a new neighbour automatically.
-    Down {
-        /// This node's side.
-        part: Part,
-        /// The reason.
-        why: Loss,
-    },
-    /// A neighbour sent a message to this node.
-    Message {
-        /// The side that it arrived on; reply with [`Chain::send`](super::Chain::send).
-        part: Part,
-        /// The message.
-        bytes: Vec<u8>,
-    },
-    /// Another node sent a broadcast. This node forwards it automatically.
-    Broadcast {
-        /// The side that it arrived on.
-        part: Part,
-        /// The message.
-        bytes: Vec<u8>,
-    },
-    /// The service has rejected this node permanently. This is the last event: fix the reported
-    /// problem, and join again.
-    Refused(Arc<Trouble>),
-    /// [`Status::id`] or [`Status::trouble`] has changed. Links are not affected.
-    Status(Status),
-    /// The application read too slowly, and the oldest events were dropped.
-    /// [`Chain::status`](super::Chain::status) returns the current state.
-    Missed {
-        /// The number of dropped events.
-        count: u64,
-    },
-}
-
 /// The state of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
@@ -62,7 +18,7 @@ pub struct Status {
     /// The earlier neighbour. The first node of a chain has none.
     pub tail: Neighbour,
     /// The id that the service assigned, such as `n17`. It is stable as long as the node keeps its
-    /// secret. The legacy protocol has no ids.
+    /// secret.
     pub id: Option<Arc<str>>,
     /// The current problem with the service or, failing that, with reaching a neighbour.
     pub trouble: Option<Arc<Trouble>>,
@@ -86,7 +42,7 @@ impl Trouble {
     pub const UNREACHABLE: &str = "UNREACHABLE";
 
     /// The code for reliable messages that were dropped. `field` names the side. It appears in one
-    /// [`Event::Status`] only; the next one has the lasting state again.
+    /// [`Status`](super::NodeEvent::Status) event only; the next one has the lasting state again.
     pub const UNDELIVERED: &str = "UNDELIVERED";
 
     /// The code of the last event of a node whose task has panicked, which is a bug in this
@@ -115,11 +71,11 @@ impl fmt::Display for Trouble {
     }
 }
 
-/// Describes a neighbour. For a legacy neighbour, only the socket is known.
+/// Describes a neighbour.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
     /// The neighbour's UDP address, or a placeholder in `100::/64` if the service could not verify
-    /// one. An encrypted link may use another address.
+    /// one. The link may use another address.
     pub socket: SocketAddr,
     /// The id that the service assigned to it, which survives address changes and restarts with the
     /// same secret.
@@ -173,13 +129,13 @@ pub enum Neighbour {
 pub struct LinkInfo {
     /// The way that its packets take.
     pub path: LinkPath,
-    /// False if the neighbour or the service is too old for encrypted links.
+    /// Always true.
     pub is_encrypted: bool,
 }
 
 impl fmt::Display for LinkInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, {}encrypted", self.path, if self.is_encrypted { "" } else { "not " })
+        write!(f, "{}, encrypted", self.path)
     }
 }
 
@@ -207,7 +163,7 @@ impl fmt::Display for LinkPath {
 pub enum Loss {
     /// The neighbour left the chain or closed the link.
     Left,
-    /// This node's own public address changed, so it joins the chain again.
+    /// Never reported: a link survives a change of address.
     Moved,
     /// The service introduced a different neighbour.
     Replaced,
@@ -237,7 +193,7 @@ pub enum MemberPath {
     Direct,
     /// On a link of their own, through the relay.
     Relayed,
-    /// Along the chain, because there is no such link. They are sealed if the member has a key.
+    /// Along the chain, because there is no such link. They are sealed for the member.
     Chain,
 }
 

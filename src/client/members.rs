@@ -13,7 +13,7 @@ use crate::base::{
 /// notice that and to fail over to another instance.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A node that the service lists as a member of the chain. Legacy clients are not members.
+/// A node that the service lists as a member of the chain. Plain JSON clients are not members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
@@ -24,7 +24,7 @@ pub struct Member {
     /// The data that the member joined with, or has [set](super::NodeSender::set_data) since.
     pub data: String,
     /// The public key that verifies the member's messages, which the service has bound to its id.
-    /// It is `None` if the member's client or the service is too old for keys.
+    /// It is `None` only for a member of a release without keys that stored data still lists.
     pub key: Option<MemberKey>,
     /// The user named in the member's access token, which the service has verified. One user may be
     /// several members.
@@ -77,7 +77,7 @@ pub enum MembersError {
     /// The service's operator has switched the member list off.
     #[error("the service's operator has switched the member list off (--member-list)")]
     Disabled,
-    /// The service is too old, or its operator has yet to complete an upgrade.
+    /// Never returned: every service that admits a node can list members.
     #[error("the service is too old to list members; its operator must upgrade it")]
     Unsupported,
     /// The service has not answered for 15 seconds. The node keeps trying to reach it.

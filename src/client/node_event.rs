@@ -18,12 +18,10 @@ pub enum NodeEvent {
     /// A broadcast, or a message that is addressed to this node.
     #[non_exhaustive]
     Message {
-        /// The sender. It is `None` for a broadcast that was sent or forwarded hop by hop, as older
-        /// clients and [`Chain`](super::Chain) do, and for a neighbour that has no id. **If `key`
-        /// is `None`, a forwarding node may have forged the message and its sender.**
+        /// The sender, which is always present.
         from: Option<MemberId>,
-        /// The sender's key, if the message is verified: it comes from that member, and is
-        /// unaltered. In strict mode every message has a key.
+        /// The sender's key, which is always present: the message is verified to come from that
+        /// member, unaltered.
         key: Option<MemberKey>,
         /// The payload.
         bytes: Vec<u8>,
@@ -44,8 +42,8 @@ pub enum NodeEvent {
     /// members that held the messages leave before this node returns.
     #[non_exhaustive]
     Gap {
-        /// The sender of the missed messages. It is `None` if the node has missed hop-by-hop
-        /// messages, or events other than messages.
+        /// The sender of the missed messages. It is `None` if the node has missed the messages of
+        /// very many senders, or events other than messages.
         from: Option<MemberId>,
         /// The most messages that may have been missed. The count includes the sender's messages to
         /// other members.
@@ -107,8 +105,8 @@ pub enum NodeEvent {
     /// one event. When the host changes, the state with all writes of the earlier hosts arrives
     /// before the [`Self::Host`] event.
     State(RoomState),
-    /// The members cannot be watched, because the operator has switched the member list off or the
-    /// service is too old. The node keeps trying. If it succeeds, it reports the changes to the
+    /// The members cannot be watched, because the operator has switched the member list off.
+    /// The node keeps trying. If it succeeds, it reports the changes to the
     /// list, and then a [`Self::Host`].
     WatchFailed(MembersError),
     /// [`Status::id`] or [`Status::trouble`] has changed.

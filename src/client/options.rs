@@ -10,15 +10,13 @@ use super::{
         link::datagram::auth::NodeKey,
     },
 };
-use crate::wire::v2::client::Credentials;
+use crate::{base::limits::MESSAGE_BYTES_MAX, wire::v2::client::Credentials};
 
-/// Maximum encoded size of the credentials. The original implementation reads a request with a
-/// single read of 1,024 bytes, so the whole CONNECT must fit into that.
-const CREDENTIALS_BYTES_MAX: usize = 800;
+/// The most bytes of credentials with which CONNECT stays within the service's limit for a message.
+/// Texts within their own limits always fit, and the service names a text that exceeds its limit.
+const CREDENTIALS_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 512;
 
-/// Options for [`Chain::join_with`](super::Chain::join_with) and
-/// [`ChainBuilder::options`](super::ChainBuilder::options). All are optional, and take effect only
-/// with protocol 2.
+/// Options for [`ChainBuilder::options`](super::ChainBuilder::options). All are optional.
 #[derive(Clone, Default)]
 pub struct NodeOptions {
     /// A display name of at most 32 bytes.
@@ -104,22 +102,24 @@ mod tests {
     use crate::wire::v2::client::NodeRequest;
 
     #[test]
-    fn what_the_original_would_not_read_whole_is_refused() {
-        let identity = |data: &str| {
-            let options = NodeOptions { data: data.repeat(256), ..NodeOptions::default() };
-            options.identity_with(&"x".repeat(64), "s".repeat(32), [0; 32])
+    fn texts_within_their_limits_fit_however_they_are_escaped() {
+        let identity = |data_bytes| {
+            let [name, token, data] = [32, 128, data_bytes].map(|bytes| "\u{1}".repeat(bytes));
+            let options = NodeOptions { name, token, data, ..NodeOptions::default() };
+            options.identity_with(&"x".repeat(64), "s".repeat(64), [0; 32])
         };
-        assert!(identity("x").is_ok());
-        assert!(matches!(identity("{"), Err(JoinFailed::TooMuch(_))));
+        assert!(identity(256).is_ok());
+        assert!(matches!(identity(MESSAGE_BYTES_MAX), Err(JoinFailed::TooMuch(_))));
     }
 
     #[test]
-    fn the_longest_connect_fits_the_single_read_of_the_original() {
+    fn the_longest_connect_fits_into_a_message() {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let data = "x".repeat(CREDENTIALS_BYTES_MAX - r#","data":"""#.len());
         let credentials = Credentials { data, ..Credentials::default() };
-        let connect = NodeRequest::connect([socket; 2], 1 << 53, &[], &credentials).encode();
-        assert!(connect.len() <= 1000, "{}", connect.len());
+        let connect =
+            NodeRequest::connect([socket; 2], 1 << 53, &["tail", "head"], &credentials).encode();
+        assert!(connect.len() <= MESSAGE_BYTES_MAX, "{}", connect.len());
     }
 
     #[test]

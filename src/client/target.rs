@@ -46,7 +46,6 @@ impl ChainBuilder {
             Some(seats) if !(1..=SEATS_MAX).contains(&seats) => {
                 return Err(UrlError::new(&seats.to_string(), UrlErrorKind::Seats));
             }
-            Some(_) if service.scheme == Scheme::Legacy => UrlErrorKind::LegacySeats,
             Some(_) if name.contains('~') => UrlErrorKind::SeatsTwice,
             Some(_) if name.len() > SEATED_NAME_BYTES_MAX => UrlErrorKind::LongWithSeats,
             Some(seats) => {
@@ -103,7 +102,6 @@ mod tests {
             ("a/duel~4~17", Some(4), true, "leave out the options"),
             ("a/duel~4~", None, true, "leave out the options"),
             (&long, Some(2), false, "at most 40 characters"),
-            ("emnet+seed://a", Some(2), false, "plain JSON protocol"),
         ] {
             let error = name(url, seats, is_quick_match).unwrap_err();
             assert!(error.contains(text), "{error}");

@@ -24,30 +24,25 @@ const REFLECTOR_PORT: u16 = 3478;
 ///
 /// | URL | meaning |
 /// |---|---|
-/// | `emnet://chain.example` | chain server at port 8081, repair server 8080, reflector 3478 |
-/// | `emnet://chain.example:9001` | chain server at 9001, repair server at the port below, 9000 |
-/// | `emnet://chain.example/blue` | the chain with the name `blue` |
-/// | `…?dis=repair.example:8080&udp=stun.example:3478` | repair server and reflector elsewhere |
-/// | `emnets://chain.example` | protocol 2 over TLS, without fallback |
-/// | `emnet+seed://chain.example` | the legacy protocol only |
+/// | `emnet://chain.example` | the default room, at TCP port 8081, with STUN at UDP port 3478 |
+/// | `emnet://chain.example:9001/blue` | the room `blue`, at another port |
+/// | `…?udp=stun.example:3478` | another STUN server |
+/// | `emnets://chain.example` | with TLS |
 /// | `ws://chain.example:8081/blue`, `wss://…` | a web page's URL; as `emnet://` and `emnets://` |
 ///
 /// As in a web page, `ws://` and `wss://` default to the ports 80 and 443. But the node does not
 /// speak WebSocket, so such a URL must lead to an instance, and not to an HTTP proxy.
 ///
-/// `emnet://` is optional, `dis=:8080` means another port on the same host, and IPv6 addresses need
-/// brackets. A name may resolve to several instances, of which the node uses any one. Only the
-/// legacy protocol needs the repair server.
+/// `emnet://` is optional, `udp=:3479` means another port on the same host, and IPv6 addresses need
+/// brackets. A name may resolve to several instances, of which the node uses any one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceUrl {
     /// The chain server (`-chain-addr` of the service).
     pub chain: HostPort,
-    /// The repair server (`-dis-addr`).
-    pub dis: HostPort,
-    /// A server for discovering the node's public address: the service's own (`--udp-addr`), the
-    /// original implementation's EMUDP, or any STUN server. It need not exist.
+    /// A server for discovering the node's public address: the service's own (`--udp-addr`),
+    /// or any STUN server. It need not exist.
     pub udp: HostPort,
-    /// The chain's name. Legacy clients use the unnamed chain.
+    /// The room's name, which is empty for the default room.
     pub name: String,
     /// The protocol.
     pub scheme: Scheme,
@@ -56,11 +51,9 @@ pub struct ServiceUrl {
 /// The protocol that a URL asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scheme {
-    /// `emnet+seed`: the legacy protocol, without trying protocol 2 first.
-    Legacy,
-    /// `emnet`: protocol 2 in plaintext, falling back to the legacy protocol.
+    /// `emnet`: without TLS.
     Plain,
-    /// `emnets`: protocol 2 over TLS.
+    /// `emnets`: with TLS.
     Secure,
 }
 
@@ -93,8 +86,6 @@ pub(super) enum UrlErrorKind {
          `_`)"
     )]
     ChainName,
-    #[error("names a room, but the plain JSON protocol has no named rooms")]
-    LegacyChain,
     #[error("is a list, but this takes a single URL")]
     List,
     #[error("names another room than the first URL of its list")]
@@ -105,7 +96,7 @@ pub(super) enum UrlErrorKind {
     LongList,
     #[error("has port 0")]
     PortZero,
-    #[error("has an option that is neither dis= nor udp=")]
+    #[error("has an option other than udp=")]
     UnknownOption,
     #[error("has an IPv6 address without brackets")]
     Brackets,
@@ -125,14 +116,10 @@ pub(super) enum UrlErrorKind {
     RoomName,
     #[error("names a room, and so does the option `room`")]
     TwoRooms,
-    #[error("asks for the plain JSON protocol, which lacks the option `room`")]
-    LegacyRoom,
     #[error("is not a number of seats, which is 1 to {SEATS_MAX}")]
     Seats,
     #[error("needs the option `seats` for a quick match")]
     MatchWithoutSeats,
-    #[error("cannot have seats in the plain JSON protocol")]
-    LegacySeats,
     #[error("already has seats, so leave out the options for seats and quick match, or the `~`")]
     SeatsTwice,
     #[error(
@@ -162,12 +149,8 @@ impl UrlErrorKind {
             Self::MatchWithoutSeats => "seats=4",
             Self::UnknownOption | Self::RepeatedOption => "emnet://chain.example?udp=:3478",
             Self::Brackets => "emnet://chain.example or emnet://[2001:db8::1]:8081",
-            Self::ChainName | Self::Fragment | Self::LegacyChain | Self::ProxyPath => {
-                "emnet://chain.example/ada.notes"
-            }
+            Self::ChainName | Self::Fragment | Self::ProxyPath => "emnet://chain.example/ada.notes",
             Self::Host
-            | Self::LegacyRoom
-            | Self::LegacySeats
             | Self::List
             | Self::Port
             | Self::PortZero
@@ -198,8 +181,6 @@ impl ServiceUrl {
             Err(UrlError { text: room.to_owned(), fault: UrlErrorKind::RoomName })
         } else if !service.name.is_empty() {
             Err(UrlError { text: redact(url), fault: UrlErrorKind::TwoRooms })
-        } else if service.scheme == Scheme::Legacy {
-            Err(UrlError { text: redact(url), fault: UrlErrorKind::LegacyRoom })
         } else {
             Ok(Self { name: room.to_owned(), ..service })
         }
@@ -220,8 +201,7 @@ impl ServiceUrl {
             return Err(UrlErrorKind::List);
         }
         let (scheme, web_port) = match scheme.to_ascii_lowercase().as_str() {
-            "emnet" => (Scheme::Plain, None),
-            "emnet+seed" => (Scheme::Legacy, None),
+            "emnet" | "emnet+seed" => (Scheme::Plain, None),
             "emnets" => (Scheme::Secure, None),
             "ws" => (Scheme::Plain, Some(80)),
             "wss" => (Scheme::Secure, Some(443)),
@@ -235,28 +215,31 @@ impl ServiceUrl {
         if ChainName::parse(name).is_none() {
             return Err(UrlErrorKind::ChainName);
         }
-        if scheme == Scheme::Legacy && !name.is_empty() {
-            return Err(UrlErrorKind::LegacyChain);
-        }
         let chain = HostPort::parse(address, "", web_port.unwrap_or(CHAIN_PORT))?;
-        let below = chain.port.checked_sub(1).ok_or(UrlErrorKind::PortZero)?;
-        let (mut dis, mut udp) = (None, None);
+        if chain.port == 0 {
+            return Err(UrlErrorKind::PortZero);
+        }
+        let mut udp = None;
         for option in options.split('&').filter(|option| !option.is_empty()) {
-            let (slot, value, port) = match option.split_once('=') {
-                Some(("dis", value)) => (&mut dis, value, below),
-                Some(("udp", value)) => (&mut udp, value, REFLECTOR_PORT),
+            let value = match option.split_once('=') {
+                Some(("udp", value)) => value,
+                Some(("dis", _)) => continue, // a node needs no repair server
                 Some(_) | None => return Err(UrlErrorKind::UnknownOption),
             };
             // Within literal brackets, `%` starts an IPv6 zone.
             let value = if value.contains('[') { value.to_owned() } else { percent_decode(value) };
-            let at = HostPort::parse(value.strip_suffix('/').unwrap_or(&value), &chain.host, port)?;
-            if *slot.get_or_insert_with(|| at.clone()) != at {
+            let at = HostPort::parse(
+                value.strip_suffix('/').unwrap_or(&value),
+                &chain.host,
+                REFLECTOR_PORT,
+            )?;
+            if *udp.get_or_insert_with(|| at.clone()) != at {
                 return Err(UrlErrorKind::RepeatedOption);
             }
         }
-        let [dis, udp] = [(dis, below), (udp, REFLECTOR_PORT)]
-            .map(|(at, port)| at.unwrap_or_else(|| HostPort { host: chain.host.clone(), port }));
-        Ok(Self { chain, dis, udp, name: name.to_owned(), scheme })
+        let udp =
+            udp.unwrap_or_else(|| HostPort { host: chain.host.clone(), port: REFLECTOR_PORT });
+        Ok(Self { chain, udp, name: name.to_owned(), scheme })
     }
 }
 
@@ -317,25 +300,25 @@ mod tests {
 
     #[test]
     fn what_is_not_written_is_usual() {
-        for (url, chain, dis, udp) in [
-            ("emnet://a.example", "a.example:8081", "a.example:8080", "a.example:3478"),
-            ("a.example/", "a.example:8081", "a.example:8080", "a.example:3478"),
-            ("127.0.0.1:9001", "127.0.0.1:9001", "127.0.0.1:9000", "127.0.0.1:3478"),
-            ("emnet://[::1]?udp=:9&dis=b:7", "[::1]:8081", "b:7", "[::1]:9"),
-            ("emnet://[::1]:5?dis=[::2]:6", "[::1]:5", "[::2]:6", "[::1]:3478"),
+        for (url, chain, udp) in [
+            ("emnet://a.example", "a.example:8081", "a.example:3478"),
+            ("a.example/", "a.example:8081", "a.example:3478"),
+            ("127.0.0.1:9001", "127.0.0.1:9001", "127.0.0.1:3478"),
+            ("emnet://[::1]?udp=:9&dis=b:7", "[::1]:8081", "[::1]:9"),
+            ("emnet://[::1]:5?dis=[::2]:6", "[::1]:5", "[::1]:3478"),
         ] {
             let read: ServiceUrl = url.parse().unwrap();
-            let read = [read.chain, read.dis, read.udp].map(|it| it.to_string());
-            assert_eq!(read, [chain, dis, udp], "{url}");
+            let read = [read.chain, read.udp].map(|it| it.to_string());
+            assert_eq!(read, [chain, udp], "{url}");
         }
     }
 
     #[test]
-    fn a_chain_may_have_a_name_and_the_protocol_may_be_the_old_one() {
+    fn a_url_has_a_room_and_a_scheme() {
         let read = |url: &str| url.parse::<ServiceUrl>().map(|url| (url.name, url.scheme));
         assert_eq!(read("emnet://a.example:1/blue?udp=:9"), Ok(("blue".to_owned(), Scheme::Plain)));
         assert_eq!(read("emnets://a.example/blue"), Ok(("blue".to_owned(), Scheme::Secure)));
-        assert_eq!(read("emnet+seed://a.example?dis=b:8080"), Ok((String::new(), Scheme::Legacy)));
+        assert_eq!(read("emnet+seed://a.example?dis=b:8080"), Ok((String::new(), Scheme::Plain)));
     }
 
     #[test]
@@ -355,7 +338,6 @@ mod tests {
             ("a/b/c", "has an invalid room name"),
             ("a/café", "ASCII letters"),
             ("a/my room", "write it like emnet://chain.example/ada.notes"),
-            ("emnet+seed://a/b", "no named rooms"),
         ] {
             let told = url.parse::<ServiceUrl>().unwrap_err().to_string();
             assert!(told.contains(fault) && told.contains("emnet://chain.example"), "{told}");

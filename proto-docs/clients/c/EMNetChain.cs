@@ -223,7 +223,7 @@ namespace EMNetChain {
             Send(member, message, timeoutMs, (NodeHandle node, ulong to, ref byte data, UIntPtr size, int ms) =>
                 emnet_send_to(node, to, ref data, size, ms));
 
-        /// <summary>Like Broadcast, to one neighbour, which may be a legacy client.</summary>
+        /// <summary>Like Broadcast, to one neighbour.</summary>
         public EmnetResult SendToNeighbour(EmnetSide side, ReadOnlySpan<byte> message, int timeoutMs = 0) =>
             Send((int)side, message, timeoutMs, (NodeHandle node, int to, ref byte data, UIntPtr size, int ms) =>
                 emnet_send_to_neighbour(node, to, ref data, size, ms));

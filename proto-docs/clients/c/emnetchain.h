@@ -119,11 +119,10 @@ enum emnet_event_kind
   : int32_t
 #endif // defined(__cplusplus) || __STDC_VERSION__ >= 202311L
  {
-    // A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`. The id is
-    // EMNET_NOBODY for a broadcast that has passed a legacy client.
+    // A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`.
     EMNET_EVENT_MESSAGE = 1,
     // This node has missed up to `messages` reliable messages of the sender `id`, because it was
-    // cut off or did not read. EMNET_NOBODY stands for legacy clients and for other events.
+    // cut off or did not read. EMNET_NOBODY stands for very many senders, or other events.
     EMNET_EVENT_GAP = 2,
     // Some `messages` of this node have not reached the recipient `id`: see `is_final`.
     EMNET_EVENT_UNREACHED = 3,
@@ -154,8 +153,6 @@ enum emnet_event_kind
     // - "CHAIN_DROPPED": the service's operator has emptied the room.
     // - "BAD_ADDRESS": the service refuses this node's address.
     // - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
-    // - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
-    // - "UNSUPPORTED": the service is too old for this URL, for seats or for strict mode.
     //
     // The error that other languages call "CRASHED" is EMNET_INTERNAL.
     EMNET_EVENT_ENDED = 5,
@@ -175,8 +172,8 @@ enum emnet_event_kind
     EMNET_EVENT_AWAY = 11,
     // The member `id` has returned within its grace.
     EMNET_EVENT_BACK = 12,
-    // The service does not list members: `result`, `text`, and the `code` "DISABLED" or
-    // "UNSUPPORTED". The node keeps trying.
+    // The service does not list members: `result`, `text`, and the `code` "DISABLED".
+    // The node keeps trying.
     EMNET_EVENT_WATCH_FAILED = 13,
     // The link to a neighbour is up: `side`, `id`.
     EMNET_EVENT_UP = 14,
@@ -184,7 +181,7 @@ enum emnet_event_kind
     // and each change of path.
     EMNET_EVENT_LINK = 15,
     // The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
-    // "silent", "restarted", "replaced", or "moved" if this node's own address has changed.
+    // "silent", "restarted" or "replaced".
     EMNET_EVENT_DOWN = 16,
 };
 #ifndef __cplusplus
@@ -244,14 +241,14 @@ enum emnet_option
     // runs over this node.
     EMNET_OPTION_EXCLUDE_NETWORKS = 8,
     // Number: for how many milliseconds, up to 30000, this process may be silent and still keep
-    // its membership and the host role. Needs server 0.5.0.
+    // its membership and the host role.
     EMNET_OPTION_GRACE_MS = 100,
     // Number: the bits per second of unreliable messages that congestion control may not drop.
     EMNET_OPTION_UNRELIABLE_RATE = 101,
     // Number: the unread bytes at which senders have to wait. The default is 32 MiB.
     EMNET_OPTION_EVENT_QUEUE_BYTES = 102,
     // Number: limits the room to 1 to 256 members. The seats become part of its name, so nodes
-    // meet only if they give the same number. Needs server 0.7.0.
+    // meet only if they give the same number.
     EMNET_OPTION_SEATS = 103,
     // Flag: adds the events JOINED, LEFT, HOST and WATCH_FAILED.
     EMNET_OPTION_WATCH_MEMBERS = 200,
@@ -261,9 +258,9 @@ enum emnet_option
     EMNET_OPTION_WATCH_AWAY = 202,
     // Flag: adds the event UNREACHED.
     EMNET_OPTION_WATCH_DELIVERY = 203,
-    // Flag: refuses every message that is not verified, or that a forwarding node could read.
+    // Flag without effect: every message is verified.
     EMNET_OPTION_STRICT = 204,
-    // Flag: refuses links to older clients that cannot encrypt.
+    // Flag without effect: every link is encrypted.
     EMNET_OPTION_REQUIRE_ENCRYPTION = 205,
     // Flag, 1 by default. With 0, the node links only to its two neighbours, so no other member
     // learns its address.
@@ -315,7 +312,7 @@ typedef struct emnet_member {
     emnet_text name;
     // The data that it joined with, or has set since.
     emnet_text data;
-    // The key that it signs with; empty for an older client.
+    // The key that it signs with.
     emnet_text key;
     // The user that its access token names, as the service has verified it; or empty.
     emnet_text user;
@@ -346,8 +343,7 @@ typedef struct emnet_event {
     // A reason for programs to compare and translate. Every event with a `text` has one, and
     // emnet_event_kind lists them. A later service or library may add codes.
     emnet_text code;
-    // The sender's key, if the message is verified. If it is empty, a node that has forwarded the
-    // message may have forged it; EMNET_OPTION_STRICT refuses such messages.
+    // The sender's key. The message is verified to come from that member.
     emnet_text key;
     // The member that has joined or changed.
     struct emnet_member *member;
@@ -367,9 +363,9 @@ typedef struct emnet_event {
     bool is_final;
     // Whether the link runs through the service's relay.
     bool is_relayed;
-    // False if the neighbour or the service is too old for encrypted links.
+    // Always true.
     bool is_encrypted;
-    // Whether the message was sent reliably. A library of release 0.5.0 lacks this field.
+    // Whether the message was sent reliably.
     bool is_reliable;
 } emnet_event;
 
@@ -573,9 +569,9 @@ emnet_result emnet_send_unreliable_to(const struct emnet_node *node,
                                       const void *data,
                                       size_t size);
 
-// Sends up to EMNET_NEIGHBOUR_BYTES_MAX reliably to the neighbour at EMNET_TAIL or EMNET_HEAD,
-// even if that is a legacy client without an id. The message is not ordered with those of the
-// other functions. The results are as for emnet_broadcast().
+// Sends up to EMNET_NEIGHBOUR_BYTES_MAX reliably to the neighbour at EMNET_TAIL or EMNET_HEAD.
+// The message is not ordered with those of the other functions.
+// The results are as for emnet_broadcast().
 //
 // Ownership: copies `data`. Threads: any.
 emnet_result emnet_send_to_neighbour(const struct emnet_node *node,

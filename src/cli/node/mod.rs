@@ -126,10 +126,7 @@ async fn event_loop(
     if printer.has_status_line {
         write("\n")?;
     }
-    // Older neighbours confirm nothing beyond themselves, which is no reason to fail.
-    let results = [flushed.unwrap_or(Ok(())), chain.flush().await].into_iter();
-    let flushed =
-        results.filter(|it| *it != Err(DeliveryError::Unconfirmed)).collect::<Result<(), _>>();
+    let flushed = flushed.unwrap_or(Ok(())).and(chain.flush().await);
     if let Err(error) = flushed {
         let deadline = if is_stopped { STOP_LINGER } else { LINK_DELIVERY_TIMEOUT };
         complain(&describe_loss(error, deadline, &chain.status()));
@@ -142,7 +139,7 @@ fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> S
     let (count, outcome, cause) = match error {
         DeliveryError::Alone { messages, .. } => (messages, "delivered", "the node was alone"),
         DeliveryError::Lost { messages, .. } | DeliveryError::NotReceived { messages, .. } => {
-            (messages, "delivered", "a node did not answer or read, or takes only 1,200 bytes")
+            (messages, "delivered", "a node did not answer or read")
         }
         DeliveryError::NotConfirmed { messages, .. } => (
             messages,

@@ -61,9 +61,8 @@ impl ShownEvents {
     /// Follows an event, and returns whether it concerns a link to a member.
     fn is_link_to_member(&mut self, event: &NodeEvent) -> bool {
         let side = |part: &Part| usize::from(*part == Part::Tail);
-        if let NodeEvent::Up { part, peer } = event {
-            // A legacy client has no id, and is never listed.
-            self.is_member[side(part)] = !self.lacks_members && !peer.id.is_empty();
+        if let NodeEvent::Up { part, .. } = event {
+            self.is_member[side(part)] = !self.lacks_members;
         } else if let NodeEvent::WatchFailed(_) | NodeEvent::Host(_) = event {
             self.lacks_members = matches!(event, NodeEvent::WatchFailed(_));
         }
@@ -120,7 +119,8 @@ impl Printer {
                 &json!({"event": "down", "part": part.as_str(), "why": why.to_string()}),
             ),
             NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
-                self.print_message(*from, *key, bytes, *is_broadcast, *is_reliable)
+                let (from, key) = from.zip(*key).expect("every message is verified");
+                self.print_message(from, key, bytes, *is_broadcast, *is_reliable)
             }
             NodeEvent::Refused(trouble) if trouble.code == Trouble::CRASHED => {
                 complain(&trouble.to_string());
@@ -217,35 +217,30 @@ impl Printer {
 
     fn print_message(
         &self,
-        from: Option<MemberId>,
-        key: Option<MemberKey>,
+        from: MemberId,
+        key: MemberKey,
         bytes: &[u8],
         is_broadcast: bool,
         is_reliable: bool,
     ) -> Result<(), EarlyExit> {
-        let (text, from) = (String::from_utf8_lossy(bytes), from.map(|id| id.to_string()));
+        let (text, from) = (String::from_utf8_lossy(bytes), from.to_string());
         // A tab cannot overwrite or reorder what a terminal has shown.
         let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
-        let (event, shown) = match &from {
-            _ if is_broadcast => ("message", shown),
-            Some(from) => ("private", format!("* from {from}: {shown}")),
-            None => ("private", format!("* from a neighbour: {shown}")),
+        let (event, shown) = if is_broadcast {
+            ("message", shown)
+        } else {
+            ("private", format!("* from {from}: {shown}"))
         };
-        let key = key.map(|key| key.to_string());
+        let key = key.to_string();
         // In front, where the sender's text cannot imitate it.
-        let shown = match &key {
-            _ if !self.has_details => shown,
-            Some(key) => format!("[verified {key}] {shown}"),
-            None => format!("[not verified] {shown}"),
-        };
-        let verified = key.is_some();
+        let shown = if self.has_details { format!("[verified {key}] {shown}") } else { shown };
         self.print(
             &shown,
             &json!({
                 "event": event,
                 "text": text,
                 "from": from,
-                "verified": verified,
+                "verified": true,
                 "key": key,
                 "reliable": is_reliable,
             }),

@@ -61,7 +61,7 @@ impl IncomingTransfer {
     pub(super) fn start(
         offer: TransferOffer,
         sender: String,
-        sender_key: Option<MemberKey>,
+        sender_key: MemberKey,
         at: &Reception,
         reserved: u64,
     ) -> Self {

@@ -46,7 +46,7 @@ pub(super) struct OfferedFile {
     pub(super) content: FileContent,
 }
 
-/// What the header of an offer has no field for. Older receivers ignore it.
+/// What the header of an offer has no field for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum OfferDetails {
     /// The file's own name, where the header has a substitute.

@@ -60,10 +60,10 @@ fn heartbeats() -> Interval {
 fn message_of<'a>(
     event: Option<&'a NodeEvent>,
     screen: &TransferScreen,
-) -> Result<Option<(MemberId, Option<MemberKey>, TransferMessage<'a>)>, Failure> {
+) -> Result<Option<(MemberId, MemberKey, TransferMessage<'a>)>, Failure> {
     match event {
-        Some(NodeEvent::Message { from, key, bytes, .. }) => {
-            Ok(from.zip(TransferMessage::decode(bytes)).map(|(from, it)| (from, *key, it)))
+        Some(NodeEvent::Message { from: Some(from), key: Some(key), bytes, .. }) => {
+            Ok(TransferMessage::decode(bytes).map(|message| (*from, *key, message)))
         }
         Some(NodeEvent::Status(Status { trouble: Some(trouble), .. })) => {
             screen.warn(&plain(&format!("{trouble}; retrying")));

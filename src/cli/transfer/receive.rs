@@ -92,8 +92,7 @@ impl TransferReporter {
 
 struct OfferingNode {
     label: String,
-    /// Set if its first offer was verified.
-    key: Option<MemberKey>,
+    key: MemberKey,
     round: u64,
     silent_ticks: u64,
 }
@@ -190,7 +189,7 @@ impl FileReceiver<'_> {
     }
 
     /// The sender gets no answer: a refusal would fail its transfer to other receivers.
-    fn ignore(&mut self, key: TransferKey, sender_key: Option<MemberKey>, header: &TransferHeader) {
+    fn ignore(&mut self, key: TransferKey, sender_key: MemberKey, header: &TransferHeader) {
         let TransferHeader::Offer { sender, .. } = header else { return };
         if self.ignored.contains(&key) {
             return;
@@ -204,12 +203,11 @@ impl FileReceiver<'_> {
     fn handle_message(
         &mut self,
         from: MemberId,
-        sender_key: Option<MemberKey>,
+        sender_key: MemberKey,
         message: TransferMessage<'_>,
     ) {
         let (key, trusted) = ((from, message.transfer), &self.args.from);
-        // Each message is checked, because a forwarder can put any sender on an unverified one.
-        if !trusted.is_empty() && !sender_key.is_some_and(|it| trusted.contains(&it)) {
+        if !trusted.is_empty() && !trusted.contains(&sender_key) {
             return self.ignore(key, sender_key, &message.header);
         }
         let Some(transfer) = self.transfers.iter_mut().find(|it| it.senders.contains_key(&key))

@@ -62,8 +62,8 @@ pub(super) fn describe_node(name: &str, id: MemberId) -> String {
 }
 
 /// It ends a line, so that no name before it can imitate it.
-pub(super) fn describe_proof(key: Option<MemberKey>) -> String {
-    key.map_or_else(|| "not verified".to_owned(), |key| format!("verified, with the key {key}"))
+pub(super) fn describe_proof(key: MemberKey) -> String {
+    format!("verified, with the key {key}")
 }
 
 /// Makes the names in a sender's path safe to print.

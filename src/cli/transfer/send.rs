@@ -23,7 +23,6 @@ use super::{
     heartbeats,
     message::{TransferHeader, TransferMessage},
     message_of,
-    name::UnsafeName,
     screen::{TransferScreen, describe_offer, label, show_progress, shown},
     source::TransferSource,
     upload::{Fate, Upload, UploadStep},
@@ -202,13 +201,6 @@ impl FileSender<'_> {
     fn announce(&self, receiver: &str, fate: &Fate) {
         match fate {
             Fate::Confirmed => self.screen.say(&format!("{receiver} has {}", self.noun())),
-            // How older receivers answer the slash in the name of a list.
-            Fate::Refused { reason }
-                if self.source.offer.is_list() && *reason == UnsafeName::Character.to_string() =>
-            {
-                self.screen
-                    .warn(&format!("{receiver} refused: its version takes single files only"));
-            }
             Fate::Refused { reason } => self.screen.warn(&format!("{receiver} refused: {reason}")),
             Fate::Gone => self.screen.warn(&format!("{receiver} is gone")),
             Fate::Dropped => self.screen.warn(&format!("{receiver} keeps losing the file's data")),

@@ -151,7 +151,7 @@ fn distinct<'a>(urls: impl Iterator<Item = &'a WebSocketUrl>) -> Vec<WebSocketUr
 /// Splits the chain's name off a WebSocket URL. A native node's URL stands for its chain port.
 fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
     let Ok(mut url) = text.parse::<WebSocketUrl>() else {
-        let service = text.parse().ok().filter(|it: &ServiceUrl| it.scheme != Scheme::Legacy)?;
+        let service: ServiceUrl = text.parse().ok()?;
         let url =
             WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure)?;
         return Some((url, service));

@@ -92,7 +92,7 @@ impl LinklessCore {
                     self.has_list = true;
                 }
                 // A watching node answers this query without a request, once its list is complete.
-                ServiceEvent::Welcomed { .. } | ServiceEvent::Act(Action::AnswerQuery { .. }) => {
+                ServiceEvent::Welcomed(_) | ServiceEvent::Act(Action::AnswerQuery { .. }) => {
                     self.has_list = false;
                     self.service.query_members(MemberQueryKind::Host);
                 }
@@ -101,7 +101,7 @@ impl LinklessCore {
                 ServiceEvent::Refused(trouble) => self.emit(NodeEvent::Refused(Arc::new(trouble))),
                 ServiceEvent::Introduced { part, .. } => {
                     self.service.handle_link_opened(part);
-                    self.service.handle_link_path(part, DIRECT_LINK);
+                    self.service.handle_link_path(part, LinkPath::Direct);
                 }
                 ServiceEvent::Renewed { part, is_new } => self.renew_link(part, is_new),
                 _ => {}

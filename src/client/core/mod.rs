@@ -263,7 +263,7 @@ impl Core {
                 self.service.send_link_request(part, &request);
             }
         }
-        if self.service.has_identity() {
+        if self.service.is_established() {
             while let Some((member, request)) = self.links.poll_member_request() {
                 self.service.send_member_request(member, &request);
             }
@@ -279,7 +279,7 @@ impl Core {
         {
             self.service.ask_presence(request);
         }
-        if self.service.has_identity()
+        if self.service.is_established()
             && let Some(members) = self.messaging.poll_key_request()
         {
             self.service.ask_keys(&members);
@@ -325,17 +325,13 @@ impl Core {
         match event {
             ServiceEvent::Act(action) => self.actions.push(action),
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
-            ServiceEvent::Anonymous => self.step_messaging(StepInput::Welcome {
-                id: None,
-                has_presence: false,
-                certified: None,
-            }),
-            ServiceEvent::Welcomed { id, has_presence, certified } => {
-                self.links.set_certified_id(id.filter(|_| certified.is_some()));
+            ServiceEvent::Welcomed(certified) => {
+                let id = Some(certified.certificate.member);
+                self.links.set_certified_id(id);
                 self.links.set_grace(self.service.has_grace());
                 self.links.handle_new_session();
-                let certified = certified.map(Box::new);
-                self.step_messaging(StepInput::Welcome { id, has_presence, certified });
+                let certified = Some(certified);
+                self.step_messaging(StepInput::Welcome { id, has_presence: true, certified });
             }
             ServiceEvent::Pong { time, requested_at } => {
                 self.messaging.handle_pong(time, requested_at)
@@ -347,12 +343,13 @@ impl Core {
                 self.messaging.shut_out(member);
             }
             ServiceEvent::Presence(reply) => self.step_messaging(StepInput::Presence(reply)),
-            ServiceEvent::Introduced { part, peer, has_ice } => {
-                self.links.open(neighbour_link(part), peer, has_ice, &self.service.network());
+            ServiceEvent::Introduced { part, peer } => {
+                self.links.open(neighbour_link(part), peer, true, &self.service.network());
             }
             ServiceEvent::Renewed { part, is_new } => self.links.reintroduce(part.into(), is_new),
-            ServiceEvent::Unusable { part, peer, cause } => {
-                self.report_unreachable(part, &peer, cause)
+            ServiceEvent::Unusable { part, peer } => {
+                let cause = "it is a plain JSON client; `EMNetChain cluster upgrade` separates them from nodes";
+                self.report_unreachable(part, &peer, cause);
             }
             ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
@@ -361,17 +358,13 @@ impl Core {
                 self.links.withdraw(part.into(), is_member, &self.service.network());
             }
             ServiceEvent::GivenUp { part } => self.links.abandon(part.into()),
-            ServiceEvent::Moved { part } => self.links.close(part.into(), Loss::Moved),
             ServiceEvent::Beyond { part, beyond } => {
                 self.messaging.set_beyond(part, beyond);
                 if beyond == Beyond::End {
                     self.clear_unreachable(part);
                 }
             }
-            ServiceEvent::Bye(id) => {
-                id.into_iter().for_each(|id| self.links.set_leave_id(id));
-                self.shutdown.notify_neighbours(self.now);
-            }
+            ServiceEvent::Bye => self.shutdown.notify_neighbours(self.now),
             ServiceEvent::Refused(trouble) => {
                 log::warn!(%trouble, "the service has refused this node");
                 self.emit(NodeEvent::Refused(Arc::new(trouble)));
@@ -407,14 +400,14 @@ impl Core {
                 self.step_messaging(StepInput::LinkOpened(part));
             }
             LinkEvent::Up { id: Neighbour(part), peer, info } => {
-                self.service.handle_link_path(part, info);
+                self.service.handle_link_path(part, info.path);
                 self.messaging.handle_link_up(part, peer.id.parse().ok(), info.is_encrypted);
                 self.emit(NodeEvent::Up { part, peer });
                 self.emit(NodeEvent::Link { part, info });
                 self.clear_unreachable(part);
             }
             LinkEvent::Path { id: Neighbour(part), info } => {
-                self.service.handle_link_path(part, info);
+                self.service.handle_link_path(part, info.path);
                 self.emit(NodeEvent::Link { part, info });
             }
             LinkEvent::Bypass { id: Neighbour(part), is_bypassing } => {
@@ -440,7 +433,7 @@ impl Core {
             | LinkEvent::Abandoned { id: Member(_) } => {}
             LinkEvent::RelaySilent => self.service.check_session(),
             LinkEvent::Closed { id: Neighbour(part), end } => {
-                self.service.handle_link_closed(part, end.repair_id, end.lasted);
+                self.service.handle_link_closed(part);
                 self.messaging.handle_link_lost(part, end.last_ack);
                 if end.was_up {
                     self.emit(NodeEvent::Down { part, why: end.why });

@@ -29,7 +29,6 @@ pub(super) struct GreetedInstance {
     /// This host's address on the connection, and the one that the instance sees.
     pub(super) local_ip: IpAddr,
     pub(super) seen_ip: Option<IpAddr>,
-    pub(super) has_ice: bool,
     pub(super) is_tunnelled: bool,
     pub(super) round_trip: Duration,
     pub(super) servers: Vec<HostPort>,
@@ -37,12 +36,8 @@ pub(super) struct GreetedInstance {
     pub(super) certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Returns the finding about an instance, and what it said if it answered. A legacy service is only
-/// connected to: it has no request that changes nothing.
-pub(super) async fn greet(
-    address: InstanceAddress,
-    is_legacy: bool,
-) -> (Diagnosis, Option<GreetedInstance>) {
+/// Returns the finding about an instance, and what it said if it answered.
+pub(super) async fn greet(address: InstanceAddress) -> (Diagnosis, Option<GreetedInstance>) {
     let topic = DoctorCheck::Instance.of(address.at);
     let attempt = async {
         let mut connection = DoctorConnection::open(&address).await?;
@@ -50,23 +45,19 @@ pub(super) async fn greet(
             address: address.clone(),
             local_ip: connection.local_ip,
             seen_ip: None,
-            has_ice: false,
             is_tunnelled: connection.is_tunnelled,
             round_trip: Duration::ZERO,
             servers: Vec::new(),
             reflectors: Vec::new(),
             certificates: connection.certificates.clone(),
         };
-        if is_legacy {
-            return Ok((topic.ok("accepts connections"), Some(instance)));
-        }
         let hello = connection.ask(&NodeRequest::preflight(), "HELLO", STEP_TIMEOUT).await?;
         connection.expect("PONG").await?;
         let sent_at = clock::now();
         connection.ask(&NodeRequest::Ping, "PONG", STEP_TIMEOUT).await?;
         instance.round_trip = clock::now().duration_since(sent_at);
         let millis = instance.round_trip.as_secs_f64() * 1e3;
-        if let Some(ServerUpdate::Hello { seen, servers, reflectors, has_ice, .. }) =
+        if let Some(ServerUpdate::Hello { seen, servers, reflectors, .. }) =
             ServerUpdate::parse(&hello)
         {
             [instance.servers, instance.reflectors] = [servers, reflectors].map(|listed| {
@@ -74,11 +65,9 @@ pub(super) async fn greet(
                 listed.filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
             });
             instance.seen_ip = seen;
-            instance.has_ice = has_ice;
         }
-        let offer = if instance.has_ice { "offers ICE" } else { "does not offer ICE" };
         let way = if instance.is_tunnelled { ", only through HTTPS_PROXY" } else { "" };
-        let detail = format!("protocol 2, round trip {millis:.1} ms, {offer}{way}");
+        let detail = format!("protocol 2, round trip {millis:.1} ms{way}");
         Ok((topic.ok(detail), Some(instance)))
     };
     attempt.await.unwrap_or_else(|error| (explain(&address, &error), None))
@@ -108,8 +97,7 @@ pub(super) fn explain(address: &InstanceAddress, error: &StepError) -> Diagnosis
         ),
         StepError::Tls(error) => return explain_tls(address, error),
         StepError::Silent { .. } | StepError::Closed { .. } => format!(
-            "{PORT_ADVICE}; a load balancer or proxy must pass plain TCP to a running instance; a \
-             legacy service needs emnet+seed://"
+            "{PORT_ADVICE}; a load balancer or proxy must pass plain TCP to a running instance"
         ),
         StepError::Refused { .. } => format!("{PORT_ADVICE}, and read the instance's log"),
     };

@@ -68,15 +68,7 @@ pub(super) async fn check(
         Err(error) => vec![explain_refusal(&instance, &chain, error)],
     };
     let (relay, mut survey) = (DoctorCheck::Relay.of(at), RelaySurvey::new(at));
-    // An instance that has never had a leader does not know the rules in force, and offers no ICE.
-    let is_ready =
-        welcome.as_ref().err().is_none_or(|it| code(it).is_some_and(|it| it != Code::NotReady));
-    if !instance.has_ice && is_ready {
-        survey.findings.push(relay.warn(
-            "no ICE and no relay: links are unencrypted, and fail behind many NATs",
-            "upgrade every instance, then run `EMNetChain cluster upgrade`",
-        ));
-    } else if welcome.is_ok() {
+    if welcome.is_ok() {
         survey = relay::check(&instance, &mut connection).await;
     } else {
         let advice = findings[0].advice.clone().unwrap_or_default();

@@ -208,10 +208,7 @@ impl Doctor {
             let host = if name.ip().is_some() && own.ip().is_none() { own } else { &name };
             let tls = self.tls.clone().map(|tls| (tls, host.host.clone()));
             let proxy = self.proxy.clone();
-            instance::greet(
-                InstanceAddress { at, tls, proxy },
-                self.service.scheme == Scheme::Legacy,
-            )
+            instance::greet(InstanceAddress { at, tls, proxy })
         });
         let (findings, instances): (_, Vec<_>) = concurrently(greetings).await.into_iter().unzip();
         (findings, instances.into_iter().flatten().collect())
@@ -239,27 +236,22 @@ impl Doctor {
         (findings, urls.concat())
     }
 
-    /// Returns the chain to join, if any, and reports what that leaves unchecked.
-    fn choose_chain(&mut self, tokens: [&str; 2], joins_own_chain: bool) -> Option<TrialChain> {
+    /// Returns the chain to join, and reports what that leaves unchecked.
+    fn choose_chain(&mut self, tokens: [&str; 2], joins_own_chain: bool) -> TrialChain {
         let topic = DoctorCheck::Join.of(&self.service.chain);
-        if self.service.scheme == Scheme::Legacy {
-            let detail = "not checked: the legacy protocol has only one chain, and no relay";
-            self.findings.push(topic.skip(detail, "use emnet:// if the service supports it"));
-            return None;
-        }
         if joins_own_chain {
             let (name, [token, access_token]) =
                 (self.service.name.clone(), tokens.map(str::to_owned));
-            return Some(TrialChain::Named { name, token, access_token });
+            return TrialChain::Named { name, token, access_token };
         }
         if tokens != ["", ""] {
             let detail = "the token was not checked, as that means joining the chain";
             self.findings.push(topic.skip(detail, "add --join; the chain's members will notice"));
         }
-        Some(TrialChain::Temporary)
+        TrialChain::Temporary
     }
 
-    async fn check_instances(&mut self, instances: &[GreetedInstance], chain: Option<TrialChain>) {
+    async fn check_instances(&mut self, instances: &[GreetedInstance], chain: TrialChain) {
         self.findings.extend(instances.iter().filter_map(GreetedInstance::check_source));
         self.findings.extend(instances.iter().filter_map(GreetedInstance::check_certificate));
         if self.service.scheme == Scheme::Plain {
@@ -268,7 +260,7 @@ impl Doctor {
                 "on the internet, use emnets://, for which the instances need --client-tls-cert",
             ));
         }
-        let joins = instances.iter().filter_map(|it| Some(join::check(it.clone(), chain.clone()?)));
+        let joins = instances.iter().map(|it| join::check(it.clone(), chain.clone()));
         let (joins, surveys) = tokio::join!(concurrently(joins), self.survey(instances));
         let (joins, relays): (Vec<_>, Vec<_>) = joins.into_iter().unzip();
         let mut joins = joins.concat();

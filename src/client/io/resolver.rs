@@ -37,7 +37,7 @@ pub(super) const NO_THREAD: io::ErrorKind = io::ErrorKind::QuotaExceeded;
 pub(crate) struct Resolver {
     names: Arc<Mutex<BTreeMap<String, watch::Sender<CachedName>>>>,
     /// For each of the three servers in a URL, that server in all URLs of a list.
-    lists: Arc<[Vec<HostPort>; 3]>,
+    lists: Arc<[Vec<HostPort>; 2]>,
 }
 
 #[derive(Debug, Default)]
@@ -49,8 +49,8 @@ struct CachedName {
 
 impl Resolver {
     pub(super) fn for_urls(urls: &[ServiceUrl]) -> Self {
-        let servers = |url: &ServiceUrl| [url.chain.clone(), url.dis.clone(), url.udp.clone()];
-        let lists = [0, 1, 2].map(|at| urls.iter().map(|url| servers(url)[at].clone()).collect());
+        let servers = |url: &ServiceUrl| [url.chain.clone(), url.udp.clone()];
+        let lists = [0, 1].map(|at| urls.iter().map(|url| servers(url)[at].clone()).collect());
         Self { names: Arc::default(), lists: Arc::new(lists) }
     }
 

@@ -13,12 +13,9 @@ use super::{
     udp::LinkSocket,
 };
 use crate::{
-    base::limits::LINK_MESSAGE_BYTES_MAX,
     client::{
-        BlockingNode, Chain, ChainBuilder, JoinFailed, Node, NodeOptions, NodeSender, Scheme,
-        ServiceUrl,
+        BlockingNode, ChainBuilder, JoinFailed, Node, NodeSender, Scheme, ServiceUrl,
         builder::CloseHandle,
-        chain::ChainReader,
         driver::{
             events::EventSink,
             node_queue::{NodeEventReceiver, ReaderSignals},
@@ -30,40 +27,6 @@ use crate::{
 /// How long `join` waits for DNS to reject a mistyped name. A slower lookup continues in the node's
 /// task.
 const NAME_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
-
-impl Chain {
-    /// Joins a chain as its newest node. See [`ServiceUrl`] for the URL syntax.
-    ///
-    /// Returns as soon as the sockets are open. [`Event::Up`](crate::client::Event::Up) then
-    /// reports each neighbour.
-    ///
-    /// # Errors
-    /// If the URL is invalid, its host does not exist, no sockets can be opened or, for
-    /// `emnets://`, the system has no certificate authorities.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join(url: &str) -> Result<Self, JoinFailed> {
-        Self::join_with(url, &NodeOptions::default()).await
-    }
-
-    /// Like [`Self::join`], with options such as a name, a token or a persistent identity.
-    ///
-    /// # Errors
-    /// As [`Self::join`], or if the options are invalid.
-    ///
-    /// # Panics
-    /// Outside a tokio runtime with time and IO enabled.
-    pub async fn join_with(url: &str, options: &NodeOptions) -> Result<Self, JoinFailed> {
-        // Unreliable messages were never congestion controlled for these programs.
-        Node::builder(url).options(options.clone()).unreliable_rate(u64::MAX).start_chain().await
-    }
-
-    /// The earlier name of [`Node::builder`].
-    pub fn builder(url: &str) -> ChainBuilder {
-        Node::builder(url)
-    }
-}
 
 impl ChainBuilder {
     /// Joins the chain as its newest node. Returns as soon as the sockets are open.
@@ -95,13 +58,6 @@ impl ChainBuilder {
         Ok(BlockingNode::spawn(node, runtime)?)
     }
 
-    async fn start_chain(mut self) -> Result<Chain, JoinFailed> {
-        self.delivery.message_bytes_max = LINK_MESSAGE_BYTES_MAX;
-        let (sink, reader) = ChainReader::channel();
-        let (sender, close) = self.start(sink, Arc::default()).await?;
-        Ok(Chain::new(sender.hop_by_hop, reader, sender.status, close))
-    }
-
     /// Spawns the node's task.
     async fn start(
         self,
@@ -131,8 +87,8 @@ impl ChainBuilder {
     pub(super) fn tls(&self, scheme: Scheme) -> Result<Option<TlsClient>, JoinFailed> {
         match (scheme, &self.options.ca) {
             (Scheme::Secure, ca) => Ok(Some(TlsClient::new(ca.as_deref())?)),
-            (Scheme::Legacy | Scheme::Plain, None) => Ok(None),
-            (Scheme::Legacy | Scheme::Plain, Some(_)) => {
+            (Scheme::Plain, None) => Ok(None),
+            (Scheme::Plain, Some(_)) => {
                 let text =
                     "`ca` is for a URL that begins with emnets://; this one does not use TLS";
                 Err(JoinFailed::Trust(text.to_owned()))

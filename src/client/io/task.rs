@@ -143,8 +143,7 @@ impl NodeTask {
             early_dial: None,
         };
         let operations = &mut running;
-        // A legacy request may wait a second for STUN.
-        let mut dials_early = self.service.scheme != Scheme::Legacy;
+        let mut dials_early = true;
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
         let mut renew_at = clock::now();
         self.drive(operations).await;

@@ -45,7 +45,7 @@ impl NodeSender {
     /// bytes. The node keeps its membership and its links.
     ///
     /// # Errors
-    /// If the data is too large, or the service is too old or unreachable. An unreachable service
+    /// If the data is too large, or the service is unreachable. An unreachable service
     /// gives [`RoomError::Unconfirmed`], and the node sets the data when the service is back.
     ///
     /// # Examples

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::atomic::Ordering,
+    sync::{Arc, atomic::Ordering},
 };
 
 use tokio::sync::{mpsc, oneshot, watch};
@@ -18,11 +18,9 @@ use crate::{
         mutex,
     },
     client::{
-        SendFailed,
-        chain::ChainSender,
         core::{action::MemberQueryResult, messaging::SubmittedMessage, service::MemberQueryKind},
         driver::budget::{BudgetClaim, BudgetLane},
-        driver::commands::{NodeShared, ReliableCommand, UnreliableCommand},
+        driver::commands::{NodeCommand, NodeShared, ReliableCommand, UnreliableCommand},
         driver::members::MemberQuery,
         event::{LinkInfo, MemberPath, Status},
         link_stats::LinkStats,
@@ -45,7 +43,8 @@ use crate::{
 /// message. That event's documentation names the two cases in which it does not come.
 #[derive(Clone, Debug)]
 pub struct NodeSender {
-    pub(in crate::client) hop_by_hop: ChainSender,
+    pub(in crate::client) shared: Arc<NodeShared>,
+    pub(in crate::client) commands: mpsc::Sender<NodeCommand>,
     pub(in crate::client) reliable: mpsc::UnboundedSender<ReliableCommand>,
     pub(in crate::client) unreliable: mpsc::Sender<UnreliableCommand>,
     pub(in crate::client) queries: mpsc::Sender<MemberQuery>,
@@ -207,10 +206,8 @@ impl NodeSender {
         self.submit_unreliable(Some(to), message.into())
     }
 
-    /// Sends up to 1,200 bytes reliably to the current neighbour on one side, as
-    /// [`Chain::send_reliable`](crate::client::Chain::send_reliable) does. It also reaches a
-    /// neighbour that has no id, such as a legacy client. The message may overtake, or be overtaken
-    /// by, the messages of the other methods.
+    /// Sends up to 1,200 bytes reliably to the current neighbour on one side. The message may
+    /// overtake, or be overtaken by, the messages of the other methods.
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
@@ -219,12 +216,12 @@ impl NodeSender {
         part: Part,
         message: impl Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.hop_by_hop.send_reliable(part, message).await.map_err(|error| match error {
-            SendFailed::TooLarge(size) => {
-                SendError::TooLarge { size, limit: LINK_MESSAGE_BYTES_MAX }
-            }
-            SendFailed::NoNeighbour | SendFailed::Ended => self.ended(),
-        })
+        let bytes = message.into();
+        if bytes.len() > LINK_MESSAGE_BYTES_MAX {
+            return Err(SendError::TooLarge { size: bytes.len(), limit: LINK_MESSAGE_BYTES_MAX });
+        }
+        let command = NodeCommand::Send { part, bytes, reliable: true };
+        self.commands.send(command).await.map_err(|_| self.ended())
     }
 
     /// Waits until the reliable messages sent so far are delivered, or their delivery has failed.
@@ -321,7 +318,10 @@ impl NodeSender {
     /// Waits until the outcome of all messages sent so far is known. Returns false if it never will
     /// be, because the node's runtime was shut down.
     pub(super) async fn settle(&self) -> bool {
-        let is_flushed = self.await_outcomes(None).await && self.hop_by_hop.settle().await;
+        let (done, flushed) = oneshot::channel();
+        let is_flushed = self.await_outcomes(None).await
+            && self.commands.send(NodeCommand::Flush(done)).await.is_ok()
+            && flushed.await.is_ok();
         // A flush fails if the node is ending. The node then counts its undelivered messages.
         is_flushed || self.shared().wait_until_finished().await
     }
@@ -338,8 +338,7 @@ impl NodeSender {
         linked.map(drop).map_err(|_| SendError::Ended)
     }
 
-    /// Waits until the service has accepted this node, and returns the node's id. A service that
-    /// has only the legacy protocol assigns no ids, so there the call waits until the node stops.
+    /// Waits until the service has accepted this node, and returns the node's id.
     ///
     /// # Errors
     /// If the node stops first.
@@ -413,7 +412,7 @@ impl NodeSender {
     /// `id`. The reason is available as soon as that event is queued, and is kept until 4,096
     /// further members have left.
     ///
-    /// Returns `None` if the service is too old to give reasons, or if this node noticed the
+    /// Returns `None` if this node noticed the
     /// departure only by reading the member list again, as it does after a reconnect.
     pub fn why_left(&self, id: MemberId) -> Option<DepartureReason> {
         self.shared().departures.reason_of(id)
@@ -508,7 +507,7 @@ impl NodeSender {
     }
 
     pub(super) fn shared(&self) -> &NodeShared {
-        &self.hop_by_hop.shared
+        &self.shared
     }
 
     async fn submit(

@@ -144,8 +144,8 @@ pub enum RoomError {
     /// The service's operator has switched room state or the member list off.
     #[error("the service's operator has switched this off (--room-state, --member-list)")]
     Disabled,
-    /// The service is too old, or its upgrade is not complete. Rooms need server 0.4.0.
-    #[error("the service is too old for rooms; its operator must upgrade it to 0.4.0 or later")]
+    /// The service does not know this call.
+    #[error("the service does not support this call; its operator must upgrade it")]
     Unsupported,
     /// The service could not be reached for 15 seconds.
     #[error("the service could not be reached in time")]

@@ -5,9 +5,6 @@
 //! | `K7QF~6` | a room with six seats |
 //! | `duel~4~` | a *pool*, which stands for any of its rooms |
 //! | `duel~4~17` | a *numbered room* of that pool, with four seats |
-//!
-//! The seats are part of the name, because an older service refuses a `~`. It would ignore a new
-//! field, and put all players into one room.
 
 use super::limits::{SEATED_NAME_BYTES_MAX, SEATS_MAX};
 

@@ -36,8 +36,6 @@ pub enum PageRefusal {
     NotJoined,
     /// The operator has switched the list off.
     Off,
-    /// The cluster is not upgraded to rules version 5 yet.
-    OldRules,
     /// The instance has no leader, so its list may be stale.
     Unavailable,
 }
@@ -80,14 +78,13 @@ impl PageRefusal {
             Self::Lagged => "lagged",
             Self::NotJoined => "not_joined",
             Self::Off => "off",
-            Self::OldRules => "old_rules",
             Self::Unavailable => "unavailable",
         }
     }
 
     /// Parses a reason. An unknown reason, from a newer service, is treated as temporary.
     fn parse(why: &str) -> Self {
-        let known = [Self::Lagged, Self::NotJoined, Self::Off, Self::OldRules];
+        let known = [Self::Lagged, Self::NotJoined, Self::Off];
         known.into_iter().find(|it| it.as_str() == why).unwrap_or(Self::Unavailable)
     }
 }

@@ -23,12 +23,11 @@ use crate::{
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(i32)]
 pub enum emnet_event_kind {
-    /// A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`. The id is
-    /// EMNET_NOBODY for a broadcast that has passed a legacy client.
+    /// A message: `id` of the sender, `bytes`, `key`, `is_broadcast`, `is_reliable`.
     #[default]
     EMNET_EVENT_MESSAGE = 1,
     /// This node has missed up to `messages` reliable messages of the sender `id`, because it was
-    /// cut off or did not read. EMNET_NOBODY stands for legacy clients and for other events.
+    /// cut off or did not read. EMNET_NOBODY stands for very many senders, or other events.
     EMNET_EVENT_GAP = 2,
     /// Some `messages` of this node have not reached the recipient `id`: see `is_final`.
     EMNET_EVENT_UNREACHED = 3,
@@ -59,8 +58,6 @@ pub enum emnet_event_kind {
     /// - "CHAIN_DROPPED": the service's operator has emptied the room.
     /// - "BAD_ADDRESS": the service refuses this node's address.
     /// - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
-    /// - "ENCRYPTION_REQUIRED", "IDENTITY_REQUIRED": the room needs a newer protocol.
-    /// - "UNSUPPORTED": the service is too old for this URL, for seats or for strict mode.
     ///
     /// The error that other languages call "CRASHED" is EMNET_INTERNAL.
     EMNET_EVENT_ENDED = 5,
@@ -80,8 +77,8 @@ pub enum emnet_event_kind {
     EMNET_EVENT_AWAY = 11,
     /// The member `id` has returned within its grace.
     EMNET_EVENT_BACK = 12,
-    /// The service does not list members: `result`, `text`, and the `code` "DISABLED" or
-    /// "UNSUPPORTED". The node keeps trying.
+    /// The service does not list members: `result`, `text`, and the `code` "DISABLED".
+    /// The node keeps trying.
     EMNET_EVENT_WATCH_FAILED = 13,
     /// The link to a neighbour is up: `side`, `id`.
     EMNET_EVENT_UP = 14,
@@ -89,7 +86,7 @@ pub enum emnet_event_kind {
     /// and each change of path.
     EMNET_EVENT_LINK = 15,
     /// The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
-    /// "silent", "restarted", "replaced", or "moved" if this node's own address has changed.
+    /// "silent", "restarted" or "replaced".
     EMNET_EVENT_DOWN = 16,
 }
 
@@ -111,8 +108,7 @@ pub struct emnet_event {
     /// A reason for programs to compare and translate. Every event with a `text` has one, and
     /// emnet_event_kind lists them. A later service or library may add codes.
     code: emnet_text,
-    /// The sender's key, if the message is verified. If it is empty, a node that has forwarded the
-    /// message may have forged it; EMNET_OPTION_STRICT refuses such messages.
+    /// The sender's key. The message is verified to come from that member.
     key: emnet_text,
     /// The member that has joined or changed.
     member: Option<Box<emnet_member>>,
@@ -132,9 +128,9 @@ pub struct emnet_event {
     is_final: bool,
     /// Whether the link runs through the service's relay.
     is_relayed: bool,
-    /// False if the neighbour or the service is too old for encrypted links.
+    /// Always true.
     is_encrypted: bool,
-    /// Whether the message was sent reliably. A library of release 0.5.0 lacks this field.
+    /// Whether the message was sent reliably.
     is_reliable: bool,
 }
 

@@ -11,10 +11,7 @@ use std::{
 use emnetchain_client::client::{Host, Node, NodeEvent, Trouble};
 
 use crate::{
-    error::{
-        Failure,
-        emnet_result::{EMNET_REFUSED, EMNET_UNSUPPORTED},
-    },
+    error::{Failure, emnet_result::EMNET_REFUSED},
     wait::lock,
 };
 
@@ -38,10 +35,7 @@ impl Ending {
             return Self::failed(Failure::crashed());
         }
         let failure = Failure::new(EMNET_REFUSED, trouble.text.clone());
-        // The client itself gives up only on a service that lacks a feature, and then has no code.
-        let code =
-            if trouble.code.is_empty() { EMNET_UNSUPPORTED.name() } else { trouble.code.clone() };
-        Self { failure: Some(failure), code }
+        Self { failure: Some(failure), code: trouble.code.clone() }
     }
 }
 

@@ -36,7 +36,7 @@ pub struct emnet_member {
     name: emnet_text,
     /// The data that it joined with, or has set since.
     data: emnet_text,
-    /// The key that it signs with; empty for an older client.
+    /// The key that it signs with.
     key: emnet_text,
     /// The user that its access token names, as the service has verified it; or empty.
     user: emnet_text,

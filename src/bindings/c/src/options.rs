@@ -40,14 +40,14 @@ pub enum emnet_option {
     EMNET_OPTION_EXCLUDE_NETWORKS = 8,
 
     /// Number: for how many milliseconds, up to 30000, this process may be silent and still keep
-    /// its membership and the host role. Needs server 0.5.0.
+    /// its membership and the host role.
     EMNET_OPTION_GRACE_MS = 100,
     /// Number: the bits per second of unreliable messages that congestion control may not drop.
     EMNET_OPTION_UNRELIABLE_RATE = 101,
     /// Number: the unread bytes at which senders have to wait. The default is 32 MiB.
     EMNET_OPTION_EVENT_QUEUE_BYTES = 102,
     /// Number: limits the room to 1 to 256 members. The seats become part of its name, so nodes
-    /// meet only if they give the same number. Needs server 0.7.0.
+    /// meet only if they give the same number.
     EMNET_OPTION_SEATS = 103,
 
     /// Flag: adds the events JOINED, LEFT, HOST and WATCH_FAILED.
@@ -58,9 +58,9 @@ pub enum emnet_option {
     EMNET_OPTION_WATCH_AWAY = 202,
     /// Flag: adds the event UNREACHED.
     EMNET_OPTION_WATCH_DELIVERY = 203,
-    /// Flag: refuses every message that is not verified, or that a forwarding node could read.
+    /// Flag without effect: every message is verified.
     EMNET_OPTION_STRICT = 204,
-    /// Flag: refuses links to older clients that cannot encrypt.
+    /// Flag without effect: every link is encrypted.
     EMNET_OPTION_REQUIRE_ENCRYPTION = 205,
     /// Flag, 1 by default. With 0, the node links only to its two neighbours, so no other member
     /// learns its address.

@@ -112,9 +112,9 @@ pub unsafe extern "C" fn emnet_send_unreliable_to(
     })
 }
 
-/// Sends up to EMNET_NEIGHBOUR_BYTES_MAX reliably to the neighbour at EMNET_TAIL or EMNET_HEAD,
-/// even if that is a legacy client without an id. The message is not ordered with those of the
-/// other functions. The results are as for emnet_broadcast().
+/// Sends up to EMNET_NEIGHBOUR_BYTES_MAX reliably to the neighbour at EMNET_TAIL or EMNET_HEAD.
+/// The message is not ordered with those of the other functions.
+/// The results are as for emnet_broadcast().
 ///
 /// Ownership: copies `data`. Threads: any.
 #[unsafe(no_mangle)]

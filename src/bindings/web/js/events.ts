@@ -9,7 +9,7 @@ export interface Member {
   /** The name that it chose. It is neither unique nor verified. */
   readonly name: string;
   readonly data: string;
-  /** The key that it signs with; `null` for an older client. */
+  /** The key that it signs with. */
   readonly key: string | null;
   /** The user that its access token names, as the service has verified it. */
   readonly user: string | null;
@@ -59,11 +59,8 @@ export interface LinkStats {
 }
 
 interface EventFields {
-  /**
-   * With `key`, the message is verified: it is from that member, and unaltered. Only a broadcast
-   * of the earlier API has no `from`.
-   */
-  message: Payload & { from: string | null; key: string | null; isBroadcast: boolean; isReliable: boolean };
+  /** The message is verified: it is from the member with that `key`, and unaltered. */
+  message: Payload & { from: string; key: string; isBroadcast: boolean; isReliable: boolean };
   /** Up to this many reliable messages of a sender were missed here. */
   gap: { from: string | null; messages: number };
   /** Messages of this node have not met their addressee. If final, they never will. */

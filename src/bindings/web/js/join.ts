@@ -27,7 +27,7 @@ export interface JoinOptions extends CallOptions {
   room?: string;
   /**
    * Limits the room to 1 to 256 members. The seats become part of its name, so nodes meet only if
-   * they give the same number. A full room rejects with `room_full`. Needs server 0.7.0.
+   * they give the same number. A full room rejects with `room_full`.
    */
   seats?: number;
   /**
@@ -43,7 +43,7 @@ export interface JoinOptions extends CallOptions {
   token?: string;
   /** A JWT from the application's back end, which admits one user to one chain. */
   accessToken?: string;
-  /** Refuses every message that is not verified, or that a forwarder could read. */
+  /** Has no effect: every message is verified. */
   strict?: boolean;
   /** With `false`, the node links only to its two neighbours. */
   directLinks?: boolean;
@@ -51,7 +51,7 @@ export interface JoinOptions extends CallOptions {
   receive?: boolean;
   /**
    * For how long, up to 30,000 ms, this page may be frozen or offline and still keep its membership
-   * and the host role. Needs server 0.5.0.
+   * and the host role.
    */
   graceMs?: number;
   /** Adds the events `away` and `back`, and keeps the node's property `away`. */
@@ -76,7 +76,7 @@ const OPTION_TYPES: Record<string, string | undefined> = {
   identityFile: "string",
 } satisfies Record<keyof Omit<JoinOptions, "signal">, string>;
 
-/** A misspelt `strict` must not pass in silence. */
+/** A misspelt `accessToken` must not pass in silence. */
 function checkOptions(options: object): void {
   for (const [name, value] of Object.entries(options)) {
     const type = OPTION_TYPES[name];

@@ -29,7 +29,6 @@ struct Options {
     data: String,
     token: String,
     access_token: String,
-    strict: bool,
     direct_links: Option<bool>,
     receive: Option<bool>,
     grace_ms: u64,
@@ -63,7 +62,6 @@ impl Engine {
             .data(options.data)
             .token(options.token)
             .access_token(options.access_token)
-            .strict(options.strict)
             .direct_links(options.direct_links.unwrap_or(true))
             .receive(options.receive.unwrap_or(true))
             .grace(Duration::from_millis(options.grace_ms))

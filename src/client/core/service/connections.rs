@@ -8,25 +8,20 @@ use super::{
     session::SessionPhase,
 };
 use crate::{
-    base::{
-        ids::{Part, PartExt as _},
-        log::debug,
-    },
+    base::log::debug,
     client::{
         core::action::{Action, ConnectionId},
         event::Trouble,
-        url::Scheme,
     },
-    wire::{Object, chain, v2::client::Beyond},
+    wire::Object,
 };
 
 impl ServiceClient {
     /// Connects to the chain server, announcing both sockets.
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
         self.announced = Some(sockets);
-        self.legacy_replies = 0;
-        self.is_head_introduced = false;
-        let connection = self.next_connection_id();
+        self.connections += 1;
+        let connection = ConnectionId(self.connections);
         let jitter = self.jitter();
         if self.is_isolated() {
             self.connector.limit_backoff();
@@ -35,24 +30,14 @@ impl ServiceClient {
         self.connector.begin(connection, self.now, backoff_max, jitter);
         self.session.restart();
         self.identity.restart();
-        let request = match self.url.scheme {
-            Scheme::Legacy => chain::request(sockets),
-            Scheme::Plain | Scheme::Secure => {
-                let relayed = self.relayed_sides();
-                let connect = self.session.connect(sockets, self.is_address_confirmed(), &relayed);
-                self.with_identify(connect)
-            }
-        };
+        let relayed = self.relayed_sides();
+        let connect = self.session.connect(sockets, self.is_address_confirmed(), &relayed);
+        let request = self.with_identify(connect);
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());
         let tried = self.failover.tried.clone();
         let is_v4 = self.is_v4;
         self.act(Action::Connect { connection, to, tried, is_v4, request });
-    }
-
-    pub(super) fn next_connection_id(&mut self) -> ConnectionId {
-        self.connections += 1;
-        ConnectionId(self.connections)
     }
 
     pub(crate) fn handle_connected(
@@ -64,22 +49,10 @@ impl ServiceClient {
     ) {
         let now = self.now;
         debug!(connection = connection.0, %at, "connected");
-        self.preflight.handle_connected(connection, at, now.checked_sub(handshake).unwrap_or(now));
-        let [tail, head] = &mut self.sides.0;
-        let all = [&mut self.connector, &mut tail.connector, &mut head.connector];
-        all.into_iter().for_each(|connector| connector.handle_connected(connection, now));
         if self.connector.connection() == Some(connection) {
+            self.connector.handle_connected(now);
             self.session.round_trip.restart(handshake, now);
-            return self.start_handshake(at, alternatives);
-        }
-        for part in Part::BOTH {
-            let side = &self.sides[part];
-            if side.connector.connection() == Some(connection) {
-                if side.beyond == Beyond::Nodes {
-                    self.set_beyond(part, Beyond::Gap);
-                }
-                self.set_trouble(None);
-            }
+            self.start_handshake(at, alternatives);
         }
     }
 
@@ -90,28 +63,17 @@ impl ServiceClient {
         }
     }
 
-    /// Dispatches a message by the connection that it arrived on. `None` stands for bytes that are
-    /// no message. Returns the message if it is for a link.
+    /// Handles a message, unless it comes from an earlier connection. `None` stands for bytes that
+    /// are no message. Returns the message if it is for a link.
     pub(crate) fn handle_received<'a>(
         &mut self,
         connection: ConnectionId,
         message: Option<&'a Object>,
     ) -> Option<LinkMessage<'a>> {
-        if self.identity.is_refused {
+        if self.connector.connection() != Some(connection) {
             return None;
         }
-        if self.connector.connection() == Some(connection) {
-            return self.handle_server_message(message);
-        }
-        if self.preflight.connection() == Some(connection) {
-            self.handle_preflight_reply(message);
-        }
-        for part in Part::BOTH {
-            if self.sides[part].connector.connection() == Some(connection) {
-                self.handle_reconnect_reply(part, message?);
-            }
-        }
-        None
+        self.handle_server_message(message)
     }
 
     /// Handles the end of a connection. `why` is set if it was never established.
@@ -119,9 +81,6 @@ impl ServiceClient {
         debug!(connection = connection.0, why, "disconnected");
         let now = self.now;
         let jitter = self.jitter();
-        if self.preflight.connection() == Some(connection) {
-            return self.handle_preflight_reply(None);
-        }
         if self.connector.connection() == Some(connection) {
             let is_unanswered = self.connector.is_unanswered(now);
             if is_unanswered {
@@ -144,18 +103,6 @@ impl ServiceClient {
             } else if matches!(phase, SessionPhase::AwaitingHello { .. }) {
                 let text =
                     format!("{} closed the connection without a reply: {port}", self.url.chain);
-                self.set_trouble(Some(Trouble::new(text)));
-            }
-            return self.handle_legacy_close();
-        }
-        for part in Part::BOTH {
-            let connector = &mut self.sides[part].connector;
-            if connector.connection() != Some(connection) {
-                continue;
-            }
-            connector.end(now, jitter);
-            if let Some(why) = &why {
-                let text = format!("{why}; set the repair server in the URL with ?dis=HOST:PORT");
                 self.set_trouble(Some(Trouble::new(text)));
             }
         }

@@ -20,8 +20,8 @@ pub(super) const PAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// A limited backoff is at most two seconds, which an unanswered TCP handshake takes anyway.
 const LIMITED_DOUBLINGS: u32 = 3;
 
-/// A connection or link that lasted this long resets the backoff.
-pub(super) const STABLE_AFTER: Duration = Duration::from_secs(10);
+/// A connection that lasted this long resets the backoff.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 
 /// Maximum delay after a stable connection ends. It spreads a failed instance's clients over time.
 const RECONNECT_JITTER: Duration = Duration::from_secs(1);
@@ -61,11 +61,8 @@ impl Connector {
         self.connected_at
     }
 
-    /// Records that a connection was established. Ignores other connectors' connections.
-    pub(super) fn handle_connected(&mut self, connection: ConnectionId, now: Instant) {
-        if self.connection == Some(connection) {
-            self.connected_at = Some(now);
-        }
+    pub(super) fn handle_connected(&mut self, now: Instant) {
+        self.connected_at = Some(now);
     }
 
     /// Returns whether a new connection may start now.
@@ -152,7 +149,7 @@ mod tests {
         assert_eq!([delays[0], delays[9]], [BACKOFF_INITIAL, BACKOFF_MAX]);
         assert!(delays.is_sorted());
         connector.begin(ConnectionId(10), now, BACKOFF_MAX, 1.0);
-        connector.handle_connected(ConnectionId(10), now);
+        connector.handle_connected(now);
         connector.end(now + STABLE_AFTER, 1.0);
         assert_eq!(connector.poll_timeout(), Some(now + STABLE_AFTER + RECONNECT_JITTER));
     }

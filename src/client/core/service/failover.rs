@@ -13,17 +13,14 @@ use crate::client::url::ADDRESSES_MAX;
 /// HELLO takes one round trip, two with TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// The silence after which a server is presumed to be a legacy one, which never sends HELLO.
-const LEGACY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The least wait for HELLO if there is no other instance to try.
+const ONLY_INSTANCE_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// WELCOME takes a commit.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An instance without a leader sends NOT_READY after half of this.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10);
-
-/// Initial and maximum wait at a presumed legacy server before the other addresses are retried.
-const RECHECK_AFTER: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 
 /// The connection attempts since the last WELCOME.
 #[derive(Debug, Default)]
@@ -33,7 +30,6 @@ pub(super) struct Failover {
     alternatives: Alternatives,
     pub(super) hello_timeouts: u32,
     pub(super) welcome_timeouts: u32,
-    rechecks: u32,
 }
 
 impl Failover {
@@ -67,12 +63,10 @@ impl Failover {
         self.alternatives == Alternatives::Untried && self.tried.len() < ADDRESSES_MAX
     }
 
-    pub(super) fn hello_timeout(&self, may_be_legacy: bool) -> Duration {
+    pub(super) fn hello_timeout(&self) -> Duration {
         let timeout = doubled(HELLO_TIMEOUT, self.hello_timeouts);
         match self.alternatives {
-            Alternatives::Untried if may_be_legacy => timeout.min(LEGACY_TIMEOUT),
-            Alternatives::None | Alternatives::Tried if may_be_legacy => LEGACY_TIMEOUT,
-            Alternatives::None => timeout.clamp(LEGACY_TIMEOUT, TIMEOUT_MAX),
+            Alternatives::None => timeout.clamp(ONLY_INSTANCE_HELLO_TIMEOUT, TIMEOUT_MAX),
             Alternatives::Tried | Alternatives::Untried => timeout.min(TIMEOUT_MAX),
         }
     }
@@ -83,17 +77,6 @@ impl Failover {
         }
         // The first expiry may be an election, and the next instance the leader that was cut off.
         doubled(WELCOME_TIMEOUT, self.welcome_timeouts.saturating_sub(1)).min(TIMEOUT_MAX)
-    }
-
-    /// Ends a round in which every address was silent. Returns the wait before the next one, if
-    /// there are other addresses.
-    pub(super) fn schedule_recheck(&mut self) -> Option<Duration> {
-        let [first, longest] = RECHECK_AFTER;
-        let rechecks = self.rechecks;
-        let has_others = self.alternatives != Alternatives::None;
-        self.succeeded();
-        self.rechecks = rechecks + 1;
-        has_others.then(|| doubled(first, rechecks).min(longest))
     }
 }
 

@@ -39,14 +39,11 @@ const PATIENCE_MAX: Duration = Duration::from_secs(10);
 impl ServiceClient {
     pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
         self.failover.connected(at, alternatives);
-        if self.url.scheme == Scheme::Legacy {
-            return self.set_trouble(None);
-        }
         self.await_hello();
     }
 
     fn await_hello(&mut self) {
-        let timeout = self.failover.hello_timeout(self.may_be_legacy());
+        let timeout = self.failover.hello_timeout();
         let hello_by = self.now + self.session.round_trip.timeout(timeout);
         self.session.phase = SessionPhase::AwaitingHello { hello_by };
     }
@@ -64,17 +61,8 @@ impl ServiceClient {
             SessionPhase::AwaitingWelcome { welcome_by } => {
                 *welcome_by = self.now + self.failover.welcome_timeout();
             }
-            SessionPhase::Established
-            | SessionPhase::Idle
-            | SessionPhase::PresumedLegacy { .. } => {}
+            SessionPhase::Established | SessionPhase::Idle => {}
         }
-    }
-
-    fn may_be_legacy(&self) -> bool {
-        !self.session.is_v2
-            && self.url.scheme != Scheme::Secure
-            && self.url.name.is_empty()
-            && !self.identity.is_strict
     }
 
     pub(super) fn handle_hello(&mut self, servers: Vec<HostPort>, reflectors: Vec<HostPort>) {
@@ -83,16 +71,9 @@ impl ServiceClient {
             self.learn_reflectors(reflectors, current);
         }
         let welcome_by = self.now + self.failover.welcome_timeout();
-        self.session.is_v2 = true;
         self.session.phase = SessionPhase::AwaitingWelcome { welcome_by };
-        let now = self.now;
-        let is_isolated = self.is_isolated();
-        for part in Part::BOTH {
-            if is_isolated {
-                self.sides[part].stun.retry_now(now);
-            }
-            let pending = self.sides[part].connector.reset();
-            self.disconnect(pending);
+        if self.is_isolated() {
+            self.sides.iter_mut().for_each(|side| side.stun.retry_now(self.now));
         }
     }
 
@@ -111,7 +92,7 @@ impl ServiceClient {
     }
 
     /// Takes the STUN servers that the instance at `current` has advertised.
-    pub(super) fn learn_reflectors(&mut self, mut reflectors: Vec<HostPort>, current: SocketAddr) {
+    fn learn_reflectors(&mut self, mut reflectors: Vec<HostPort>, current: SocketAddr) {
         // An instance behind a 1:1 NAT knows its port, but only its private address.
         let same_host = reflectors.iter().map(|at| HostPort::of((current.ip(), at.port).into()));
         let mut same_host: Vec<_> = same_host.collect();
@@ -139,11 +120,7 @@ impl ServiceClient {
                 let text = format!("{at} sent no WELCOME in time: it may have no quorum; retrying");
                 self.fail_over(Trouble::new(text));
             }
-            SessionPhase::PresumedLegacy { recheck_at } if recheck_at <= self.now => {
-                self.fail_over(Trouble::new(format!("{at} is silent; trying another address")));
-            }
             SessionPhase::AwaitingWelcome { .. }
-            | SessionPhase::PresumedLegacy { .. }
             | SessionPhase::AwaitingHello { .. }
             | SessionPhase::Idle
             | SessionPhase::Established => {}
@@ -152,28 +129,15 @@ impl ServiceClient {
 
     fn handle_no_hello(&mut self, address: SocketAddr) {
         let at = &self.url.chain;
-        let name = &self.url.name;
-        let text = if self.session.is_v2 || self.failover.has_untried() {
+        let text = if self.session.was_established || self.failover.has_untried() {
             format!("{address} does not answer; trying another instance")
         } else if self.url.scheme == Scheme::Secure {
             format!(
                 "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
                  (--client-tls-cert)"
             )
-        } else if self.identity.is_strict {
-            format!("{at} sent no HELLO: it is overloaded, or too old for strict mode")
-        } else if !name.is_empty() {
-            format!(
-                "{at} sent no HELLO: it is overloaded, or too old for named chains; in that case \
-                 leave /{name} out of the URL"
-            )
         } else {
-            self.members.handle_silence(self.now);
-            self.session.phase = match self.failover.schedule_recheck() {
-                Some(after) => SessionPhase::PresumedLegacy { recheck_at: self.now + after },
-                None => SessionPhase::Idle,
-            };
-            return self.set_trouble(None);
+            format!("{at} sent no HELLO: it is overloaded, or is no EMNetChain service")
         };
         self.failover.hello_timeouts += 1;
         self.fail_over(Trouble::new(text));
@@ -225,14 +189,6 @@ impl ServiceClient {
                     session.seq_retries += 1;
                     retry_after = Some(Duration::ZERO);
                 }
-            }
-            // This node has checked the name, so only an older service can find fault with it.
-            Some(Code::BadMessage) if trouble.field == "chain" && self.url.name.contains('~') => {
-                trouble = Trouble::new(format!(
-                    "{} is too old for seats and quick match; its operator must upgrade it to \
-                     0.7.0 or later",
-                    self.url.chain
-                ));
             }
             // The application may still supply a new token.
             None if session.was_established && trouble.is_about_access_token() => {

@@ -1,26 +1,19 @@
 //! The node's dealings with the service. [`ServiceClient`] finds the node's addresses, joins, asks
 //! for repairs, and reports who the neighbours are as [`ServiceEvent`]s. It holds no link.
 //!
-//! Each side of a node is in one of three states, in either protocol:
+//! Each side of a node is in one of three states:
 //!
 //! - *Joining*: waiting for the service to introduce a neighbour.
 //! - *Linked*: it has a neighbour, whether or not the service is reachable.
 //! - *Lost*: the neighbour is gone, and the service has not been informed yet.
 //!
-//! The service may be a legacy server until it sends HELLO. The two protocols map the states to
-//! requests differently:
+//! The node has one session with the service, and opens it again whenever it ends. A side that is
+//! Lost sends LOST on it.
 //!
-//! | | `legacy` | `session` (protocol 2) |
-//! |---|---|---|
-//! | connection | one per request, closed after the reply | persistent, reopened when it ends |
-//! | Joining | CONNECT, one connection for both sides | nothing: the service already knows |
-//! | Lost | RECONNECT, on its own connection | LOST |
-//!
-//! `discovery` and `stun` find the public addresses, and `preflight` shortens that where UDP is
-//! blocked. `connections`, `connector`, `handshake` and `failover` find a working instance, and
-//! `outage` speeds that up after a network outage. Their timeouts follow `round_trip`. `members`
-//! reads the member list, and `room` changes the room. `identity` has the node's keys certified,
-//! and asks about other members.
+//! `discovery` and `stun` find the public addresses. `connections`, `connector`, `handshake` and
+//! `failover` find a working instance, and `outage` speeds that up after a network outage. Their
+//! timeouts follow `round_trip`. `members` reads the member list, and `room` changes the room.
+//! `identity` has the node's keys certified, and asks about other members.
 
 mod connections;
 mod connector;
@@ -28,12 +21,12 @@ mod discovery;
 mod failover;
 mod handshake;
 mod identity;
-mod legacy;
 mod members;
 mod outage;
-mod preflight;
 mod room;
 mod round_trip;
+#[cfg(test)]
+mod scripts;
 mod session;
 mod side;
 mod stun;
@@ -50,9 +43,7 @@ use self::{
     connector::Connector,
     failover::Failover,
     identity::SessionIdentity,
-    legacy::REJOIN_TIMEOUT,
     members::MemberTracker,
-    preflight::Preflight,
     room::RoomCalls,
     session::ClientSession,
     side::{ServiceSide, SideState},
@@ -77,7 +68,6 @@ use crate::{
         url::{Scheme, ServiceUrl},
     },
     wire::{
-        link::LeaveId,
         presence::PresenceReply,
         v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
     },
@@ -90,16 +80,9 @@ pub(super) enum ServiceEvent {
     Act(Action),
     /// The id or the trouble has changed. The neighbours are not filled in.
     Status(Status),
-    /// The service has turned out to have only the legacy protocol, which has no ids.
-    Anonymous,
-    /// A session has begun, perhaps with another instance, which may answer PRESENCE.
-    Welcomed {
-        id: Option<MemberId>,
-        has_presence: bool,
-        /// Verified. `None` if the service is too old.
-        certified: Option<Certified>,
-    },
-    /// The service has answered a PING. An older service does not give its log time.
+    /// A session has begun, perhaps with another instance. The certificate is verified.
+    Welcomed(Box<Certified>),
+    /// The service has answered a PING, with its log time if it knows that.
     Pong {
         time: Option<u64>,
         requested_at: Instant,
@@ -122,18 +105,16 @@ pub(super) enum ServiceEvent {
     Introduced {
         part: Part,
         peer: PeerInfo,
-        has_ice: bool,
     },
     /// The service has sent a side's link, which `is_new` if it has a new number.
     Renewed {
         part: Part,
         is_new: bool,
     },
-    /// The service has named a neighbour that this node must not send to.
+    /// The service has named a plain JSON client, with which a node cannot link.
     Unusable {
         part: Part,
         peer: PeerInfo,
-        cause: &'static str,
     },
     /// The instance has passed [`ServiceClient::check_session`].
     InstanceAlive,
@@ -152,16 +133,12 @@ pub(super) enum ServiceEvent {
     GivenUp {
         part: Part,
     },
-    /// The node joins anew, so the side's link must end.
-    Moved {
-        part: Part,
-    },
     Beyond {
         part: Part,
         beyond: Beyond,
     },
-    /// The node has left the chain, with the repair id for its neighbours.
-    Bye(Option<LeaveId>),
+    /// The node has left the chain.
+    Bye,
     /// The service has rejected the node permanently.
     Refused(Trouble),
 }
@@ -200,7 +177,6 @@ pub(crate) struct JoinSettings {
     pub(crate) seq: u64,
     /// The ports of the tail's and the head's socket.
     pub(crate) ports: [u16; 2],
-    pub(crate) requires_encryption: bool,
     pub(crate) watches_members: bool,
     pub(crate) watches_room: bool,
     pub(crate) watches_away: bool,
@@ -208,14 +184,11 @@ pub(crate) struct JoinSettings {
     pub(crate) grace: Duration,
     /// Whether the node links with other members than its neighbours.
     pub(crate) has_direct_links: bool,
-    /// Whether the node gives up if the service certifies no keys.
-    pub(crate) is_strict: bool,
 }
 
 /// The state of a node's membership.
 pub(super) struct ServiceClient {
     url: ServiceUrl,
-    requires_encryption: bool,
     sides: Sides<ServiceSide>,
     interfaces: Vec<IpAddr>,
     page: Option<Arc<PageNetwork>>,
@@ -226,7 +199,6 @@ pub(super) struct ServiceClient {
     discover_at: Instant,
     /// When a pending [`Action::Discover`] is reported as slow.
     slow_lookup_at: Option<Instant>,
-    preflight: Preflight,
     /// The connection to the chain server, and the sockets that the last CONNECT announced.
     connector: Connector,
     announced: Option<[SocketAddr; 2]>,
@@ -234,9 +206,6 @@ pub(super) struct ServiceClient {
     failover: Failover,
     /// Until then, a node without a link presumes that its own network is down.
     isolated_until: Option<Instant>,
-    /// The number of replies to a legacy CONNECT, and whether one introduced a head neighbour.
-    legacy_replies: u32,
-    is_head_introduced: bool,
     session: ClientSession,
     identity: SessionIdentity,
     members: MemberTracker,
@@ -252,10 +221,9 @@ pub(super) struct ServiceClient {
 
 impl ServiceClient {
     pub(super) fn new(settings: JoinSettings, now: Instant, rng: RandomSource) -> Self {
-        let JoinSettings { keys, has_direct_links, is_strict, .. } = settings;
-        let mut client = Self {
+        let JoinSettings { keys, has_direct_links, .. } = settings;
+        Self {
             url: settings.url,
-            requires_encryption: settings.requires_encryption,
             sides: Sides(settings.ports.map(ServiceSide::new)),
             interfaces: Vec::new(),
             page: None,
@@ -263,16 +231,13 @@ impl ServiceClient {
             prefers_v4: true,
             discover_at: now,
             slow_lookup_at: None,
-            preflight: Preflight::default(),
             connector: Connector::default(),
             announced: None,
             connections: 0,
             failover: Failover::default(),
             isolated_until: None,
-            legacy_replies: 0,
-            is_head_introduced: false,
             session: ClientSession::new(settings.credentials, settings.seq, now),
-            identity: SessionIdentity::new(keys, has_direct_links, is_strict, settings.grace, now),
+            identity: SessionIdentity::new(keys, has_direct_links, settings.grace, now),
             members: MemberTracker::new(
                 settings.watches_members,
                 settings.watches_room,
@@ -285,11 +250,7 @@ impl ServiceClient {
             now,
             rng,
             events: VecDeque::new(),
-        };
-        if is_strict && client.url.scheme == Scheme::Legacy {
-            client.refuse_uncertified();
         }
-        client
     }
 
     /// Sets the time of the calls that follow.
@@ -310,13 +271,9 @@ impl ServiceClient {
         self.room_name.as_ref().map(ChainName::shown)
     }
 
-    /// Returns whether the node is in its chain by a protocol 2 session.
+    /// Returns whether the node is in its chain, and has a session.
     pub(super) fn is_established(&self) -> bool {
         self.session.is_established()
-    }
-
-    fn is_legacy(&self) -> bool {
-        self.url.scheme == Scheme::Legacy || self.members.has_legacy_service(self.now)
     }
 
     pub(super) fn network(&self) -> NetworkView<'_> {
@@ -336,18 +293,12 @@ impl ServiceClient {
         }
     }
 
-    /// Runs address discovery and the protocol in use.
+    /// Runs address discovery and the session.
     pub(super) fn drive(&mut self) {
-        if self.identity.is_refused {
-            return;
-        }
         self.drive_discovery();
         self.handle_handshake_timeout();
-        self.drive_preflight();
-        match self.sockets() {
-            Some(sockets) if self.session.is_v2 => self.drive_session(sockets),
-            Some(sockets) => self.drive_legacy(sockets),
-            None => {}
+        if let Some(sockets) = self.sockets() {
+            self.drive_session(sockets);
         }
     }
 
@@ -358,9 +309,7 @@ impl ServiceClient {
 
     /// Requests pages of the member list, and answers queries.
     pub(super) fn drive_members(&mut self) {
-        let is_legacy = self.url.scheme == Scheme::Legacy;
-        if let Some(request) = self.members.poll_request(self.is_established(), is_legacy, self.now)
-        {
+        if let Some(request) = self.members.poll_request(self.is_established(), self.now) {
             self.send_request(request.encode());
             self.session.expect_reply(self.now);
         }
@@ -381,17 +330,13 @@ impl ServiceClient {
 
     pub(super) fn deadlines(&self) -> Vec<Option<Instant>> {
         let mut times = vec![self.connector.poll_timeout(), self.slow_lookup_at];
-        times.push(self.preflight.poll_timeout());
         times.extend(self.session.deadlines());
         times.extend(self.members.deadlines());
         times.extend(self.room.deadlines());
         for side in self.sides.iter() {
             times.push(side.stun.poll_timeout());
             times.push(side.needs_discovery().then_some(self.discover_at));
-            if let SideState::Lost(_) = side.state {
-                let again = side.connector.connected_at().map(|since| since + REJOIN_TIMEOUT);
-                times.extend([side.connector.poll_timeout(), again, side.next_lost_at]);
-            }
+            times.push(side.next_lost_at.filter(|_| side.state == SideState::Lost));
         }
         times
     }
@@ -425,8 +370,8 @@ impl ServiceClient {
         self.connector.connection()
     }
 
-    pub(super) fn is_idle(&self) -> bool {
-        self.session.phase == session::SessionPhase::Idle
+    pub(super) fn announced(&self) -> Option<[SocketAddr; 2]> {
+        self.announced
     }
 
     /// Returns the instances and the reflectors that the service has advertised.

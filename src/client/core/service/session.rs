@@ -19,7 +19,7 @@ use crate::{
     client::{
         core::{action::ConnectionId, channel::LinkRequest},
         event::{LinkPath, PeerInfo, Trouble},
-        url::{HostPort, Scheme},
+        url::HostPort,
     },
     wire::{
         Object,
@@ -56,9 +56,6 @@ const ADVERTISED_MAX: usize = 32;
 
 /// Session state, most of which outlives a single connection.
 pub(super) struct ClientSession {
-    /// Whether the service is known to speak protocol 2. HELLO sets it, and a legacy reply clears
-    /// it.
-    pub(super) is_v2: bool,
     pub(super) phase: SessionPhase,
     /// The instance that last sent WELCOME.
     pub(super) instance: Option<SocketAddr>,
@@ -79,8 +76,6 @@ pub(super) struct ClientSession {
     pub(super) round_trip: RoundTripEstimate,
     /// Whether the node has ever received WELCOME.
     pub(super) was_established: bool,
-    /// Whether the instance answers PRESENCE.
-    has_presence: bool,
     /// The interval that the service has set.
     ping_interval: Duration,
     /// Whether all neighbour links are dormant.
@@ -100,12 +95,10 @@ pub(super) struct ClientSession {
 /// The handshake state of the connection to the chain server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionPhase {
-    /// No connection is established, or it uses the legacy protocol.
+    /// No connection is established.
     Idle,
-    /// Connected; the server's protocol is not known yet.
+    /// The connection is established.
     AwaitingHello { hello_by: Instant },
-    /// No address has sent HELLO: the service is a legacy server, or all its instances hang.
-    PresumedLegacy { recheck_at: Instant },
     /// HELLO has arrived.
     AwaitingWelcome { welcome_by: Instant },
     /// WELCOME has arrived: the node is in its chain.
@@ -115,7 +108,6 @@ pub(super) enum SessionPhase {
 impl ClientSession {
     pub(super) fn new(credentials: Credentials, seq: u64, now: Instant) -> Self {
         Self {
-            is_v2: false,
             phase: SessionPhase::Idle,
             instance: None,
             servers: Vec::new(),
@@ -127,7 +119,6 @@ impl ClientSession {
             credentials,
             seq,
             was_established: false,
-            has_presence: false,
             ping_interval: PING_INTERVAL_MIN,
             is_dormant: false,
             ping_at: now,
@@ -180,7 +171,6 @@ impl ClientSession {
     pub(super) fn deadlines(&self) -> [Option<Instant>; 4] {
         let of_phase = match self.phase {
             SessionPhase::AwaitingHello { hello_by: at }
-            | SessionPhase::PresumedLegacy { recheck_at: at }
             | SessionPhase::AwaitingWelcome { welcome_by: at } => Some(at),
             SessionPhase::Established => Some(self.ping_at),
             SessionPhase::Idle => None,
@@ -223,22 +213,10 @@ impl ServiceClient {
             }
         }
         match ServerUpdate::parse(object) {
-            Some(ServerUpdate::Hello {
-                ping,
-                servers,
-                reflectors,
-                has_members,
-                has_presence,
-                has_identity,
-                has_room,
-                has_receipts,
-                ..
-            }) if self.url.scheme != Scheme::Legacy => {
+            Some(ServerUpdate::Hello { ping, servers, reflectors, .. }) => {
                 self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
-                self.members.handle_hello(has_members);
-                self.resume_room(has_room, has_receipts);
-                self.session.has_presence = has_presence;
-                self.identify_after_hello(has_identity);
+                self.members.handle_hello();
+                self.resume_room();
                 self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
             }
             Some(update) if has_hello => return self.handle_update(update, object),
@@ -253,7 +231,7 @@ impl ServiceClient {
                     self.handle_room_update(update);
                 }
             }
-            Some(_) | None => self.handle_connect_reply(object),
+            Some(_) | None => self.handle_invalid_reply(),
         }
         None
     }
@@ -279,7 +257,7 @@ impl ServiceClient {
     }
 
     /// Handles a reply that no chain server would send.
-    pub(super) fn handle_invalid_reply(&mut self) {
+    fn handle_invalid_reply(&mut self) {
         let text = format!(
             "{} answers, and is no chain server: the URL names the port of -chain-addr, usually \
              8081",
@@ -295,7 +273,7 @@ impl ServiceClient {
     ) -> Option<LinkMessage<'a>> {
         let now = self.now;
         match update {
-            ServerUpdate::Bye(id) => self.emit(ServiceEvent::Bye(id)),
+            ServerUpdate::Bye => self.emit(ServiceEvent::Bye),
             ServerUpdate::Hello { .. } => {}
             ServerUpdate::Move { servers, within } => {
                 self.learn_servers(parse_advertised(servers));
@@ -338,11 +316,14 @@ impl ServiceClient {
     }
 
     fn handle_welcome(&mut self, id: &str, welcome: &Object) {
-        let certified = self.take_certificate(welcome, id);
-        if certified.is_none() && self.identity.is_strict {
-            self.leave();
-            return self.refuse_uncertified();
-        }
+        let Some(certified) = self.take_certificate(welcome, id) else {
+            let text = format!(
+                "{} has sent no valid certificate; if it is older than 0.7.0, its operator must \
+                 upgrade it",
+                self.url.chain
+            );
+            return self.abort_connection(Trouble::new(text));
+        };
         self.room_name = welcome.text("chain").and_then(ChainName::parse);
         // Naming the pool again could put this node into another room, once its own has no member.
         if let Some(room) = self.room_name.as_ref().filter(|room| room.numbered().is_some()) {
@@ -362,8 +343,7 @@ impl ServiceClient {
         let previous = self.session.previous.take();
         self.disconnect(previous);
         info!(id, instance = self.session.instance.map(display), "joined");
-        let has_presence = self.session.has_presence;
-        self.emit(ServiceEvent::Welcomed { id: id.parse().ok(), has_presence, certified });
+        self.emit(ServiceEvent::Welcomed(Box::new(certified)));
         let is_new = self.id.as_deref() != Some(id);
         if is_new {
             self.room.handle_new_id();
@@ -402,9 +382,7 @@ impl ServiceClient {
             // The service does not know yet that this neighbour is lost.
             Some(_) if is_known && !side.is_linked() => self.mark_lost(part),
             Some((peer, has_ice)) => {
-                if !self.introduce(part, peer, has_ice) && !self.sides[part].is_up() {
-                    self.mark_lost(part);
-                }
+                self.introduce(part, peer, has_ice);
                 self.emit(ServiceEvent::Renewed { part, is_new: !is_known });
             }
             // Keep a working link until a new neighbour replaces it.
@@ -414,7 +392,7 @@ impl ServiceClient {
                 self.emit(ServiceEvent::Withdrawn { part, is_member: beyond == Beyond::Nodes });
             }
         }
-        self.set_beyond(part, beyond);
+        self.emit(ServiceEvent::Beyond { part, beyond });
     }
 
     /// Reconnects, and sends address changes, LOST and PING when they are due.
@@ -454,7 +432,7 @@ impl ServiceClient {
         for part in Part::BOTH {
             let side = &mut self.sides[part];
             let may_report = side.next_lost_at.is_none_or(|at| at <= now);
-            if matches!(side.state, SideState::Lost(_)) && may_report {
+            if side.state == SideState::Lost && may_report {
                 side.state = SideState::Joining;
                 side.next_lost_at = Some(now + LOST_INTERVAL);
                 debug!(%part, link = side.link_number, "asking for a new neighbour");
@@ -519,7 +497,7 @@ impl ServiceClient {
 }
 
 /// Parses advertised addresses, skipping invalid entries.
-pub(super) fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
+fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
     let valid = addresses.iter().filter_map(|text| HostPort::parse(text, "", 0).ok());
     valid.filter(|at| at.port != 0).take(ADVERTISED_MAX).collect()
 }

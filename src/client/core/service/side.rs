@@ -1,22 +1,13 @@
 //! What the service client knows of the node's head or tail, and what it makes of an introduction.
 
-use std::time::Duration;
-
-use super::{
-    ServiceClient, ServiceEvent,
-    connector::{Connector, STABLE_AFTER},
-    stun::StunClient,
-};
+use super::{ServiceClient, ServiceEvent, stun::StunClient};
 use crate::{
     base::{
         clock::Instant,
-        ids::{Endpoint, Part, PartExt as _},
+        ids::{Part, PartExt as _},
     },
-    client::{
-        core::network::likely_cause,
-        event::{LinkInfo, LinkPath, PeerInfo},
-    },
-    wire::{AddressPolicy, allow, link::LeaveId, v2::client::Beyond},
+    client::event::{LinkPath, PeerInfo},
+    wire::v2::client::Beyond,
 };
 
 /// One side of the node.
@@ -29,11 +20,8 @@ pub(super) struct ServiceSide {
     is_bypassed: bool,
     /// Whether the socket has got another port since the side's state last changed.
     pub(super) is_rebound: bool,
-    pub(super) beyond: Beyond,
     pub(super) stun: StunClient,
-    /// The connection for legacy RECONNECT requests.
-    pub(super) connector: Connector,
-    /// The `link` number of the latest protocol 2 update for this side.
+    /// The `link` number of the latest update for this side.
     pub(super) link_number: u64,
     /// Whether the current connection has yet to deliver an update for this side.
     pub(super) awaits_update: bool,
@@ -46,7 +34,7 @@ pub(super) struct ServiceSide {
 pub(super) enum SideState {
     Joining,
     Linked,
-    Lost(LeaveId),
+    Lost,
 }
 
 impl ServiceSide {
@@ -56,9 +44,7 @@ impl ServiceSide {
             path: None,
             is_bypassed: false,
             is_rebound: false,
-            beyond: Beyond::Nodes,
             stun: StunClient::new(port),
-            connector: Connector::default(),
             link_number: 0,
             awaits_update: false,
             next_lost_at: None,
@@ -94,13 +80,8 @@ impl ServiceClient {
     }
 
     /// Notes that a link has come up, or has changed its path.
-    pub(crate) fn handle_link_path(&mut self, part: Part, info: LinkInfo) {
-        let side = &mut self.sides[part];
-        side.path = Some(info.path);
-        // An unencrypted link works with the announced address only.
-        if !info.is_encrypted {
-            side.stun.stop();
-        }
+    pub(crate) fn handle_link_path(&mut self, part: Part, path: LinkPath) {
+        self.sides[part].path = Some(path);
     }
 
     pub(crate) fn handle_link_bypass(&mut self, part: Part, is_bypassing: bool) {
@@ -108,17 +89,8 @@ impl ServiceClient {
     }
 
     /// Starts the repair of a side whose link has ended.
-    pub(crate) fn handle_link_closed(&mut self, part: Part, repair_id: LeaveId, lasted: Duration) {
-        let side = &mut self.sides[part];
-        // A node that joins anew needs no repair.
-        if side.is_linked() {
-            side.enter(SideState::Lost(repair_id));
-        }
-        // A neighbour that leaves right after joining may be an attacker causing churn, so only a
-        // stable link resets the backoff.
-        if lasted >= STABLE_AFTER {
-            side.connector.reset();
-        }
+    pub(crate) fn handle_link_closed(&mut self, part: Part) {
+        self.handle_link_abandoned(part);
         self.discover_at = self.now;
         self.suspect_own_network();
     }
@@ -126,7 +98,7 @@ impl ServiceClient {
     /// Starts the repair of a side whose link could not be opened.
     pub(crate) fn handle_link_abandoned(&mut self, part: Part) {
         if self.sides[part].is_linked() {
-            self.sides[part].enter(SideState::Lost(LeaveId((self.rng)())));
+            self.sides[part].enter(SideState::Lost);
         }
     }
 
@@ -136,49 +108,22 @@ impl ServiceClient {
         self.session.doubt_instance(self.now);
     }
 
-    /// Passes on the neighbour that the service has named. Returns false if it is unsafe to send
-    /// to it.
-    pub(super) fn introduce(&mut self, part: Part, peer: PeerInfo, has_ice: bool) -> bool {
-        if !has_ice && !self.admit_unencrypted(part, &peer) {
-            return false;
+    /// Passes on the neighbour that the service has named. A neighbour without ICE is a plain JSON
+    /// client, which only a cluster below rules version 14 introduces.
+    pub(super) fn introduce(&mut self, part: Part, peer: PeerInfo, has_ice: bool) {
+        if has_ice {
+            self.sides[part].state = SideState::Linked;
+            self.emit(ServiceEvent::Introduced { part, peer });
+        } else if !self.sides[part].is_up() {
+            self.emit(ServiceEvent::Beyond { part, beyond: Beyond::Nodes });
+            self.emit(ServiceEvent::Unusable { part, peer });
+            self.mark_lost(part);
         }
-        self.sides[part].state = SideState::Linked;
-        self.emit(ServiceEvent::Introduced { part, peer, has_ice });
-        true
     }
 
-    /// A legacy server may name this node's own sockets, or any address that another client
-    /// announced.
-    fn admit_unencrypted(&mut self, part: Part, peer: &PeerInfo) -> bool {
-        let Some([tail, head]) = self.announced else { return false };
-        let socket = peer.socket;
-        if socket == tail || socket == head {
-            return false;
-        }
-        self.set_beyond(part, Beyond::Nodes);
-        let named = Endpoint { ip: socket.ip(), port: socket.port() };
-        let cause = if self.requires_encryption {
-            "this node requires encryption, which that node or the service does not support"
-        } else if allow(AddressPolicy::Any, head.ip(), &named).is_err() {
-            likely_cause(head.ip(), socket.ip())
-        } else {
-            return true;
-        };
-        if !self.sides[part].is_up() {
-            self.emit(ServiceEvent::Unusable { part, peer: peer.clone(), cause });
-        }
-        false
-    }
-
-    /// Marks a side as lost, under a random repair id that no other node knows.
     pub(super) fn mark_lost(&mut self, part: Part) {
-        self.sides[part].enter(SideState::Lost(LeaveId((self.rng)())));
+        self.sides[part].enter(SideState::Lost);
         self.emit(ServiceEvent::GivenUp { part });
-    }
-
-    pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
-        self.sides[part].beyond = beyond;
-        self.emit(ServiceEvent::Beyond { part, beyond });
     }
 
     pub(super) fn has_link(&self) -> bool {

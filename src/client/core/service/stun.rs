@@ -1,10 +1,8 @@
 //! A STUN client (RFC 8489) that discovers the public address of one socket.
 //!
 //! Binding requests go to each server (*reflector*) in turn, with backoff, until one responds; a
-//! late response still counts. The original implementation's EMUDP answers any datagram with the
-//! address as text, so the same request serves both kinds. A text reply echoes no transaction id
-//! and can be spoofed, so it is used only if no STUN response arrives. Without any reply, the
-//! socket is announced with the local address that routes to the service.
+//! late response still counts. Without a response, the socket is announced with the local address
+//! that routes to the service.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -13,10 +11,7 @@ use std::{
 
 use crate::{
     base::{clock::Instant, log},
-    wire::{
-        reflector,
-        stun::client::{binding_request, parse_response},
-    },
+    wire::stun::client::{binding_request, parse_response},
 };
 
 /// Delay between requests to successive reflectors.
@@ -25,8 +20,10 @@ const STAGGER: Duration = Duration::from_millis(150);
 /// First and longest pause after a round of requests, before jitter.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
 
-/// How long to wait for STUN before falling back to a text reply or the local address.
-const STUN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a join waits for STUN. ICE can do without the public address, and the node announces a
+/// late one in another CONNECT. But that costs a write, so the wait covers a round trip to another
+/// continent.
+const STUN_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The local network configuration for reaching the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,19 +39,12 @@ pub(crate) struct ServiceRoute {
 pub(super) struct StunClient {
     port: u16,
     address: Option<SocketAddr>,
-    origin: AddressOrigin,
+    /// Whether the address comes from a reflector.
+    is_confirmed: bool,
     pending: Option<StunTransaction>,
     /// The reflector that responded last, and is queried first. Behind a NAT with
     /// endpoint-dependent mapping, another one would see a different address.
     last_reflector: Option<SocketAddr>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum AddressOrigin {
-    Local,
-    Text,
-    /// Never replaced by a text reply.
-    Stun,
 }
 
 #[derive(Debug)]
@@ -62,8 +52,6 @@ struct StunTransaction {
     reflectors: Vec<SocketAddr>,
     /// Random, so that an off-path attacker cannot forge the response.
     transaction: [u8; 12],
-    /// The sender of a text answer, and the address in it.
-    text: Option<(SocketAddr, SocketAddr)>,
     local: SocketAddr,
     sent: usize,
     send_at: Instant,
@@ -72,13 +60,7 @@ struct StunTransaction {
 
 impl StunClient {
     pub(super) fn new(port: u16) -> Self {
-        Self {
-            port,
-            address: None,
-            origin: AddressOrigin::Local,
-            pending: None,
-            last_reflector: None,
-        }
+        Self { port, address: None, is_confirmed: false, pending: None, last_reflector: None }
     }
 
     /// Returns the address to announce, once it is known.
@@ -91,17 +73,12 @@ impl StunClient {
     }
 
     pub(super) fn is_confirmed(&self) -> bool {
-        self.origin == AddressOrigin::Stun
+        self.is_confirmed
     }
 
     /// Forgets the address, because the node changes its address family.
     pub(super) fn reset(&mut self) {
         *self = Self::new(self.port);
-    }
-
-    /// Keeps the present address, because a link works with it.
-    pub(super) fn stop(&mut self) {
-        self.pending.take_if(|_| self.address.is_some());
     }
 
     /// Ends the backoff of a socket whose reflector used to answer, because the network is back.
@@ -113,19 +90,6 @@ impl StunClient {
         }
     }
 
-    /// Returns whether the first discovery is running, and no reflector has replied.
-    pub(super) fn is_unanswered(&self) -> bool {
-        self.address.is_none() && self.pending.as_ref().is_some_and(|it| it.text.is_none())
-    }
-
-    /// Asks once more, and falls back to the local address by `deadline`.
-    pub(super) fn hurry(&mut self, deadline: Instant, now: Instant) {
-        if let Some(pending) = &mut self.pending {
-            pending.send_at = now;
-            pending.fallback_at = pending.fallback_at.map(|at| at.min(deadline));
-        }
-    }
-
     /// Starts discovery. `random` supplies the transaction id.
     pub(super) fn start(&mut self, route: &ServiceRoute, random: u128, now: Instant) {
         let local = SocketAddr::new(route.local, self.port);
@@ -133,14 +97,13 @@ impl StunClient {
         // There is no NAT on loopback.
         if route.local.is_loopback() || route.reflectors.is_empty() {
             self.address = Some(local);
-            self.origin = AddressOrigin::Local;
+            self.is_confirmed = false;
             return;
         }
         // A running probe keeps its transaction and its backoff.
         let pending = self.pending.insert(running.unwrap_or(StunTransaction {
             reflectors: Vec::new(),
             transaction: *random.to_be_bytes().first_chunk().expect("16 bytes"),
-            text: None,
             local,
             sent: 0,
             send_at: now,
@@ -160,15 +123,9 @@ impl StunClient {
     pub(super) fn poll_transmit(&mut self, now: Instant) -> Option<(SocketAddr, Vec<u8>)> {
         let pending = self.pending.as_mut()?;
         pending.fallback_at.take_if(|at| *at <= now);
-        if pending.fallback_at.is_none() {
-            if let Some((from, address)) = pending.text {
-                self.finish(from, address, AddressOrigin::Text);
-                return None;
-            }
-            // An earlier answer is better than the local address: the reflector may be down.
-            if self.origin == AddressOrigin::Local {
-                self.address = Some(pending.local);
-            }
+        // An earlier answer is better than the local address: the reflector may be down.
+        if pending.fallback_at.is_none() && !self.is_confirmed {
+            self.address = Some(pending.local);
         }
         if now < pending.send_at {
             return None;
@@ -191,24 +148,18 @@ impl StunClient {
 
     /// Processes a datagram, and returns whether it was a reflector's reply.
     pub(super) fn handle_datagram(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
-        let Some(pending) = self.pending.as_mut().filter(|it| it.reflectors.contains(&from)) else {
+        let Some(pending) = self.pending.as_ref().filter(|it| it.reflectors.contains(&from)) else {
             return false;
         };
-        if let Some(address) = parse_response(datagram, pending.transaction) {
-            self.finish(from, address, AddressOrigin::Stun);
-            return true;
-        }
-        let Some(address) = reflector::parse_text(datagram) else { return false };
-        if self.origin != AddressOrigin::Stun {
-            pending.text.get_or_insert((from, address));
-        }
+        let Some(address) = parse_response(datagram, pending.transaction) else { return false };
+        self.finish(from, address);
         true
     }
 
-    fn finish(&mut self, reflector: SocketAddr, address: SocketAddr, origin: AddressOrigin) {
+    fn finish(&mut self, reflector: SocketAddr, address: SocketAddr) {
         log::debug!(port = self.port, %address, %reflector, "public address");
         self.address = Some(address);
-        self.origin = origin;
+        self.is_confirmed = true;
         self.pending = None;
         self.last_reflector = Some(reflector);
     }
@@ -234,24 +185,8 @@ mod tests {
         stun.poll_transmit(now).unwrap()
     }
 
-    /// Its name could not be resolved for a moment, and then the original answers.
     #[test]
-    fn a_text_is_better_than_a_local_address_that_took_the_place_of_a_proven_one() {
-        let mut stun = StunClient::new(9);
-        let (to, request) = ask(&mut stun);
-        let source = Endpoint { ip: [203, 0, 113, 5].into(), port: 4001 };
-        assert!(stun.handle_datagram(to, answer(&request, source).unwrap().as_bytes()));
-        let route = ServiceRoute { local: [10, 0, 0, 2].into(), reflectors: Vec::new() };
-        stun.start(&route, 7 << 64, clock::now());
-        assert_eq!(stun.address(), Some(at("10.0.0.2:9")));
-        ask(&mut stun);
-        assert!(stun.handle_datagram(to, b"203.0.113.5:4001"));
-        stun.poll_transmit(clock::now() + STUN_TIMEOUT);
-        assert_eq!(stun.address(), Some(at("203.0.113.5:4001")));
-    }
-
-    #[test]
-    fn the_service_and_the_original_both_tell_the_address() {
+    fn only_the_reflector_that_was_asked_tells_the_address() {
         for public in ["203.0.113.5:4001", "[2001:db8::5]:4001"] {
             let mut stun = StunClient::new(9);
             let (to, request) = ask(&mut stun);
@@ -266,27 +201,6 @@ mod tests {
             assert!(stun.handle_datagram(to, reply.as_bytes()));
             assert_eq!(stun.address(), Some(at(public)));
             assert!(!stun.handle_datagram(to, reply.as_bytes()), "nothing was asked");
-
-            for text in [public.to_owned(), public.replace(['[', ']'], "")] {
-                let mut stun = StunClient::new(9);
-                let (to, request) = ask(&mut stun);
-                assert!(stun.handle_datagram(to, text.as_bytes()));
-                while let Some(again_at) = stun.poll_timeout() {
-                    assert_eq!(stun.address(), None, "an answer by STUN may follow");
-                    stun.poll_transmit(again_at);
-                }
-                assert_eq!(stun.address(), Some(at(public)));
-
-                let (_, again) = ask(&mut stun);
-                assert_eq!(request, again);
-                assert!(stun.handle_datagram(to, b"198.51.100.1:6"), "it may be forged");
-                assert!(stun.handle_datagram(to, reply.as_bytes()));
-                assert_eq!((stun.address(), stun.poll_timeout()), (Some(at(public)), None));
-                ask(&mut stun);
-                assert!(stun.handle_datagram(to, b"198.51.100.1:6"), "while the reflector is down");
-                stun.poll_transmit(clock::now() + STUN_TIMEOUT);
-                assert_eq!(stun.address(), Some(at(public)));
-            }
         }
     }
 
@@ -297,7 +211,7 @@ mod tests {
         {
             let mut stun = StunClient::new(9);
             if let Some(known) = known {
-                stun.finish(at("192.0.2.1:3478"), known, AddressOrigin::Stun);
+                stun.finish(at("192.0.2.1:3478"), known);
             }
             ask(&mut stun);
             stun.poll_transmit(clock::now() + STUN_TIMEOUT);
@@ -311,7 +225,8 @@ mod tests {
         let route = ServiceRoute { local: [10, 0, 0, 2].into(), reflectors };
         let (mut stun, start, mut sent) = (StunClient::new(9), clock::now(), Vec::new());
         stun.start(&route, u128::MAX / 3, start);
-        while let Some(now) = stun.poll_timeout().filter(|at| *at < start + 30 * STUN_TIMEOUT) {
+        while let Some(now) = stun.poll_timeout().filter(|at| *at < start + Duration::from_secs(30))
+        {
             sent.extend(stun.poll_transmit(now));
             stun.start(&route, 0, now);
         }

@@ -99,11 +99,7 @@ fn a_program_on_the_way_between_nodes_can_say_nothing() {
             Event::Message { bytes, .. } => direct[number(&bytes)] += 1,
             Event::Broadcast { bytes, .. } if node == 2 => broadcast[number(&bytes)] += 1,
             Event::Down { why, .. } => assert_eq!(why, Loss::Silent, "of the node that was killed"),
-            Event::Broadcast { .. }
-            | Event::Missed { .. }
-            | Event::Refused(_)
-            | Event::Status(_)
-            | Event::Up { .. } => {}
+            Event::Broadcast { .. } => {}
         }
     }
     assert!(direct.iter().all(|count| *count <= 1), "{direct:?}");

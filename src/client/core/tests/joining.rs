@@ -8,7 +8,8 @@ use crate::{
 };
 
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
-pub(super) const WELCOME: &str = r#"{"msg":"WELCOME","node":"n1"}"#;
+/// Stands for a WELCOME with a certificate of the node's keys.
+pub(super) const WELCOME: &str = "WELCOME";
 const BAD_ADDRESS: &str = r#"{"msg":"ERROR","code":"BAD_ADDRESS","retry":false,"text":"no"}"#;
 const STALE_SEQ: &str =
     r#"{"msg":"ERROR","code":"TAKEN_OVER","retry":false,"text":"the last seq was 5000; go on"}"#;
@@ -19,7 +20,6 @@ pub(super) struct Newcomer {
     pub(super) reflector: SocketAddr,
     /// Each connection, with its CONNECT and the addresses that it avoids.
     pub(super) connections: Vec<(ConnectionId, String, Vec<SocketAddr>)>,
-    preflight: Option<ConnectionId>,
     troubles: Vec<String>,
     /// The public port of each socket.
     pub(super) ports: [u16; 2],
@@ -51,7 +51,6 @@ impl Newcomer {
             core,
             reflector,
             connections: Vec::new(),
-            preflight: None,
             troubles: Vec::new(),
             ports: [4000, 4001],
         };
@@ -66,9 +65,6 @@ impl Newcomer {
     pub(super) fn input(&mut self, input: Input<'_>) {
         for action in self.core.handle_input(input, self.core.now) {
             match action {
-                Action::Connect { connection, request, .. } if request.contains("PING") => {
-                    self.preflight = Some(connection);
-                }
                 Action::Connect { connection, request, tried, .. } => {
                     self.connections.push((connection, request, tried))
                 }
@@ -130,6 +126,7 @@ impl Newcomer {
     }
 
     pub(super) fn reply(&mut self, text: &str) {
+        let text = if text == WELCOME { self.core.service.welcome() } else { text.to_owned() };
         self.input(received((0, self.connections.last().unwrap().0), text.as_bytes()).1);
     }
 }
@@ -233,21 +230,6 @@ fn timeouts_grow_until_a_slow_path_succeeds() {
 }
 
 #[test]
-fn silence_everywhere_is_rechecked_until_a_protocol_is_proven() {
-    let legacy = r#"{"msg":"CONNECT","part":"tail","ip":"198.51.100.1:5"}"#;
-    for proof in [&[HELLO, WELCOME][..], &[legacy]] {
-        let mut node = Newcomer::new();
-        node.accept(1, Alternatives::Untried, &[]);
-        assert_eq!(node.wait(400), 2);
-        node.accept(2, Alternatives::Tried, &[]);
-        assert_eq!((node.wait(3000), node.wait(1000)), (2, 3));
-        node.accept(1, Alternatives::Tried, proof);
-        assert_eq!(node.wait(3500), 3);
-        assert!(node.core.service.is_established() || node.core.service.is_idle());
-    }
-}
-
-#[test]
 fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
     let mut node = Newcomer::start(instance(1, 5000));
     assert!(node.connections[0].1.contains("10.0.0.2"));
@@ -259,39 +241,33 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
 }
 
 #[test]
-fn without_stun_a_node_joins_early_only_at_a_service_with_ice() {
-    let with_ice = r#"{"msg":"HELLO","v":2,"caps":["ice"],"udp":["192.0.2.1:5000"]}"#;
-    for (reflector, hello, early) in [
-        (instance(9, 9), with_ice, Some("10.0.0.2")),
-        (instance(1, 5000), with_ice, Some("203.0.113.5")),
-        (instance(9, 9), HELLO, None),
-    ] {
-        let mut node = Newcomer::just_started(reflector);
-        assert_eq!(node.wait(250), 0);
-        let (connection, at) = (node.preflight.unwrap(), instance(1, 8081));
-        node.input(Input::Connected {
-            connection,
-            handshake: Duration::ZERO,
-            at,
-            alternatives: Alternatives::None,
-        });
-        node.input(received((0, connection), hello.as_bytes()).1);
-        assert_eq!(node.wait(150), usize::from(early.is_some()));
-        assert_eq!(node.wait(700), 1);
-        assert!(node.connections[0].1.contains(early.unwrap_or("10.0.0.2")));
-    }
+fn without_stun_a_node_joins_soon_and_announces_a_late_address() {
+    let mut node = Newcomer::just_started(instance(9, 9));
+    assert_eq!((node.wait(299), node.wait(1)), (0, 1));
+    assert!(node.connections[0].1.contains("10.0.0.2"));
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
+    node.reflector = instance(1, 3478);
+    node.wait(2000);
+    assert!(node.core.service.announced().is_some_and(|[it, _]| it.port() == 4000));
 }
 
 #[test]
-fn a_node_that_requires_encryption_sends_nothing_to_an_older_neighbour() {
-    let mut settings = settings("a.test", [1, 2], "");
-    settings.join.requires_encryption = true;
-    let mut node = Newcomer::with_settings(settings, instance(3, 3478));
-    node.wait(1000);
+fn a_service_that_does_not_answer_leave_holds_up_no_program() {
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
+    node.input(close(CloseMode::Leave));
+    assert!(!node.core.is_closed());
+    node.wait(2000);
+    assert!(node.core.is_closed());
+}
+
+#[test]
+fn a_node_does_not_link_with_a_plain_json_client() {
+    let mut node = Newcomer::new();
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
     assert_eq!(node.core.status().tail, Neighbour::Missing);
-    assert!(matches!(&node.troubles[..], [only] if only.contains("requires encryption")));
+    assert!(matches!(&node.troubles[..], [only] if only.contains("plain JSON client")));
 }
 
 #[test]
@@ -323,15 +299,12 @@ fn a_stale_seq_is_raised_a_few_times_and_never_after_welcome() {
 
 #[test]
 fn an_unreachable_neighbour_is_reported_once_with_its_cause() {
-    for (ip, key, cause) in [
-        ("203.0.113.5:99", String::new(), "hairpinning"),
-        ("127.0.0.1:99", String::new(), "loopback"),
-        ("198.51.100.1:99", "A".repeat(43), "all-zero"),
-    ] {
+    for (ip, ice, cause) in [("203.0.113.5:99", false, "plain JSON"), ("198.51.100.1:99", true, "")]
+    {
         let mut node = Newcomer::new();
         node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
         for link in 1..4 {
-            let peer = format!(r#""ip":"{ip}","name":"bob","key":"{key}""#);
+            let peer = format!(r#""ip":"{ip}","name":"bob","ice":{ice}"#);
             node.reply(&format!(r#"{{"msg":"CONNECT","part":"head","link":{link},{peer}}}"#));
             node.wait(4500);
             node.reply(r#"{"msg":"PONG"}"#);

@@ -28,7 +28,6 @@ mod paths;
 mod rare_messages;
 mod repairs;
 mod round_trips;
-mod scripts;
 mod shortcuts;
 mod standby;
 mod testbed;
@@ -51,7 +50,7 @@ use super::{
 };
 use crate::{
     base::{clock, ids::MemberId, limits::RELIABLE_BYTES_MAX},
-    client::event::{Event, Neighbour},
+    client::event::Neighbour,
     fuzz::TestRng as Seeded,
     wire::{
         Decoder, Dialect, Object,
@@ -59,6 +58,27 @@ use crate::{
         v2::client::Credentials,
     },
 };
+
+/// The events that the tests of hop-by-hop delivery look at.
+#[derive(Debug)]
+enum Event {
+    Message { bytes: Vec<u8> },
+    Broadcast { bytes: Vec<u8> },
+    Down { why: Loss },
+}
+
+impl NodeEvent {
+    fn into_chain_event(self) -> Option<Event> {
+        if let Self::Message { bytes, is_broadcast, .. } = self {
+            return Some(if is_broadcast {
+                Event::Broadcast { bytes }
+            } else {
+                Event::Message { bytes }
+            });
+        }
+        if let Self::Down { why, .. } = self { Some(Event::Down { why }) } else { None }
+    }
+}
 
 /// A connection: the node's index, and its id for the connection.
 type Open = (usize, ConnectionId);
@@ -76,11 +96,9 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         keys: keys::NodeKeys::of_number(ports[0].into()),
         seq: 0,
         ports,
-        requires_encryption: false,
         watches_members: false,
         watches_room: false,
         has_direct_links: true,
-        is_strict: false,
     };
     let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
     let delivery = DeliveryOptions {

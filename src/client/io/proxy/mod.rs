@@ -75,8 +75,7 @@ impl HttpProxy {
     }
 
     fn new(url: &str, no_proxy: String, service: &ServiceUrl, resolver: &Resolver) -> Option<Self> {
-        // The legacy protocol has no relay, so it is useless without a direct way out.
-        if service.scheme == Scheme::Legacy || is_exempt(&service.chain, &no_proxy) {
+        if is_exempt(&service.chain, &no_proxy) {
             return None;
         }
         Some(Self(Arc::new(SharedProxy {

@@ -1,47 +1,40 @@
 //! The client's direction of protocol 2: encodes requests and decodes the server's messages.
 //!
-//! Decoding is tolerant, so that a client works with older and newer servers: unknown messages and
+//! Decoding is tolerant, so that a client works with newer servers: unknown messages and
 //! fields are ignored, unknown error codes are passed on, and optional fields have defaults. That
 //! is why it yields a [`ServerUpdate`] and not the strict [`super::ServerMessage`].
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::net::{IpAddr, SocketAddr};
 
-use serde::{Deserialize as _, Serialize, Serializer, de::value::StrDeserializer};
-use serde_json::ser::Formatter;
+use serde::{Deserialize as _, Serialize, de::value::StrDeserializer};
 
 use super::{
     ACCESS_CAPABILITY, Code, ICE_CAPABILITY, IDENTITY_CAPABILITY, MEMBERS_CAPABILITY,
-    PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, VERSION,
+    PROBE_CAPABILITY, VERSION,
 };
 use crate::{
     base::{ids::Part, vicinity::Vicinity},
-    wire::{Object, Value, link::LeaveId, object::INTEGER_MAX},
+    wire::{Object, Value, object::INTEGER_MAX},
 };
 
 /// Upper bound on any interval that a server may set, in seconds.
 const SECONDS_MAX: f64 = 3600.0;
 
-/// The most bytes that the original implementation is sure to read at once.
-pub const FIRST_WRITE_BYTES_MAX: usize = 1000;
-
 /// The fields of CONNECT that stay the same for a node's lifetime, and its access token. Empty
 /// fields are omitted.
 #[derive(Clone, Default, Serialize)]
 pub struct Credentials {
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub secret: String,
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub chain: String,
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub token: String,
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub name: String,
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub key: String,
-    #[serde(skip_serializing_if = "str::is_empty", serialize_with = "escaped")]
+    #[serde(skip_serializing_if = "str::is_empty")]
     pub data: String,
     /// The access token can be renewed, and is sent in a separate ACCESS message.
     #[serde(skip)]
@@ -78,7 +71,7 @@ pub enum NodeRequest<'a> {
     Lost { part: &'static str, link: u64 },
     /// Keeps the session alive.
     Ping,
-    /// Asks for HELLO without joining. The original implementation ignores it.
+    /// Asks for HELLO without joining.
     #[serde(rename = "PING")]
     Preflight { v: u8, caps: [&'static str; 1] },
     /// Reports whether a link is direct or relayed.
@@ -90,10 +83,9 @@ pub enum NodeRequest<'a> {
 }
 
 impl<'a> NodeRequest<'a> {
-    /// Returns the CONNECT that joins, resumes or changes sockets. The original implementation
-    /// accepts it as a legacy CONNECT, so it must be sent in one write, and no other write may
-    /// follow before HELLO. It promises an IDENTIFY, and with an access token an ACCESS. `relay`
-    /// names the sides whose links need a grant before WELCOME.
+    /// Returns the CONNECT that joins, resumes or changes sockets. It promises an IDENTIFY, and
+    /// with an access token an ACCESS. `relay` names the sides whose links need a grant before
+    /// WELCOME.
     pub fn connect(
         [tail, head]: [SocketAddr; 2],
         seq: u64,
@@ -129,37 +121,7 @@ impl<'a> NodeRequest<'a> {
 }
 
 fn to_json(message: &impl Serialize) -> String {
-    let mut serializer = serde_json::Serializer::with_formatter(Vec::new(), LegacySafeFormatter);
-    message.serialize(&mut serializer).expect("strings and numbers encode");
-    String::from_utf8(serializer.into_inner()).expect("only ASCII is escaped")
-}
-
-/// Marks a string for [`LegacySafeFormatter`] by serialising it as bytes.
-fn escaped<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_bytes(text.as_bytes())
-}
-
-/// Compact JSON that writes byte strings with their punctuation escaped. The original
-/// implementation ends a message at its first brace and a field at its first comma, even within a
-/// string. It does not decode escapes, so keys and sockets must stay literal.
-struct LegacySafeFormatter;
-
-impl Formatter for LegacySafeFormatter {
-    fn write_byte_array<W: ?Sized + io::Write>(
-        &mut self,
-        writer: &mut W,
-        text: &[u8],
-    ) -> io::Result<()> {
-        self.begin_string(writer)?;
-        for byte in text {
-            if !byte.is_ascii() || byte.is_ascii_alphanumeric() || b" -._+/=".contains(byte) {
-                writer.write_all(&[*byte])?;
-            } else {
-                write!(writer, "\\u{byte:04x}")?;
-            }
-        }
-        self.end_string(writer)
-    }
+    serde_json::to_string(message).expect("strings and numbers encode")
 }
 
 /// What lies beyond one side of a node, according to the service.
@@ -235,8 +197,8 @@ impl<'a> OfferedRelay<'a> {
 /// Strings are not sanitised.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum ServerUpdate<'a> {
-    /// The node has left its chain. The value is the repair id for legacy neighbours.
-    Bye(Option<LeaveId>),
+    /// The node has left its chain.
+    Bye,
     /// A request failed. `retry_after` is set if the same request may succeed later.
     Error { code: &'a str, field: &'a str, text: &'a str, retry_after: Option<f64> },
     /// The server speaks protocol 2.
@@ -246,12 +208,6 @@ pub enum ServerUpdate<'a> {
         seen: Option<IpAddr>,
         servers: &'a [String],
         reflectors: &'a [String],
-        has_ice: bool,
-        has_members: bool,
-        has_presence: bool,
-        has_identity: bool,
-        has_room: bool,
-        has_receipts: bool,
     },
     /// CONNECT or NONE: the current neighbour of a side, if it has one.
     Link { part: Part, link: u64, peer: Option<IntroducedPeer<'a>>, beyond: Beyond },
@@ -276,10 +232,9 @@ impl<'a> ServerUpdate<'a> {
     /// Decodes a message. Returns `None` for PONG, unknown messages and incomplete messages.
     pub fn parse(object: &'a Object) -> Option<Self> {
         let text = |key| object.text(key).unwrap_or_default();
-        let confirms = |capability| strings(object, "caps").iter().any(|name| name == capability);
         let (part, link) = (object.part(), object.integer("link"));
         Some(match object.text("msg")? {
-            "BYE" => Self::Bye(object.text("id")?.parse().ok().map(LeaveId)),
+            "BYE" => Self::Bye,
             "CONNECT" => {
                 let [id, name, key, data] = ["peer", "name", "key", "data"].map(text);
                 let (socket, has_ice) = (object.neighbour()?, object.truth("ice") == Some(true));
@@ -296,12 +251,6 @@ impl<'a> ServerUpdate<'a> {
                 seen: text("seen").parse().ok(),
                 servers: strings(object, "servers"),
                 reflectors: strings(object, "udp"),
-                has_ice: confirms(ICE_CAPABILITY),
-                has_members: confirms(MEMBERS_CAPABILITY),
-                has_presence: confirms(PRESENCE_CAPABILITY),
-                has_identity: confirms(IDENTITY_CAPABILITY),
-                has_room: confirms(ROOM_CAPABILITY),
-                has_receipts: object.truth("receipts") == Some(true),
             },
             "MOVE" => Self::Move {
                 servers: strings(object, "servers"),
@@ -386,7 +335,7 @@ mod tests {
             Credentials { secret, chain, token, name, key, data, ..Credentials::default() };
         let fields = concat!(
             r#","secret":"s","chain":"c","token":"a -._+/=","name":"n","key":"k","#,
-            r#""data":"\u0022\u005c\u000a\u002c\u003a\u007dé""#
+            r#""data":"\"\\\n,:}é""#
         );
         let start = r#"{"msg":"CONNECT","head":"[fe80::1%3]:6","tail":"10.0.0.1:5","v":2,"seq":7"#;
         assert_eq!(
@@ -403,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_round_trip_and_suit_the_legacy_parser() {
+    fn requests_round_trip() {
         let sockets = ["10.0.0.1:5", "[fd00::1]:6"].map(|text| text.parse().unwrap());
         let (secret, data) = ("0123456789-_abcdefghij", "{\"a\": [1, 2]}\n\u{1}é\\");
         let credentials = Credentials {
@@ -416,8 +365,6 @@ mod tests {
         let connect = NodeRequest::connect(sockets, 7, &[], &credentials);
         let text = connect.encode();
         assert!(is_asked_for(&object(text.as_bytes())));
-        assert_eq!(text.find('}'), Some(text.len() - 2), "{text}");
-        assert_eq!(text.matches(',').count(), 12, "only between fields and caps: {text}");
         let ClientMessage::Connect(sent) = as_received(&connect) else { panic!("{text}") };
         assert_eq!(
             [&sent.tail.0, &sent.head.0].map(Socket::to_string),
@@ -459,27 +406,13 @@ mod tests {
             (connect, ServerUpdate::Link { part, link, peer, beyond: Beyond::Nodes }),
             (
                 ServerMessage::Hello { v: 2, ping: 20, seen, servers, udp: &[] },
-                ServerUpdate::Hello {
-                    ping: 20.0,
-                    seen: Some(seen),
-                    servers,
-                    reflectors: &[],
-                    has_ice: false,
-                    has_members: false,
-                    has_presence: false,
-                    has_identity: false,
-                    has_room: false,
-                    has_receipts: false,
-                },
+                ServerUpdate::Hello { ping: 20.0, seen: Some(seen), servers, reflectors: &[] },
             ),
             (
                 ServerMessage::Move { servers, within: 5 },
                 ServerUpdate::Move { servers, within: 5.0 },
             ),
-            (
-                ServerMessage::Bye { id: u128::MAX.to_string() },
-                ServerUpdate::Bye(Some(LeaveId(u128::MAX))),
-            ),
+            (ServerMessage::Bye { id: u128::MAX.to_string() }, ServerUpdate::Bye),
             (
                 ServerMessage::None { part: "tail", link, why: "first" },
                 ServerUpdate::Link { part, link, peer: None, beyond: Beyond::End },

@@ -12,20 +12,15 @@ use crate::{
         clock::Instant,
         ids::MemberId,
         limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE},
-        log::{debug, warn},
+        log::debug,
     },
-    client::{
-        core::{
-            channel::LinkRequest,
-            keys::{Certified, KeyAnswer, NodeKeys},
-        },
-        event::Trouble,
-        url::Scheme,
+    client::core::{
+        channel::LinkRequest,
+        keys::{Certified, KeyAnswer, NodeKeys},
     },
     wire::{
         Object,
         identity::{MemberRequest, MemberUpdate, NoCertificate, WelcomeIdentity},
-        v2::client::FIRST_WRITE_BYTES_MAX,
     },
 };
 
@@ -37,18 +32,10 @@ const REQUEST_BURST: u32 = MEMBER_REQUEST_RATE.1 / 4 * 3;
 pub(super) struct SessionIdentity {
     keys: Arc<NodeKeys>,
     has_direct_links: bool,
-    pub(super) is_strict: bool,
-    /// The grace that the node asks for, and whether the last WELCOME has granted it.
+    /// The grace that the node asks for.
     grace_ms: u16,
-    has_grace: bool,
-    /// The IDENTIFY and the ACCESS that wait for HELLO.
-    unsent: Option<[String; 2]>,
     /// When each unanswered CONNECT of this connection was made, oldest first.
     requested_at: VecDeque<Instant>,
-    /// Whether the last WELCOME had a valid certificate.
-    is_certified: bool,
-    /// Whether the node has given up, because it is strict and gets no certificate.
-    pub(super) is_refused: bool,
     /// When a whole burst of requests is available again.
     rested_at: Instant,
 }
@@ -57,36 +44,26 @@ impl SessionIdentity {
     pub(super) fn new(
         keys: Arc<NodeKeys>,
         has_direct_links: bool,
-        is_strict: bool,
         grace: Duration,
         now: Instant,
     ) -> Self {
         Self {
             keys,
             has_direct_links,
-            is_strict,
             grace_ms: u16::try_from(grace.as_millis()).unwrap_or(u16::MAX),
-            has_grace: false,
-            unsent: None,
             requested_at: VecDeque::new(),
-            is_certified: false,
-            is_refused: false,
             rested_at: now,
         }
     }
 
     /// Forgets the requests of the previous connection.
     pub(super) fn restart(&mut self) {
-        self.unsent = None;
         self.requested_at.clear();
     }
 }
 
 impl ServiceClient {
-    /// Appends IDENTIFY to the CONNECT that was just made, which saves a round trip. An instance
-    /// that does not know it ignores it, and the original implementation discards the rest of its
-    /// one read. Where more would be left unread, it waits for HELLO. So does ACCESS, until the
-    /// service is known to speak protocol 2.
+    /// Appends IDENTIFY and any ACCESS to the CONNECT that was just made.
     pub(super) fn with_identify(&mut self, connect: String) -> String {
         let SessionIdentity { keys, has_direct_links, .. } = &self.identity;
         let credentials = &self.session.credentials;
@@ -94,28 +71,8 @@ impl ServiceClient {
         let mut identify =
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         identify.grace_ms = self.identity.grace_ms;
-        let identify = identify.encode();
         self.identity.requested_at.push_back(self.now);
-        let is_v2 = self.session.is_v2 || self.url.scheme == Scheme::Secure;
-        let access = credentials.access();
-        if is_v2 {
-            return connect + &identify + &access;
-        }
-        if connect.len() + identify.len() <= FIRST_WRITE_BYTES_MAX {
-            self.identity.unsent = Some([String::new(), access]);
-            return connect + &identify;
-        }
-        self.identity.unsent = Some([identify, access]);
-        connect
-    }
-
-    /// Sends what has waited for HELLO: IDENTIFY only if that has confirmed the capability.
-    pub(super) fn identify_after_hello(&mut self, is_confirmed: bool) {
-        let [identify, access] = self.identity.unsent.take().unwrap_or_default();
-        let request = if is_confirmed { identify + &access } else { access };
-        if !request.is_empty() {
-            self.send_request(request);
-        }
+        connect + &identify.encode() + &credentials.access()
     }
 
     /// Takes the token for the next CONNECT, which is due at once if the last one was refused.
@@ -128,52 +85,24 @@ impl ServiceClient {
 
     /// Returns what a WELCOME certifies, if it is valid and about this node.
     pub(super) fn take_certificate(&mut self, welcome: &Object, id: &str) -> Option<Certified> {
-        let requested_at = self.identity.requested_at.pop_front();
+        let requested_at = self.identity.requested_at.pop_front()?;
         let chain = welcome.text("chain").unwrap_or_default();
-        let said = WelcomeIdentity::parse(welcome).filter(|it| {
-            let is_valid = id.parse() == Ok(it.certificate.member)
-                && it.certificate.keys == self.identity.keys.public
-                && it.certificate.is_issued_by(it.issuer, chain);
-            if !is_valid {
-                warn!("the service has sent an invalid certificate");
-            }
-            is_valid
-        });
-        self.identity.has_grace = said.as_ref().is_some_and(|it| it.has_grace);
-        if self.identity.grace_ms > 0 && !self.identity.has_grace && !self.session.was_established {
-            warn!("the service ignores this node's grace, which needs server 0.5.0");
-        }
-        let certified = said.zip(requested_at).map(|(said, requested_at)| {
-            let WelcomeIdentity { issuer, certificate, is_strict, .. } = said;
-            Certified { issuer, chain: chain.to_owned(), certificate, requested_at, is_strict }
-        });
-        self.identity.is_certified = certified.is_some();
-        certified
+        let WelcomeIdentity { issuer, certificate, is_strict, .. } =
+            WelcomeIdentity::parse(welcome)?;
+        let is_valid = id.parse() == Ok(certificate.member)
+            && certificate.keys == self.identity.keys.public
+            && certificate.is_issued_by(issuer, chain);
+        is_valid.then(|| Certified {
+            issuer,
+            chain: chain.to_owned(),
+            certificate,
+            requested_at,
+            is_strict,
+        })
     }
 
-    /// Ends a strict node whose service gives no certificate.
-    pub(super) fn refuse_uncertified(&mut self) {
-        let text = match self.url.scheme {
-            Scheme::Legacy => "strict mode needs protocol 2; use emnet:// or emnets://".to_owned(),
-            Scheme::Plain | Scheme::Secure => format!(
-                "{} is too old for strict mode: it certifies no keys; its operator must upgrade it \
-                 to 0.4.0 or later, and run `EMNetChain cluster upgrade`",
-                self.url.chain
-            ),
-        };
-        self.identity.is_refused = true;
-        self.emit(ServiceEvent::Refused(Trouble::new(text)));
-    }
-
-    /// Returns whether the session is established and certified, so that it takes requests about
-    /// other members.
-    pub(crate) fn has_identity(&self) -> bool {
-        self.is_established() && self.identity.is_certified
-    }
-
-    /// Returns whether the service has granted this node a grace.
     pub(crate) fn has_grace(&self) -> bool {
-        self.identity.has_grace
+        self.identity.grace_ms > 0
     }
 
     /// Asks for the certificates of members. Each gets a [`ServiceEvent::Key`], or no answer.
@@ -207,7 +136,7 @@ impl ServiceClient {
     fn send_paced(&mut self, request: &MemberRequest) {
         let (interval, _) = MEMBER_REQUEST_RATE;
         let rested_at = self.identity.rested_at.max(self.now) + interval;
-        if !self.has_identity() || rested_at > self.now + interval * REQUEST_BURST {
+        if !self.is_established() || rested_at > self.now + interval * REQUEST_BURST {
             return debug!("a request about members is dropped");
         }
         self.identity.rested_at = rested_at;
@@ -240,5 +169,13 @@ impl ServiceClient {
             }
         }
         None
+    }
+}
+
+#[cfg(test)]
+impl ServiceClient {
+    /// Returns a WELCOME that admits this node as `n1`.
+    pub(in crate::client::core) fn welcome(&self) -> String {
+        tests::welcome_line((1, self.identity.keys.public, ""))
     }
 }

@@ -33,11 +33,8 @@ use crate::{
 /// The delay after a temporary refusal.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How often a node that watches asks whether the list has been switched on, or upgraded to.
+/// How often a node that watches asks whether the list has been switched on.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How long a service that looks like a legacy server may take to send HELLO after all.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest ping interval of a node that watches. A frozen instance pushes no changes, and only
 /// a ping reveals that.
@@ -48,14 +45,6 @@ pub(crate) enum MemberQueryKind {
     Host,
     Members,
     State,
-}
-
-/// What the connection to the service allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum ListAccess {
-    Connecting,
-    Unsupported,
-    Ready,
 }
 
 /// How far the list has been read on the current connection.
@@ -87,10 +76,6 @@ pub(super) struct MemberTracker {
     reports_room: bool,
     /// Whether it has asked for the events about members that are away and back.
     reports_away: bool,
-    /// Whether the instance has confirmed the capability.
-    is_supported: bool,
-    /// From when the service counts as a legacy server, unless it sends HELLO.
-    legacy_from: Option<Instant>,
     phase: ReadPhase,
     /// Whether the pages being read are to list members, and not only the host.
     lists_members: bool,
@@ -98,8 +83,6 @@ pub(super) struct MemberTracker {
     reads_state: bool,
     /// Whether it has just begun to, so that the end of a page may come before the state.
     awaits_state: bool,
-    /// Whether the instance knows rooms, and so sends a state or a refusal.
-    pub(super) has_room: bool,
     list: MemberList,
     state: StateCopy,
     /// Why a subscription is impossible at present, and whether the application knows.
@@ -115,13 +98,10 @@ impl MemberTracker {
             is_watching,
             reports_room,
             reports_away,
-            is_supported: false,
-            legacy_from: None,
             phase: ReadPhase::Idle(None),
             lists_members: false,
             reads_state: reports_room,
             awaits_state: false,
-            has_room: false,
             list: MemberList::default(),
             state: StateCopy::default(),
             failure: None,
@@ -141,10 +121,8 @@ impl MemberTracker {
     }
 
     /// A new connection has begun, on which the list is read from its start.
-    pub(super) fn handle_hello(&mut self, is_supported: bool) {
-        self.is_supported = is_supported;
+    pub(super) fn handle_hello(&mut self) {
         self.phase = ReadPhase::Idle(None);
-        self.legacy_from = None;
         self.state.handle_hello();
     }
 
@@ -155,20 +133,6 @@ impl MemberTracker {
 
     pub(super) fn handle_own_write(&mut self, state: RoomState) {
         self.state.advance(state);
-    }
-
-    /// Returns whether the service has turned out to have only the legacy protocol.
-    pub(super) fn has_legacy_service(&self, now: Instant) -> bool {
-        self.legacy_from.is_some_and(|from| from <= now)
-    }
-
-    /// No instance has sent HELLO, which may only mean that all are slow.
-    pub(super) fn handle_silence(&mut self, now: Instant) {
-        self.legacy_from.get_or_insert(now + SILENCE_TIMEOUT);
-    }
-
-    pub(super) fn handle_legacy_reply(&mut self, now: Instant) {
-        self.legacy_from = Some(now);
     }
 
     pub(super) fn handle_message(&mut self, message: ListMessage<'_>, now: Instant) {
@@ -218,7 +182,6 @@ impl MemberTracker {
     fn handle_refusal(&mut self, why: PageRefusal, now: Instant) {
         let (failure, delay) = match why {
             PageRefusal::Off => (Some(MembersError::Disabled), RECHECK_INTERVAL),
-            PageRefusal::OldRules => (Some(MembersError::Unsupported), RECHECK_INTERVAL),
             PageRefusal::Lagged | PageRefusal::NotJoined | PageRefusal::Unavailable => {
                 (None, RETRY_DELAY)
             }
@@ -251,41 +214,28 @@ impl MemberTracker {
         }
     }
 
-    /// Returns the request that is due. `is_established` is the session's state, and `is_legacy`
-    /// whether the URL forces the legacy protocol.
+    pub(super) fn take_answers(&mut self) -> Vec<(MemberQueryId, MemberQueryResult)> {
+        std::mem::take(&mut self.answers)
+    }
+
+    /// Ends the queries that can be ended, and returns the request that is due. `is_established` is
+    /// the session's state.
     pub(super) fn poll_request(
         &mut self,
         is_established: bool,
-        is_legacy: bool,
         now: Instant,
     ) -> Option<PageRequest> {
         if !self.is_watching && self.queries.is_empty() && self.answers.is_empty() {
             return None;
         }
-        let is_legacy = is_legacy || self.has_legacy_service(now);
-        let access = match is_established {
-            true if self.is_supported => ListAccess::Ready,
-            false if !is_legacy => ListAccess::Connecting,
-            true | false => ListAccess::Unsupported,
-        };
-        self.drive(access, now)
-    }
-
-    pub(super) fn take_answers(&mut self) -> Vec<(MemberQueryId, MemberQueryResult)> {
-        std::mem::take(&mut self.answers)
-    }
-
-    /// Ends the queries that can be ended, and returns the request that is due.
-    fn drive(&mut self, access: ListAccess, now: Instant) -> Option<PageRequest> {
-        match access {
-            ListAccess::Connecting => self.phase = ReadPhase::Idle(None),
-            ListAccess::Unsupported => self.fail(MembersError::Unsupported),
-            ListAccess::Ready if self.phase == ReadPhase::Current => self.answer_from_copy(),
-            ListAccess::Ready => {}
+        if !is_established {
+            self.phase = ReadPhase::Idle(None);
+        } else if self.phase == ReadPhase::Current {
+            self.answer_from_copy();
         }
         let expired = self.queries.extract_if(.., |query| query.deadline <= now);
         self.answers.extend(expired.map(|query| (query.id, Err(MembersError::Unavailable))));
-        if access != ListAccess::Ready {
+        if !is_established {
             return None;
         }
         match self.phase {
@@ -302,7 +252,7 @@ impl MemberTracker {
     }
 
     fn answer_from_copy(&mut self) {
-        if !self.reads_state && self.has_room && self.is_state_asked() {
+        if !self.reads_state && self.is_state_asked() {
             self.reads_state = true;
             self.awaits_state = true;
             self.phase = ReadPhase::PageDue;
@@ -351,11 +301,11 @@ impl MemberTracker {
         self.list.take_reported()
     }
 
-    pub(super) fn deadlines(&self) -> [Option<Instant>; 3] {
+    pub(super) fn deadlines(&self) -> [Option<Instant>; 2] {
         let is_wanted = self.is_watching || !self.queries.is_empty();
         let retry_at = if let ReadPhase::Idle(at) = self.phase { at } else { None };
         let timeout = self.queries.iter().map(|query| query.deadline).min();
-        [retry_at, timeout, self.legacy_from].map(|at| at.filter(|_| is_wanted))
+        [retry_at, timeout].map(|at| at.filter(|_| is_wanted))
     }
 
     /// Returns the ping interval to use, given the one that the service has set.

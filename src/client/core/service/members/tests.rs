@@ -57,7 +57,7 @@ impl Reader {
     }
 
     fn request(&mut self) -> Option<PageRequest> {
-        self.tracker.drive(ListAccess::Ready, self.now)
+        self.tracker.poll_request(true, self.now)
     }
 
     fn receive(&mut self, message: ListMessage<'_>) {
@@ -99,13 +99,13 @@ impl Reader {
 #[test]
 fn after_a_failover_only_the_differences_are_reported() {
     let mut reader = Reader::of_three();
-    reader.tracker.handle_hello(true);
+    reader.tracker.handle_hello();
     assert_eq!(reader.request().unwrap().from, 0);
     reader.page(&[(1, 1), (2, 2), (3, 3)], false, (1, 1));
     assert_eq!(reader.events(), []);
 
     // 1 has slept and come back, 3 has left, and 4 is new.
-    reader.tracker.handle_hello(true);
+    reader.tracker.handle_hello();
     reader.request();
     reader.page(&[(2, 2), (4, 4), (1, 5)], false, (2, 2));
     let expected = [left(1), left(3), joined(4), joined(1), NodeEvent::Host(host(2, 2))];
@@ -154,11 +154,6 @@ fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
     reader.receive(ListMessage::Refused(PageRefusal::Lagged));
     reader.now += RETRY_DELAY;
     assert_eq!((reader.request().unwrap().from, reader.events()), (0, Vec::new()));
-
-    reader.query(MemberQueryKind::Host);
-    reader.tracker.drive(ListAccess::Unsupported, reader.now);
-    assert_eq!(reader.answers(), [Err(MembersError::Unsupported)]);
-    assert_eq!(reader.events(), [NodeEvent::WatchFailed(MembersError::Unsupported)]);
 }
 
 #[test]
@@ -192,10 +187,10 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
 fn a_query_waits_for_the_service_until_its_timeout() {
     let mut reader = Reader::of_three();
     reader.query(MemberQueryKind::Host);
-    reader.tracker.drive(ListAccess::Connecting, reader.now);
+    reader.tracker.poll_request(false, reader.now);
     assert_eq!(reader.answers(), [], "the copy may be stale");
-    assert_eq!(reader.tracker.deadlines(), [None, Some(reader.now + QUERY_TIMEOUT), None]);
-    reader.tracker.drive(ListAccess::Connecting, reader.now + QUERY_TIMEOUT);
+    assert_eq!(reader.tracker.deadlines(), [None, Some(reader.now + QUERY_TIMEOUT)]);
+    reader.tracker.poll_request(false, reader.now + QUERY_TIMEOUT);
     assert_eq!(reader.answers(), [Err(MembersError::Unavailable)]);
 }
 
@@ -213,7 +208,6 @@ fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
 #[test]
 fn a_watcher_of_members_is_sent_the_state_only_once_it_asks() {
     let mut reader = Reader::of_three();
-    reader.tracker.has_room = true;
     reader.query(MemberQueryKind::State);
     assert!(reader.request().is_some_and(|it| it.state && it.watch && it.from == 4));
     reader.page(&[(4, 4)], false, (1, 1));

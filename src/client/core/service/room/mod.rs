@@ -53,8 +53,7 @@ impl RoomCall {
     /// Returns the error for the application when the service has refused the latest attempt.
     fn error_after_refusal(&self, why: RoomError) -> RoomError {
         // An instance gives these reasons by itself, before the registry looks for a receipt.
-        let has_skipped_receipt =
-            matches!(why, RoomError::Busy | RoomError::Disabled | RoomError::Unsupported);
+        let has_skipped_receipt = matches!(why, RoomError::Busy | RoomError::Disabled);
         match self.lost {
             LostAttempt::None => why,
             LostAttempt::Traceable if !has_skipped_receipt => why,
@@ -63,11 +62,9 @@ impl RoomCall {
     }
 
     /// Returns the error for the application when the call ends without an answer.
-    fn error_without_answer(&self, is_unsupported: bool) -> RoomError {
+    fn error_without_answer(&self) -> RoomError {
         if self.is_sent || self.lost != LostAttempt::None {
             RoomError::Unconfirmed
-        } else if is_unsupported {
-            RoomError::Unsupported
         } else if matches!(self.action, MemberAction::SetData(_)) {
             // The node sets the data when the service is back, so the call may still take effect.
             RoomError::Unconfirmed
@@ -80,10 +77,6 @@ impl RoomCall {
 /// The changes that have no answer yet.
 #[derive(Debug)]
 pub(super) struct RoomCalls {
-    /// Whether the last HELLO has confirmed the capability `room`.
-    is_supported: bool,
-    /// Whether that HELLO has said that the service keeps receipts.
-    has_receipts: bool,
     queue: VecDeque<RoomCall>,
     /// The data of the application's last call that has succeeded, or may have.
     data: Option<String>,
@@ -97,8 +90,6 @@ pub(super) struct RoomCalls {
 impl RoomCalls {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            is_supported: false,
-            has_receipts: false,
             queue: VecDeque::new(),
             data: None,
             data_request: None,
@@ -122,20 +113,11 @@ impl RoomCalls {
 
     /// A new connection has begun. The service may have missed the data, or forgotten the node, so
     /// the data is set again under an id from `new_id`.
-    fn handle_hello(
-        &mut self,
-        is_supported: bool,
-        has_receipts: bool,
-        new_id: impl FnOnce() -> RoomCallId,
-    ) {
+    fn handle_hello(&mut self, new_id: impl FnOnce() -> RoomCallId) {
         if let Some(call) = self.queue.front_mut().filter(|call| call.is_sent) {
-            let lost =
-                if self.has_receipts { LostAttempt::Traceable } else { LostAttempt::Untraceable };
             call.is_sent = false;
-            call.lost = call.lost.max(lost);
+            call.lost = call.lost.max(LostAttempt::Traceable);
         }
-        self.is_supported = is_supported;
-        self.has_receipts = has_receipts;
         self.data_request = (self.data.is_some() || self.is_data_queued()).then(new_id);
     }
 
@@ -174,18 +156,12 @@ impl RoomCalls {
         self.answers.push((call.id, result));
     }
 
-    /// Ends the calls that cannot succeed, and returns the request that is due.
-    fn poll_request(
-        &mut self,
-        is_established: bool,
-        is_legacy: bool,
-        now: Instant,
-    ) -> Option<String> {
-        let is_unsupported = is_legacy || is_established && !self.is_supported;
-        while let Some(call) = self.queue.pop_front_if(|it| is_unsupported || it.deadline <= now) {
-            self.finish(&call, Err(call.error_without_answer(is_unsupported)));
+    /// Ends the calls that have timed out, and returns the request that is due.
+    fn poll_request(&mut self, is_established: bool, now: Instant) -> Option<String> {
+        while let Some(call) = self.queue.pop_front_if(|it| it.deadline <= now) {
+            self.finish(&call, Err(call.error_without_answer()));
         }
-        if !is_established || is_unsupported {
+        if !is_established {
             return None;
         }
         // The old data must not be queued behind newer data, which it would overwrite.
@@ -237,14 +213,12 @@ impl ServiceClient {
         id
     }
 
-    pub(super) fn resume_room(&mut self, is_supported: bool, has_receipts: bool) {
-        self.room.handle_hello(is_supported, has_receipts, || call_id((self.rng)()));
-        self.members.has_room = is_supported;
+    pub(super) fn resume_room(&mut self) {
+        self.room.handle_hello(|| call_id((self.rng)()));
     }
 
     pub(crate) fn drive_room(&mut self) {
-        let (is_established, is_legacy) = (self.is_established(), self.is_legacy());
-        if let Some(request) = self.room.poll_request(is_established, is_legacy, self.now) {
+        if let Some(request) = self.room.poll_request(self.is_established(), self.now) {
             self.send_request(request);
             self.session.expect_reply(self.now);
         }

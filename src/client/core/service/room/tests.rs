@@ -11,37 +11,35 @@ fn write(bytes: usize) -> MemberAction {
 
 fn connected(now: Instant) -> RoomCalls {
     let mut calls = RoomCalls::new(now);
-    calls.handle_hello(true, true, || RoomCallId(0));
+    calls.handle_hello(|| RoomCallId(0));
     calls
 }
 
 #[test]
 fn the_refusal_of_a_retry_is_definite_only_if_the_service_has_looked_for_a_receipt() {
     use RoomError::{Busy, Conflict, NotHost, Unconfirmed};
-    for (had_receipts, is_forgotten, answer, expected) in [
-        (false, false, Ok(9), Ok(9)),
-        (false, false, Err(Conflict), Err(Unconfirmed)),
-        (false, false, Err(NotHost), Err(Unconfirmed)),
-        (true, false, Err(Conflict), Err(Conflict)),
-        (true, false, Err(NotHost), Err(NotHost)),
-        (true, false, Err(Busy), Err(Unconfirmed)),
-        (true, true, Err(NotHost), Err(Unconfirmed)),
+    for (is_forgotten, answer, expected) in [
+        (false, Ok(9), Ok(9)),
+        (false, Err(Conflict), Err(Conflict)),
+        (false, Err(NotHost), Err(NotHost)),
+        (false, Err(Busy), Err(Unconfirmed)),
+        (true, Err(NotHost), Err(Unconfirmed)),
     ] {
         let now = clock::now();
         let mut calls = RoomCalls::new(now);
-        calls.handle_hello(true, had_receipts, || RoomCallId(0));
+        calls.handle_hello(|| RoomCallId(0));
         calls.push(RoomCallId(1), write(3), now);
         calls.push(RoomCallId(2), MemberAction::SetClosed(true), now);
-        let first = calls.poll_request(true, false, now).unwrap();
-        assert_eq!(calls.poll_request(true, false, now), None, "one at a time");
-        calls.handle_hello(true, true, || RoomCallId(0));
-        assert_eq!(calls.poll_request(false, false, now), None);
+        let first = calls.poll_request(true, now).unwrap();
+        assert_eq!(calls.poll_request(true, now), None, "one at a time");
+        calls.handle_hello(|| RoomCallId(0));
+        assert_eq!(calls.poll_request(false, now), None);
         if is_forgotten {
             calls.handle_new_id();
         }
-        assert_eq!(calls.poll_request(true, false, now), Some(first));
+        assert_eq!(calls.poll_request(true, now), Some(first));
         assert_eq!(calls.handle_done(1, answer, now).is_some(), answer.is_ok());
-        assert!(calls.poll_request(true, false, now).unwrap().contains("CLOSE"));
+        assert!(calls.poll_request(true, now).unwrap().contains("CLOSE"));
         calls.handle_done(2, Err(NotHost), now);
         let next = (RoomCallId(2), Err(NotHost));
         assert_eq!(calls.answers, [(RoomCallId(1), expected), next]);
@@ -55,13 +53,13 @@ fn a_timeout_says_whether_the_change_may_take_effect_and_data_is_set_later_all_t
     calls.push(RoomCallId(1), write(3), now);
     calls.push(RoomCallId(2), MemberAction::SetData("ready".into()), now);
     calls.push(RoomCallId(4), write(3), now);
-    calls.poll_request(true, false, now).unwrap();
+    calls.poll_request(true, now).unwrap();
     let later = now + QUERY_TIMEOUT;
-    assert_eq!(calls.poll_request(false, false, later), None);
+    assert_eq!(calls.poll_request(false, later), None);
     let reasons = Vec::from_iter(calls.answers.iter().map(|(_, result)| result.unwrap_err()));
     assert_eq!(reasons, [RoomError::Unconfirmed, RoomError::Unconfirmed, RoomError::Unavailable]);
-    calls.handle_hello(true, true, || RoomCallId(3));
-    assert!(calls.poll_request(true, false, later).unwrap().contains(r#""data":"ready""#));
+    calls.handle_hello(|| RoomCallId(3));
+    assert!(calls.poll_request(true, later).unwrap().contains(r#""data":"ready""#));
 }
 
 #[test]
@@ -69,11 +67,9 @@ fn what_cannot_succeed_fails_at_once() {
     let now = clock::now();
     let mut calls = RoomCalls::new(now);
     calls.push(RoomCallId(1), write(ROOM_STATE_BYTES_MAX + 1), now);
-    calls.push(RoomCallId(2), write(1), now);
-    assert_eq!(calls.poll_request(true, false, now), None, "HELLO has not confirmed it");
     (0..=CALLS_MAX).for_each(|_| calls.push(RoomCallId(3), write(1), now));
     let reasons = Vec::from_iter(calls.answers.iter().map(|(_, result)| result.unwrap_err()));
-    assert_eq!(reasons, [RoomError::TooLarge, RoomError::Unsupported, RoomError::Busy]);
+    assert_eq!(reasons, [RoomError::TooLarge, RoomError::Busy]);
 }
 
 #[test]
@@ -83,7 +79,7 @@ fn the_largest_writes_stay_within_the_rate_of_the_service() {
     for id in 1..=20 {
         calls.push(RoomCallId(id), write(ROOM_STATE_BYTES_MAX), now);
         now = now.max(calls.due_at().unwrap());
-        assert_eq!(calls.poll_request(true, false, now).unwrap().lines().count(), 8);
+        assert_eq!(calls.poll_request(true, now).unwrap().lines().count(), 8);
         calls.handle_done(id, Ok(id), now);
         let allowed = ROOM_MESSAGE_RATE.1 + (now - start).as_millis() as u32 / 100;
         assert!(8 * id as u32 <= allowed, "write {id}");
@@ -97,11 +93,11 @@ fn refused_data_is_never_set_later() {
     let mut calls = connected(now);
     for (id, data, answer) in [(1, "accepted", Ok(0)), (2, "refused", Err(RoomError::Busy))] {
         calls.push(RoomCallId(id), MemberAction::SetData(data.into()), now);
-        calls.poll_request(true, false, now).unwrap();
+        calls.poll_request(true, now).unwrap();
         calls.handle_done(id, answer, now);
     }
-    calls.handle_hello(true, true, || RoomCallId(3));
-    assert!(calls.poll_request(true, false, now).unwrap().contains("accepted"));
+    calls.handle_hello(|| RoomCallId(3));
+    assert!(calls.poll_request(true, now).unwrap().contains("accepted"));
 }
 
 #[test]
@@ -111,7 +107,7 @@ fn no_call_of_a_long_queue_times_out_while_the_service_answers() {
     ids.clone().for_each(|id| calls.push(RoomCallId(id), write(ROOM_STATE_BYTES_MAX), now));
     for id in ids {
         now = now.max(calls.due_at().unwrap());
-        calls.poll_request(true, false, now).unwrap();
+        calls.poll_request(true, now).unwrap();
         calls.handle_done(id, Ok(id), now);
     }
     assert_eq!(calls.answers.iter().filter(|(_, result)| result.is_ok()).count(), CALLS_MAX);
