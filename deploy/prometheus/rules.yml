@@ -389,10 +389,9 @@ groups:
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
       - alert: EMNetChainConnectionsNearBound
-        # Instances before 0.5.0 do not export their session limit; `connections_max` is used then.
         expr: |
           sum by (job, instance) (emnetchain_connections{listener!="http"})
-          / max by (job, instance) (emnetchain_sessions_max > 0 or emnetchain_connections_max > 0) > 0.8
+          / max by (job, instance) (emnetchain_sessions_max > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -659,10 +659,10 @@ tests:
     input_series:
       - {series: 'emnetchain_connections{job="emnetchain",instance="a",listener="chain"}', values: '70x10'}
       - {series: 'emnetchain_connections{job="emnetchain",instance="a",listener="repair"}', values: '15x10'}
-      - {series: 'emnetchain_connections_max{job="emnetchain",instance="a"}', values: '100x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="a"}', values: '100x10'}
       - {series: 'emnetchain_connections{job="emnetchain",instance="b",listener="chain"}', values: '70x10'}
       - {series: 'emnetchain_connections{job="emnetchain",instance="b",listener="http"}', values: '15x10'}
-      - {series: 'emnetchain_connections_max{job="emnetchain",instance="b"}', values: '100x10'}
+      - {series: 'emnetchain_sessions_max{job="emnetchain",instance="b"}', values: '100x10'}
     alert_rule_test:
       - eval_time: 6m
         alertname: EMNetChainConnectionsNearBound

@@ -39,7 +39,7 @@ use crate::{
         driver::NodeDriver,
         event::Trouble,
         node_event::NodeEvent,
-        url::{HostPort, Scheme, ServiceUrl},
+        url::{HostPort, ServiceUrl},
     },
 };
 

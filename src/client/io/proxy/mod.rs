@@ -25,7 +25,7 @@ use tokio::{
 
 use self::settings::{ProxyServer, is_exempt};
 use super::resolver::Resolver;
-use crate::client::url::{HostPort, Scheme, ServiceUrl};
+use crate::client::url::{HostPort, ServiceUrl};
 
 /// Stands for the host in the service's URL. It is discard-only (RFC 6666), so no neighbour that
 /// finds it in a relay ticket sends to it.

@@ -102,8 +102,8 @@ metrics! {
     /// Pairs of neighbours that should be linked but are not, summed over all chains. Clients that
     /// are cut off are not counted.
     broken_links: IntGauge = "emnetchain_broken_links";
-    /// Encrypted links of connected nodes, by the network path that the nodes report: direct,
-    /// relayed, or none (the link is starting, or cannot connect). Unencrypted links report no
+    /// Links of connected nodes, by the network path that the nodes report: direct,
+    /// relayed, or none (the link is starting, or cannot connect). Plain JSON clients report no
     /// path, and are not counted.
     links_by_path: IntGaugeVec = "emnetchain_links_by_path" ["path"];
     /// The longest time for which any connected node has had no network path to a neighbour; 0 if
@@ -249,8 +249,7 @@ metrics! {
     /// PATH messages received: a node reports its link as direct or relayed.
     v2_paths: IntCounterVec = "emnetchain_v2_paths_total" ["path"];
     /// CONNECTs in which the service replaced an address that it could not verify with a
-    /// placeholder, usually because UDP is blocked or the node is a web page. Only clients that
-    /// encrypt their links (the capability `ice`) get placeholders.
+    /// placeholder, usually because UDP is blocked or the node is a web page.
     v2_unverified: IntCounter = "emnetchain_v2_unverified_total";
     /// Pages of member lists, by outcome. A page is either answered (requested by the client) or
     /// pushed (sent to a subscriber). It also counts as shortened if the instance's limit on long

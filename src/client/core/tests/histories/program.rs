@@ -108,7 +108,6 @@ impl Program {
         join.grace = grace;
         join.credentials.key = settings.key.public.clone();
         (join.keys, join.seq) = (NodeKeys::new([member; 32], chance.next()), record.now);
-        (join.is_strict, join.requires_encryption) = (is_strict, is_strict);
         (join.has_direct_links, join.watches_members) =
             (record.mode != Mode::ChainOnly, chance.percent(50));
         Self {
