@@ -5,7 +5,7 @@ use std::{io, net::UdpSocket, time::Duration};
 
 use super::{
     connection::{DoctorConnection, STEP_TIMEOUT, StepError},
-    finding::{CheckStatus, Diagnosis, DoctorCheck},
+    finding::{Diagnosis, DoctorCheck},
     instance::{GreetedInstance, explain},
     relay::{self, RelaySurvey},
 };
@@ -135,11 +135,6 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
                 "create an empty chain with `EMNetChain chain create`, put it in the URL, and add \
                  --join",
             );
-        }
-        // Without ICE the local address is refused behind a NAT, where a node would use STUN.
-        (Some(Code::BadAddress), _) if !instance.has_ice => {
-            let finding = topic.fail(error, "check readiness with `EMNetChain node URL`");
-            return Diagnosis { status: CheckStatus::Skip, ..finding };
         }
         (Some(Code::BadToken), _) => "check the chain's name, and pass its token with --token-file",
         (Some(Code::BadMessage), _) => {

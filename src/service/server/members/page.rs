@@ -142,7 +142,6 @@ impl PageSource {
         let mut result = Err(PageRefusal::Unavailable);
         self.replica.read_registry(&mut |registry, _| {
             result = match registry.account_at(session) {
-                _ if registry.rules() < Rules::V5 => Err(PageRefusal::OldRules),
                 Some(account) => look(registry, account),
                 None => Err(PageRefusal::NotJoined),
             };
