@@ -22,8 +22,8 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(
 
 /// How long a join waits for STUN. ICE can do without the public address, and the node announces a
 /// late one in another CONNECT. But that costs a write, so the wait covers a round trip to another
-/// continent.
-const STUN_TIMEOUT: Duration = Duration::from_millis(300);
+/// continent, or two reflectors that are down.
+const STUN_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The local network configuration for reaching the service.
 #[derive(Clone, Debug, PartialEq, Eq)]

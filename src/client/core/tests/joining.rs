@@ -243,7 +243,7 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
 #[test]
 fn without_stun_a_node_joins_soon_and_announces_a_late_address() {
     let mut node = Newcomer::just_started(instance(9, 9));
-    assert_eq!((node.wait(299), node.wait(1)), (0, 1));
+    assert_eq!((node.wait(399), node.wait(1)), (0, 1));
     assert!(node.connections[0].1.contains("10.0.0.2"));
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reflector = instance(1, 3478);
@@ -299,15 +299,18 @@ fn a_stale_seq_is_raised_a_few_times_and_never_after_welcome() {
 
 #[test]
 fn an_unreachable_neighbour_is_reported_once_with_its_cause() {
-    for (ip, ice, cause) in [("203.0.113.5:99", false, "plain JSON"), ("198.51.100.1:99", true, "")]
+    for (ip, ice, cause) in
+        [("203.0.113.5:99", false, "plain JSON"), ("198.51.100.1:99", true, "no candidates")]
     {
         let mut node = Newcomer::new();
         node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
         for link in 1..4 {
             let peer = format!(r#""ip":"{ip}","name":"bob","ice":{ice}"#);
             node.reply(&format!(r#"{{"msg":"CONNECT","part":"head","link":{link},{peer}}}"#));
-            node.wait(4500);
-            node.reply(r#"{"msg":"PONG"}"#);
+            for _ in 0..5 {
+                node.wait(900);
+                node.reply(r#"{"msg":"PONG"}"#);
+            }
         }
         let [text] = &node.troubles[..] else { panic!("{:?}", node.troubles) };
         assert!(["bob", ip, cause, "UNREACHABLE"].iter().all(|part| text.contains(part)), "{text}");
