@@ -183,9 +183,10 @@ fn client_table(report: &ChainReport) -> String {
         let user = users.iter().find(|user| user.serial == serial).map(|it| plain(&it.user));
         let instance = client.account.as_ref().map_or(Some(client.instance), |it| it.session);
         let transport = transports.iter().find(|link| link.head_serial == serial);
+        let is_newest = Some(serial) == shown.last || shown.tips.contains(&serial);
         let link = match matches!(client.head_side, Side::Linked { .. }) {
             true => describe_transport(transport),
-            false => describe_gap(client, shown.window.get(index + 1), Some(serial) == shown.last),
+            false => describe_gap(client, shown.window.get(index + 1), is_newest),
         };
         [
             format!("n{serial}{}", if Some(serial) == shown.found { "*" } else { "" }),
@@ -251,7 +252,7 @@ fn describe_gap(client: &Client, next: Option<&Client>, is_newest: bool) -> Stri
     }
 }
 
-/// Describes a link. `transport` is `None` if the instance is too old to report it.
+/// Describes a link.
 fn describe_transport(transport: Option<&TransportReport>) -> String {
     let Some(TransportReport { path, encrypted, .. }) = transport else {
         return "linked".to_owned();

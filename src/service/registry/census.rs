@@ -1,9 +1,12 @@
-//! Statistics of chains and links, for monitoring. Clients choose the names of chains, and there
-//! may be millions of chains, so only the largest are reported individually.
+//! Statistics of chains and links, for monitoring. The two chains of a room count as one, under the
+//! room's name. Clients choose those names, and there may be millions of them, so only the largest
+//! rooms are reported individually.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Registry, Serial, UnlinkedReason};
+use super::{ChainKind, Registry, Serial, UnlinkedReason, index::path::Chain};
 use crate::base::{
     ids::{ChainName, Part},
     seats::ChainNameExt as _,
@@ -106,18 +109,18 @@ impl Registry {
             links: self.index.links,
             broken_links: self.index.gaps,
         };
-        let others = (self.index.chains.len() > largest.len()).then(|| all.minus(named));
+        let others = (self.index.by_size.len() > largest.len()).then(|| all.minus(named));
         Census { largest, others }
     }
 
-    /// Returns the number of clients of a chain, including those that are cut off.
+    /// Returns the number of clients of a room, including those that are cut off.
     pub fn clients_of(&self, chain: &ChainName) -> u64 {
-        self.chain(chain).map_or(0, |known| known.len())
+        self.index.chains.of_room(chain).map(Chain::len).sum()
     }
 
-    /// Returns the number of gaps in a chain.
+    /// Returns the number of gaps in a room.
     pub(crate) fn broken_links_of(&self, chain: &ChainName) -> u64 {
-        self.chain(chain).map_or(0, |known| known.gaps())
+        self.index.chains.of_room(chain).map(Chain::gaps).sum()
     }
 
     /// Counts encrypted links, in constant time.
@@ -150,30 +153,37 @@ impl Registry {
         tail.max(head)
     }
 
-    /// Returns the first `max` chains in the given order.
+    /// Returns the first `max` rooms in the given order, each with the sum over its chains.
     pub fn chains(&self, order: ChainOrder<'_>, max: usize) -> Vec<(ChainName, ChainTotals)> {
-        let totals = |name: &ChainName| {
-            self.index.chains.get(name).map(|chain| (name.clone(), chain.totals()))
-        };
-        match order {
+        let names: Vec<ChainName> = match order {
             ChainOrder::Gaps => {
-                self.index.by_gaps.iter().filter_map(|(_, n)| totals(n)).take(max).collect()
+                self.index.by_gaps.iter().take(max).map(|it| it.1.clone()).collect()
             }
-            ChainOrder::Name { prefix } => {
-                // The default chain is stored under the empty name, so a search by its display name
-                // must add it separately.
-                let is_default = !prefix.is_empty() && ChainName::DEFAULT.starts_with(prefix);
-                let unnamed = is_default.then(|| totals(&ChainName::default())).flatten();
-                let from = self.index.chains.from(ChainName(prefix.into()));
-                let named = from
-                    .take_while(|(name, _)| name.0.starts_with(prefix))
-                    .map(|(name, chain)| (name.clone(), chain.totals()));
-                unnamed.into_iter().chain(named).take(max).collect()
-            }
+            ChainOrder::Name { prefix } => self.names_with(prefix, max),
             ChainOrder::Size => {
-                self.index.by_size.iter().filter_map(|(_, n)| totals(n)).take(max).collect()
+                self.index.by_size.iter().take(max).map(|it| it.1.clone()).collect()
             }
+        };
+        let with_totals = |name| {
+            let totals = self.index.chains.totals(&name);
+            (name, totals)
+        };
+        names.into_iter().map(with_totals).collect()
+    }
+
+    /// Returns the first `max` names that begin with `prefix`, of the rooms that have a client.
+    fn names_with(&self, prefix: &str, max: usize) -> Vec<ChainName> {
+        let mut names = BTreeSet::new();
+        // The default room is stored under the empty name, so a search by its display name must add
+        // it separately.
+        if ChainName::DEFAULT.starts_with(prefix) && self.clients_of(&ChainName::default()) > 0 {
+            names.insert(ChainName::default());
         }
+        for kind in ChainKind::BOTH {
+            let from = self.index.chains.of_kind(kind).names_from(ChainName(prefix.into()));
+            names.extend(from.take_while(|name| name.0.starts_with(prefix)).take(max).cloned());
+        }
+        names.into_iter().take(max).collect()
     }
 }
 

@@ -215,7 +215,7 @@ pub enum Command {
     /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
     Operate(Box<OperatorCommand>),
-    /// Increments a counter of the test-only rules version 14.
+    /// Increments a counter of the test-only rules version 15.
     #[cfg(feature = "test-rules")]
     #[serde(with = "crate::base::codec::Only::<14>")]
     Mark(super::Mark),
@@ -283,7 +283,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "test-rules")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(14);
+            return Rules(15);
         }
         if self.chain().is_some_and(|chain| chain.seats().is_some())
             || matches!(self, Self::SignInChecked(it) if it.grants.write)

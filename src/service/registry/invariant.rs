@@ -2,8 +2,8 @@
 //! when it loads stored state; tests run it after every command.
 
 use super::{
-    ConnectionState, Index, ProbeState, Record, Registry, Rules, Serial, Side, UnlinkedReason,
-    index::sockets::Sockets,
+    ChainKind, ConnectionState, Index, ProbeState, Record, Registry, Rules, Serial, Side,
+    UnlinkedReason, index::sockets::Sockets,
 };
 use crate::base::{ids::Part, seats::ChainNameExt as _};
 
@@ -38,6 +38,7 @@ impl Registry {
         self.sockets_belong_to_one_client()?;
         self.sections_hold_every_client()?;
         self.links_are_symmetric()?;
+        self.kinds_are_apart()?;
         self.facing_requests_are_linked()?;
         self.offers_are_mutual()?;
         self.rooms_follow_their_chains()?;
@@ -56,9 +57,9 @@ impl Registry {
         for (chain, serial) in &self.index.rooms.by_chain {
             let is_kept = self.room(chain).is_some_and(|room| {
                 let has_state = room.state.version > 0 || room.is_closed != room.is_held;
-                match self.clients_of(chain) {
-                    0 => !has_state || room.empty_until.is_some(),
-                    _ => room.empty_until.is_none(),
+                match self.has_nodes(chain) {
+                    false => !has_state || room.empty_until.is_some(),
+                    true => room.empty_until.is_none(),
                 }
             });
             require(is_kept, "exactly the state of an empty chain expires", *serial)?;
@@ -67,8 +68,8 @@ impl Registry {
     }
 
     fn rooms_keep_to_their_seats(&self) -> Result<(), Violation> {
-        let mut chains = self.index.chains.iter();
-        if chains.any(|(name, it)| name.is_pool() || name.seats().is_some_and(|n| it.len() > n)) {
+        let mut rooms = self.index.chains.iter().map(|(key, _)| key.room);
+        if rooms.any(|it| it.is_pool() || it.seats().is_some_and(|n| self.clients_of(&it) > n)) {
             return Err(Violation::new("a room has no more clients than seats, and a pool none"));
         }
         Ok(())
@@ -79,6 +80,22 @@ impl Registry {
             true => Ok(()),
             false => Err(Violation::new("a socket belongs to one client")),
         }
+    }
+
+    /// Verifies that each client is in the chain of its kind. Links are within a chain, so only a
+    /// pair could still give a node a plain JSON partner.
+    fn kinds_are_apart(&self) -> Result<(), Violation> {
+        let are_apart = self.rules().separates_kinds();
+        for (serial, record) in self.image.records.iter() {
+            let Some(client) = record.client() else { continue };
+            let is_plain = are_apart && !self.is_node(serial);
+            let is_placed = (client.kind == ChainKind::Plain) == is_plain;
+            require(is_placed, "a client is in the chain of its kind", serial)?;
+            let sides = [&client.tail_side, &client.head_side];
+            let is_paired = sides.iter().any(|side| matches!(side, Side::Paired { .. }));
+            require(!are_apart || is_plain || !is_paired, "a node is in no pair", serial)?;
+        }
+        Ok(())
     }
 
     fn links_are_symmetric(&self) -> Result<(), Violation> {

@@ -28,7 +28,7 @@ impl Registry {
         chain: &ChainName,
         from: Serial,
     ) -> impl Iterator<Item = (Serial, &Account)> + use<'_> {
-        let ranks = self.index.chains.get(chain).map(|chain| &chain.ranks);
+        let ranks = self.index.chains.of_nodes(chain).map(|chain| &chain.ranks);
         let next = move |from: Serial| ranks?.first_in(from..Serial(u64::MAX));
         std::iter::successors(next(from), move |rank| next(Serial(rank.0 + 1)))
             .filter_map(|rank| Some((rank, self.member_at(rank)?)))

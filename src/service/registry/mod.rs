@@ -15,6 +15,9 @@
 //!   neighbour. In code, a `part` is either of the two.
 //! - A *run* is a sequence of clients. A *chain* has a main run, the *path*, which leads from the
 //!   *first* client to the *tip*, where newcomers join. Any other run is *cut off*.
+//! - A *room* has up to two chains under one name ([`ChainName`]): a chain of *nodes*, which speak
+//!   protocol 2, and a chain of *plain JSON clients* (`legacy` in many names). Members, state, bans
+//!   and the join policy belong to the room.
 //! - A *link* joins a head to the next client's tail. A *pair* joins two sockets that do not face
 //!   each other but sent the same repair id. Either way, the two sockets are *partners*.
 //! - A socket that waits for a partner has a *pending request* (`ask` in many names). The request
@@ -47,6 +50,7 @@
 //! [`Registry::check`] verifies these invariants, and tests call it after every command.
 //!
 //! - A socket belongs to one client.
+//! - A node and a plain JSON client are never in the same chain.
 //! - A head is linked if and only if the next client's tail is linked.
 //! - A removed client leaves no link and no pending request behind.
 //! - Two waiting sockets face each other only while an offer or a hold-down keeps them apart.
@@ -56,10 +60,14 @@
 //!
 //! Every command is amortised O(log n) in the number of clients. Removing a run of silent clients
 //! touches each of those clients once, and so does detaching the requests of a dead instance.
-//! Removing or replacing a member notifies every client of its chain.
+//! Removing or replacing a member notifies every client of its chain. Changing the settings or the
+//! rules version rebuilds the index.
+//!
+//! [`ChainName`]: crate::base::ids::ChainName
 
 mod account;
 mod census;
+mod chain_key;
 pub(crate) mod collections;
 mod command;
 mod effect;
@@ -90,6 +98,8 @@ pub use account::{
 };
 pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};
+use chain_key::ChainKey;
+pub use chain_key::ChainKind;
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
 pub use effect::{
@@ -185,7 +195,7 @@ pub struct Totals {
     pub clients: u64,
     /// Clients that are cut off from the paths of their chains.
     pub cut_off: u64,
-    /// Chains with at least one client.
+    /// Rooms with at least one client.
     pub chains: u64,
     /// Sockets with a pending request.
     pub asks: u64,
@@ -316,7 +326,7 @@ impl Registry {
 
     /// Returns the counts over all chains, in constant time.
     pub fn totals(&self) -> Totals {
-        let chains = self.index.chains.len() as u64;
+        let chains = self.index.by_size.len() as u64;
         Totals {
             clients: self.index.clients(),
             cut_off: self.index.cut_off,
@@ -460,6 +470,9 @@ impl Registry {
         if before < Rules::V5 && rules >= Rules::V5 {
             self.begin_all_memberships();
         }
+        if before < Rules::V14 && rules >= Rules::V14 {
+            self.separate_kinds();
+        }
     }
 
     /// Changes the settings or the rules version. The deadlines of all records depend on both, and
@@ -467,6 +480,12 @@ impl Registry {
     fn reconfigure(&mut self, change: impl FnOnce(&mut Meta)) {
         self.update_removal_orders();
         change(&mut self.image.meta);
+        self.rebuild_index();
+    }
+
+    fn rebuild_index(&mut self) {
+        // The new index includes the touched records, so they must not be applied to it again.
+        self.update_removal_orders();
         let sockets = std::mem::take(&mut self.index.sockets);
         self.index = Index::build(&self.image, sockets);
     }

@@ -103,7 +103,9 @@ impl Rules {
     pub const V12: Self = Self(12);
     /// Adds seats, pools and the grant `write`. It deletes the cached responses of a client when it
     /// is removed, and leaves the timeout of an offer to the recipient's instance.
-    pub(crate) const V13: Self = Self(13);
+    pub const V13: Self = Self(13);
+    /// Gives the plain JSON clients of a room a chain of their own.
+    pub const V14: Self = Self(14);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
@@ -159,6 +161,8 @@ changes! {
     forgets_answers_of_removed: V13,
     /// Leaves the timeout of an offer to the recipient's instance.
     lets_instances_time_out_offers: V13,
+    /// Keeps plain JSON clients and nodes apart.
+    separates_kinds: V14,
 }
 
 impl Default for Rules {

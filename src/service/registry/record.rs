@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Attributes, Cause, IssuerSeed, JoinPolicy, LinkedBy, Policy, ReplacedNode, Room,
-    Rules, Serial, Table,
+    Account, Attributes, Cause, ChainKind, IssuerSeed, JoinPolicy, LinkedBy, Policy, ReplacedNode,
+    Room, Rules, Serial, Table,
     policy::{HOLD_DOWN_MS, SHORT_LINK_MS},
 };
 use crate::base::{
@@ -49,8 +49,11 @@ pub enum Record {
 /// A client of a chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Client {
-    /// The chain.
+    /// The room.
     pub chain: ChainName,
+    /// Which of the room's chains it is in.
+    #[serde(with = "codec::Since::<14>")]
+    pub kind: ChainKind,
     /// Faces the later neighbour.
     pub head: HeadAddr,
     /// Faces the earlier neighbour.
@@ -215,9 +218,9 @@ pub struct Peer {
     pub address: String,
     /// When the entry expires.
     pub until: Timestamp,
-    /// The rules version that created the entry. Only the test-only version 14 sets it.
+    /// The rules version that created the entry. Only the test-only version 15 sets it.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<14>")]
+    #[serde(with = "codec::Since::<15>")]
     pub made_by: Option<Rules>,
 }
 
@@ -228,8 +231,11 @@ pub struct Peer {
 /// has no end, and the run of that section is the path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Section {
-    /// The chain.
+    /// The room.
     pub chain: ChainName,
+    /// Which of the room's chains it is in.
+    #[serde(with = "codec::Since::<14>")]
+    pub kind: ChainKind,
     /// The first serial of the range.
     pub first: Serial,
     /// The last serial of the range; `None` if there is no end.
@@ -276,9 +282,9 @@ pub struct Meta {
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the test-only rules version 14.
+    /// Counters of the test-only rules version 15.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<14>")]
+    #[serde(with = "codec::Since::<15>")]
     pub marks: super::Marks,
 }
 

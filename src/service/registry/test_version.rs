@@ -1,4 +1,4 @@
-//! A fictitious rules version 14, in test builds only (feature `test-rules`). It adds a command,
+//! A fictitious rules version 15, in test builds only (feature `test-rules`). It adds a command,
 //! two fields and a changed rule, to test clusters of mixed versions. Its number rises with each
 //! real version.
 
@@ -8,7 +8,7 @@ use super::{Registry, Rules};
 use crate::base::ids::InstanceId;
 
 /// The test-only rules version.
-const VERSION_14: Rules = Rules(14);
+const VERSION: Rules = Rules(15);
 
 /// A new command: an instance announces that it supports the new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,7 @@ impl Registry {
     /// that created it.
     pub(super) fn mark_peer(&mut self) -> Option<Rules> {
         let rules = self.rules();
-        (rules >= VERSION_14).then(|| {
+        (rules >= VERSION).then(|| {
             self.image.meta.marks.peers += 1;
             rules
         })
@@ -80,17 +80,17 @@ mod tests {
         assert_eq!(codec::encode(&registry.image().meta)[0], 2);
         assert_eq!(versions(&registry), [2]);
 
-        apply(&mut registry, Command::Raise { rules: VERSION_14 });
+        apply(&mut registry, Command::Raise { rules: VERSION });
         apply(&mut registry, mark());
         add_peer(&mut registry, 2);
         assert_eq!(registry.image().meta.marks, Marks { marks: 1, peers: 1 });
-        assert_eq!(codec::encode(&registry.image().meta)[0], 14);
-        assert_eq!(versions(&registry), [2, 14], "what was there keeps its bytes");
+        assert_eq!(codec::encode(&registry.image().meta)[0], 15);
+        assert_eq!(versions(&registry), [2, 15], "what was there keeps its bytes");
         for (_, record) in registry.image().records.iter() {
             assert_eq!(codec::decode::<Record>(&codec::encode(record)).as_ref(), Ok(record));
         }
         // They are never lowered.
         apply(&mut registry, Command::Raise { rules: Rules::FIRST });
-        assert_eq!(registry.rules(), VERSION_14);
+        assert_eq!(registry.rules(), VERSION);
     }
 }

@@ -34,7 +34,7 @@ pub struct Chain {
     pub totals: Totals,
 }
 
-/// The totals of a chain.
+/// The totals of a chain. They include both the nodes and the plain JSON clients of that name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Totals {
     /// Clients, including those that are cut off.
@@ -49,7 +49,8 @@ pub struct Totals {
     pub broken_links: u64,
 }
 
-/// Consecutive clients of a chain, with the chain's totals.
+/// Consecutive clients of a chain, with the chain's totals. The nodes and the plain JSON clients
+/// each have a path of their own. They are listed as one sequence, the nodes first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Window {
     /// The chain's name; empty for the default chain.
@@ -59,12 +60,15 @@ pub struct Window {
     /// The chain's totals.
     #[serde(flatten)]
     pub totals: Totals,
-    /// The serial of the first client of the path.
+    /// The serial of the first client of the sequence.
     #[schema(required)]
     pub first: Option<u64>,
-    /// The serial of the last client of the path.
+    /// The serial of the last client of the sequence.
     #[schema(required)]
     pub last: Option<u64>,
+    /// The serial of the last client of each path.
+    #[serde(default)]
+    pub tips: Vec<u64>,
     /// Serials of clients whose head should be linked to the next client but is not; 200 at most.
     pub gaps: Vec<u64>,
     /// Whether `gaps` was truncated.

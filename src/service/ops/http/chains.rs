@@ -22,8 +22,7 @@ use crate::{
         RoomReport, Run, Totals, TransportReport, UserReport, Window,
     },
     registry::{
-        self, BanTarget, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Room, Rules, Serial,
-        WindowEntry,
+        self, BanTarget, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Room, Serial, WindowEntry,
     },
 };
 
@@ -277,6 +276,7 @@ impl WindowQuery {
                 applied: look.entry,
                 first: shown.ends.map(|(first, _)| first.0),
                 last: shown.ends.map(|(_, last)| last.0),
+                tips: shown.tips.iter().map(|serial| serial.0).collect(),
                 more_gaps: (shown.gaps.len() as u64) < shown.totals.broken_links,
                 gaps: shown.gaps.iter().map(|serial| serial.0).collect(),
                 runs_cut_off: shown.cut_off.iter().map(|run| Run::of(look, run)).collect(),
@@ -300,10 +300,7 @@ impl ChainReport {
     fn of(look: RegistryAndLog<'_>, name: &ChainName, window: Window, clients: &[Serial]) -> Self {
         let registry = look.registry;
         let is_page = |it: &&Serial| registry.attributes_of(**it).is_some_and(|it| it.is_page);
-        let is_absent = |it: &&Serial| {
-            registry.rules() >= Rules::V5
-                && registry.account_of(**it).is_some_and(|it| !it.is_present())
-        };
+        let is_absent = |it: &&Serial| registry.account_of(**it).is_some_and(|it| !it.is_present());
         let seats = name.seats().filter(|_| !name.is_pool());
         Self {
             window,

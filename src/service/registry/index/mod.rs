@@ -3,7 +3,7 @@
 //!
 //! Most indexes are updated with each change of a record. Two kinds are updated lazily, at the
 //! latest at the end of a log entry: the expiry and eviction orders ([`removal_order`]), and the
-//! rankings and totals of chains. The `unsettled` sets are the work queues of `rules::settle`, and
+//! rankings and totals of rooms. The `unsettled` sets are the work queues of `rules::settle`, and
 //! are empty between commands.
 
 pub(super) mod link_paths;
@@ -23,12 +23,12 @@ use std::{
 };
 
 use super::{
-    Image, PendingRef, Record, Section, Serial,
+    ChainKey, ChainTotals, Image, PendingRef, Record, Section, Serial,
     account::Accounts,
     collections::sorted::SortedSet,
     index::{
         link_paths::LinkPaths,
-        path::{Chain, NamedChains},
+        path::Chains,
         pools::Pools,
         quotas::Quotas,
         rooms::RoomIndex,
@@ -38,26 +38,17 @@ use super::{
 };
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Source, Timestamp};
 
-/// The counts that one chain contributes to the rankings and the totals.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct RankedCounts {
-    clients: u64,
-    cut_off: u64,
-    gaps: u64,
-    links: u64,
-}
-
-/// Chains ordered by some count, the highest count first.
+/// Rooms ordered by some count, the highest count first.
 pub(super) type Ranking = BTreeSet<(Reverse<u64>, ChainName)>;
 
 /// All secondary indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     pub(super) sockets: Sockets,
-    pub(super) chains: NamedChains,
-    /// All chains, by their number of clients.
+    pub(super) chains: Chains,
+    /// All rooms that have clients, by their number of clients.
     pub(super) by_size: Ranking,
-    /// The chains that have broken links, by the number of those links.
+    /// The rooms that have broken links, by the number of those links.
     pub(super) by_gaps: Ranking,
     /// All pending requests, by session.
     pub(super) sessions: SortedSet<(SessionId, PendingRef)>,
@@ -74,7 +65,7 @@ pub(super) struct Index {
     /// The windows that `rules::settle` has opened, and when each ends.
     pub(super) windows: BTreeMap<Timer, Timestamp>,
     /// The pending requests that a repair id may pair, each with its client's chain.
-    pub(super) free: SortedSet<(RepairId, Option<ChainName>, PendingRef)>,
+    pub(super) free: SortedSet<(RepairId, Option<ChainKey>, PendingRef)>,
     pub(super) peers: BTreeMap<PeerId, Serial>,
     /// The protocol 2 clients.
     pub(super) accounts: Accounts,
@@ -106,13 +97,13 @@ pub(super) struct Index {
     /// The number of pending requests of clients, which excludes callers.
     pub(super) asks: u64,
     /// Positions whose surroundings have changed since they were last settled.
-    pub(super) unsettled: BTreeSet<(ChainName, Serial)>,
+    pub(super) unsettled: BTreeSet<(ChainKey, Serial)>,
     /// Requests that entered or left an offer since they were last settled.
     pub(super) unsettled_offers: BTreeSet<PendingRef>,
     /// Requests whose possible matches have changed since they were last settled.
     pub(super) unsettled_requests: BTreeSet<PendingRef>,
-    /// The chains that have changed since they were last ranked, each with its counts at that time.
-    unranked: BTreeMap<ChainName, RankedCounts>,
+    /// The rooms that have changed since they were last ranked, each with its counts at that time.
+    unranked: BTreeMap<ChainName, ChainTotals>,
 }
 
 impl Index {
@@ -127,7 +118,7 @@ impl Index {
             // exist.
             if let Record::Section(section) = record {
                 let alone = Section { next: None, ..section.clone() };
-                index.change_section(serial, &section.chain, None, Some(&alone));
+                index.change_section(serial, &section.chain_key(), None, Some(&alone));
                 runs.push((serial, alone, section));
             } else {
                 index.update_all_but_sockets(serial, None, Some(record));
@@ -136,30 +127,30 @@ impl Index {
             }
         }
         for (serial, alone, section) in runs {
-            index.change_section(serial, &section.chain, Some(&alone), Some(section));
+            index.change_section(serial, &section.chain_key(), Some(&alone), Some(section));
         }
         index.unranked =
-            index.chains.iter().map(|(name, _)| (name.clone(), RankedCounts::default())).collect();
+            index.chains.iter().map(|(key, _)| (key.room, ChainTotals::default())).collect();
         index.rank_changed();
         index.unsettled_offers.clear();
         index.accounts.mark_published();
         // The image was settled when it was saved. Only the windows are missing, because they are
         // not stored.
         index.unsettled_requests = index.waiting.iter().map(|(_, at)| *at).collect();
-        for (name, chain) in index.chains.iter() {
-            index.unsettled.extend(chain.asks.clients().map(|serial| (name.clone(), serial)));
+        for (key, chain) in index.chains.iter() {
+            index.unsettled.extend(chain.asks.clients().map(|serial| (key.clone(), serial)));
         }
         index
     }
 
-    /// Remembers a chain's current counts before it changes, for [`Self::rank_changed`].
+    /// Remembers a room's current counts before it changes, for [`Self::rank_changed`].
     pub(super) fn note_change(&mut self, chain: &ChainName) {
         if !self.unranked.contains_key(chain) {
-            self.unranked.insert(chain.clone(), self.ranks(chain));
+            self.unranked.insert(chain.clone(), self.chains.totals(chain));
         }
     }
 
-    /// Updates the rankings and totals for the chains that have changed. It runs once per log entry
+    /// Updates the rankings and totals for the rooms that have changed. It runs once per log entry
     /// instead of once per change, because counting a chain walks its section tree.
     pub(super) fn rank_changed(&mut self) {
         for (name, before) in std::mem::take(&mut self.unranked) {
@@ -167,27 +158,15 @@ impl Index {
         }
     }
 
-    /// Returns a chain's current counts, which are zero if the chain does not exist.
-    fn ranks(&self, name: &ChainName) -> RankedCounts {
-        let chain = self.chains.get(name);
-        let ranks = |chain: &Chain| RankedCounts {
-            clients: chain.len(),
-            cut_off: chain.cut_off(),
-            gaps: chain.gaps(),
-            links: chain.links(),
-        };
-        chain.map(ranks).unwrap_or_default()
-    }
-
-    /// Replaces a chain's counts `before` by its current counts, in the rankings and the totals.
-    fn rank(&mut self, name: &ChainName, before: RankedCounts) {
-        let now = self.ranks(name);
+    /// Replaces a room's counts `before` by its current counts, in the rankings and the totals.
+    fn rank(&mut self, name: &ChainName, before: ChainTotals) {
+        let now = self.chains.totals(name);
         self.cut_off = self.cut_off - before.cut_off + now.cut_off;
-        self.gaps = self.gaps - before.gaps + now.gaps;
+        self.gaps = self.gaps - before.broken_links + now.broken_links;
         self.links = self.links - before.links + now.links;
         let rankings = [
             (&mut self.by_size, before.clients, now.clients),
-            (&mut self.by_gaps, before.gaps, now.gaps),
+            (&mut self.by_gaps, before.broken_links, now.broken_links),
         ];
         for (ranking, before, now) in rankings {
             if before != now {

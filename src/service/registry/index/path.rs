@@ -13,7 +13,9 @@ use std::{
 use super::sections::{SectionCounts, SectionId, Sections};
 use crate::{
     base::ids::{ChainName, Part},
-    registry::{ChainTotals, Serial, collections::counted::CountedSet},
+    registry::{
+        ChainKey, ChainKind, ChainTotals, Client, Serial, collections::counted::CountedSet,
+    },
 };
 
 /// The index of one chain.
@@ -316,7 +318,51 @@ impl Chain {
     }
 }
 
-/// The chains by their names.
+/// All chains, by kind and by room.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::registry) struct Chains([NamedChains; 2]);
+
+impl Chains {
+    pub(in crate::registry) fn of_kind(&self, kind: ChainKind) -> &NamedChains {
+        &self.0[kind as usize]
+    }
+
+    pub(in crate::registry) fn of_kind_mut(&mut self, kind: ChainKind) -> &mut NamedChains {
+        &mut self.0[kind as usize]
+    }
+
+    pub(in crate::registry) fn get(&self, key: &ChainKey) -> Option<&Chain> {
+        self.of_kind(key.kind).get(&key.room)
+    }
+
+    /// Returns the chain that a client is in.
+    pub(in crate::registry) fn of_client(&self, client: &Client) -> Option<&Chain> {
+        self.of_kind(client.kind).get(&client.chain)
+    }
+
+    /// Returns a room's chain of nodes.
+    pub(in crate::registry) fn of_nodes(&self, room: &ChainName) -> Option<&Chain> {
+        self.of_kind(ChainKind::Nodes).get(room)
+    }
+
+    /// Returns the chains that a room has, the chain of nodes first.
+    pub(in crate::registry) fn of_room(&self, room: &ChainName) -> impl Iterator<Item = &Chain> {
+        self.0.iter().filter_map(|chains| chains.get(room))
+    }
+
+    /// Returns the sum over a room's chains.
+    pub(in crate::registry) fn totals(&self, room: &ChainName) -> ChainTotals {
+        self.of_room(room).map(Chain::totals).fold(ChainTotals::default(), ChainTotals::plus)
+    }
+
+    pub(in crate::registry) fn iter(&self) -> impl Iterator<Item = (ChainKey, &Chain)> {
+        ChainKind::BOTH.into_iter().flat_map(move |kind| {
+            self.of_kind(kind).iter().map(move |(room, chain)| (ChainKey::new(room, kind), chain))
+        })
+    }
+}
+
+/// The chains of one kind, by the names of their rooms.
 #[derive(Clone, Debug, Default)]
 pub(in crate::registry) struct NamedChains {
     /// The chains, stored without holes so that the vector can shrink. Removing a chain moves the
@@ -330,17 +376,13 @@ pub(in crate::registry) struct NamedChains {
 
 impl PartialEq for NamedChains {
     fn eq(&self, other: &Self) -> bool {
-        self.len() == other.len() && self.iter().eq(other.iter())
+        self.iter().eq(other.iter())
     }
 }
 
 impl Eq for NamedChains {}
 
 impl NamedChains {
-    pub(in crate::registry) fn len(&self) -> usize {
-        self.names.len()
-    }
-
     pub(in crate::registry) fn get(&self, name: &ChainName) -> Option<&Chain> {
         Some(&self.slots[self.slot(name)?].1)
     }
@@ -389,15 +431,15 @@ impl NamedChains {
     }
 
     /// Returns all chains, by their names.
-    pub(in crate::registry) fn iter(&self) -> impl Iterator<Item = (&ChainName, &Chain)> {
+    fn iter(&self) -> impl Iterator<Item = (&ChainName, &Chain)> {
         self.names.iter().map(|(name, slot)| (name, &self.slots[*slot].1))
     }
 
-    /// Returns the chains in name order, starting at `first`.
-    pub(in crate::registry) fn from(
+    /// Returns the names in order, starting at `first`.
+    pub(in crate::registry) fn names_from(
         &self,
         first: ChainName,
-    ) -> impl Iterator<Item = (&ChainName, &Chain)> {
-        self.names.range(first..).map(|(name, slot)| (name, &self.slots[*slot].1))
+    ) -> impl Iterator<Item = &ChainName> {
+        self.names.range(first..).map(|(name, _)| name)
     }
 }

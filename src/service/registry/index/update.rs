@@ -3,10 +3,10 @@
 
 use super::{Index, path::ClientFlags, sockets::sockets_of};
 use crate::{
-    base::ids::{ChainName, Part, RepairId},
+    base::ids::{Part, RepairId},
     registry::{
-        Account, Caller, Client, ConnectionState, Past, PendingRef, PendingRequest, Record,
-        Request, Section, Serial,
+        Account, Caller, ChainKey, ChainKind, Client, ConnectionState, Past, PendingRef,
+        PendingRequest, Record, Request, Section, Serial,
     },
 };
 
@@ -56,7 +56,7 @@ impl Index {
             Some(Record::Section(section)) => {
                 self.note_change(&section.chain);
                 let [old, new] = [old, new].map(|record| record.and_then(Record::section));
-                self.change_section(serial, &section.chain, old, new);
+                self.change_section(serial, &section.chain_key(), old, new);
             }
             Some(Record::Account(_)) => {
                 let [old, new] = [old, new].map(|record| match record {
@@ -71,7 +71,8 @@ impl Index {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::room));
                 self.rooms.change_room(serial, old, new);
                 self.pools.change_room(&room.chain, new);
-                let members = self.chains.get(&room.chain).map_or(0, |chain| chain.ranks.len());
+                let members =
+                    self.chains.of_nodes(&room.chain).map_or(0, |chain| chain.ranks.len());
                 self.pools.update(&room.chain, members);
             }
             Some(Record::Attributes(_)) => {
@@ -115,13 +116,15 @@ impl Index {
         let rank_of = |account: Option<&Account>| Some(account?.membership?.rank);
         let (was, is) = moved(rank_of(old), rank_of(new));
         if let Some((rank, account)) = was.zip(old) {
-            let ranks = &mut self.chains.get_or_make(&account.chain).ranks;
+            let ranks =
+                &mut self.chains.of_kind_mut(ChainKind::Nodes).get_or_make(&account.chain).ranks;
             ranks.remove(rank);
             self.pools.update(&account.chain, ranks.len());
             self.rejoined.remove(&rank);
         }
         if let Some((rank, account)) = is.zip(new) {
-            let ranks = &mut self.chains.get_or_make(&account.chain).ranks;
+            let ranks =
+                &mut self.chains.of_kind_mut(ChainKind::Nodes).get_or_make(&account.chain).ranks;
             ranks.insert(rank);
             self.pools.update(&account.chain, ranks.len());
             if rank != account.client {
@@ -140,12 +143,13 @@ impl Index {
     ) {
         let [was, is] = [old, new].map(|client| client.map(flags_of).unwrap_or_default());
         if was != is {
-            self.chains.get_or_make(&client.chain).change_flags(serial, was, is);
+            let chain = self.chains.of_kind_mut(client.kind).get_or_make(&client.chain);
+            chain.change_flags(serial, was, is);
             let asks = |flags: ClientFlags| flags.asks.into_iter().map(u64::from).sum::<u64>();
             self.asks = self.asks + asks(is) - asks(was);
             // A change in the number of hold-downs alone does not require settling.
             if (ClientFlags { hold_downs: 0, ..was }) != (ClientFlags { hold_downs: 0, ..is }) {
-                self.unsettled.insert((client.chain.clone(), serial));
+                self.unsettled.insert((client.chain_key(), serial));
             }
         }
         if let (Some(old), Some(new), Some(_)) = (old, new, self.accounts.of(serial)) {
@@ -155,14 +159,14 @@ impl Index {
         }
         for part in [Part::Tail, Part::Head] {
             let [old, new] = [old, new].map(|client| client.and_then(|it| it.side(part).ask()));
-            self.update_request(PendingRef::Side(serial, part), Some(&client.chain), old, new);
+            self.update_request(PendingRef::Side(serial, part), Some(client), old, new);
         }
     }
 
     fn update_request(
         &mut self,
         at: PendingRef,
-        chain: Option<&ChainName>,
+        client: Option<&Client>,
         old: Option<&PendingRequest>,
         new: Option<&PendingRequest>,
     ) {
@@ -179,7 +183,7 @@ impl Index {
         let (was, is) = moved(old.and_then(id_of), new.and_then(id_of));
         if let Some(id) = was {
             self.waiting.remove((id.clone(), at));
-            self.free.remove((id.clone(), chain.cloned(), at));
+            self.free.remove((id.clone(), client.map(Client::chain_key), at));
         }
         is.inspect(|id| self.waiting.insert((RepairId::clone(id), at)));
         if was.or(is).is_some() {
@@ -217,11 +221,11 @@ impl Index {
     pub(in crate::registry) fn change_section(
         &mut self,
         serial: Serial,
-        chain: &ChainName,
+        chain: &ChainKey,
         old: Option<&Section>,
         new: Option<&Section>,
     ) {
-        let chain = self.chains.get_or_make(chain);
+        let chain = self.chains.of_kind_mut(chain.kind).get_or_make(&chain.room);
         let next = moved(old.and_then(|it| it.next), new.and_then(|it| it.next));
         let first = moved(old.map(|it| it.first), new.map(|it| it.first));
         let last = moved(old.map(|it| it.last), new.map(|it| it.last));

@@ -70,7 +70,7 @@ impl Registry {
         asker: &Account,
         mut draw: impl FnMut(u64) -> u64,
     ) -> (Vec<Serial>, u64) {
-        let Some(chain) = self.chain(&asker.chain) else { return (Vec::new(), 0) };
+        let Some(chain) = self.index.chains.of_nodes(&asker.chain) else { return (Vec::new(), 0) };
         let count = chain.ranks.len();
         let mut drawn = Vec::new();
         let places = (0..count.min(PEER_DRAWS_MAX)).map(|taken| {

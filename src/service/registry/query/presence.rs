@@ -67,7 +67,8 @@ impl Registry {
     /// partner.
     fn has_others_present(&self, asker: &Account) -> bool {
         let mut members = self.chain_members(&asker.chain, Serial(0)).enumerate();
-        let waiting = self.chain(&asker.chain).into_iter().flat_map(|it| it.asks.clients());
+        let waiting =
+            self.index.chains.of_nodes(&asker.chain).into_iter().flat_map(|it| it.asks.clients());
         members.any(|(step, (_, it))| {
             step == PRESENCE_WALK_MAX || it.client != asker.client && it.is_present()
         }) || waiting.take(PRESENCE_WALK_MAX).any(|other| self.account_of(other).is_none())
@@ -76,7 +77,7 @@ impl Registry {
     /// Returns when the last other client stopped being present, given that none is present now. If
     /// there are too many clients to visit, it returns `now`.
     fn latest_absence(&self, asker: &Account, now: Timestamp) -> Option<Timestamp> {
-        let clients = &self.chain(&asker.chain)?.clients;
+        let clients = &self.index.chains.of_nodes(&asker.chain)?.clients;
         if clients.len() > PRESENCE_WALK_MAX as u64 + 1 {
             return Some(now);
         }

@@ -1,6 +1,9 @@
-//! A page of one chain, for the status page and the CLI. A chain may have millions of clients, so
-//! only a window of them is listed. Gaps and cut-off runs are reported for the whole chain. This
+//! A page of one room, for the status page and the CLI. A room may have millions of clients, so
+//! only a window of them is listed. Gaps and cut-off runs are reported for the whole room. This
 //! window is unrelated to the time windows of the rules.
+//!
+//! A room with both kinds of client is listed as one sequence: the path of its nodes, and then the
+//! path of its plain JSON clients.
 
 use crate::{
     base::ids::{ChainName, Endpoint, Part, Timestamp},
@@ -16,10 +19,10 @@ const GAPS_MAX: usize = 200;
 /// The most clients with an unlinked head that are examined in the search for gaps.
 const UNLINKED_HEADS_MAX: usize = 10 * GAPS_MAX;
 
-/// Selects the part of a chain that a [`Window`] shows.
+/// Selects the part of a room that a [`Window`] shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WindowEntry {
-    /// At the beginning of the path.
+    /// At the beginning of the first path.
     Start,
     /// Around this client, in its run.
     Around(Serial),
@@ -31,19 +34,21 @@ pub enum WindowEntry {
     After(Serial),
 }
 
-/// A page of one chain's clients, with a summary of the whole chain.
+/// A page of one room's clients, with a summary of the whole room.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
-    /// The totals of the whole chain.
+    /// The totals of the whole room.
     pub totals: ChainTotals,
-    /// The first and the last client of the run that is shown, if there is any.
+    /// The first and the last client of the paths, or of the cut-off run that is shown.
     pub ends: Option<(Serial, Serial)>,
+    /// The last client of each path.
+    pub tips: Vec<Serial>,
     /// The clients of the path whose heads are not linked with the next client, and should be. At
     /// most 200 are listed.
     pub gaps: Vec<Serial>,
     /// The runs that are cut off. At most 200 are listed.
     pub cut_off: Vec<CutOff>,
-    /// Whether the run has further clients before this window, and after it.
+    /// Whether there are further clients before this window, and after it.
     pub beyond: (bool, bool),
     /// The clients in it, in the order of the run.
     pub clients: Vec<Serial>,
@@ -62,27 +67,62 @@ pub struct CutOff {
     pub cut: Cut,
 }
 
-impl Registry {
-    /// Returns a window of at most `max` clients; `None` if there is no such chain. Takes time in
-    /// proportion to `max`.
-    pub fn window(&self, chain: &ChainName, place: WindowEntry, max: usize) -> Option<Window> {
-        let chain = self.index.chains.get(chain)?;
-        let walk = |from: Option<Serial>, part: Part, count: usize| {
-            let next = |at: &Serial| chain.neighbour(*at, part);
-            std::iter::successors(from, next).take(count).collect::<Vec<_>>()
-        };
-        let before = |at: Serial, count: usize| {
-            let mut clients = walk(chain.neighbour(at, Part::Tail), Part::Tail, count);
+/// The chains of a room, whose paths are listed one after the other.
+struct Listing<'a>(Vec<&'a Chain>);
+
+/// A client, with the index of its chain in a [`Listing`].
+type Listed = (usize, Serial);
+
+impl Listing<'_> {
+    /// Returns the position of a serial. The chain of a removed client is unknown, so it is assumed
+    /// to be the first that a walk in the direction of `part` passes, lest the walk skip it.
+    fn locate(&self, serial: Serial, part: Part) -> Listed {
+        let holder = self.0.iter().position(|chain| chain.clients.contains(serial));
+        (holder.unwrap_or(if part == Part::Head { 0 } else { self.0.len() - 1 }), serial)
+    }
+
+    /// Returns the first and the last client of each path.
+    fn paths(&self) -> impl DoubleEndedIterator<Item = [Listed; 2]> {
+        let paths = self.0.iter().enumerate();
+        paths.filter_map(|(at, chain)| Some(<[_; 2]>::from(chain.path_ends()?).map(|it| (at, it))))
+    }
+
+    /// Returns the next client in the direction that `part` faces. A path continues with the path
+    /// of the other chain.
+    fn next(&self, (at, serial): Listed, part: Part) -> Option<Listed> {
+        let chain = self.0[at];
+        let neighbour = chain.neighbour(serial, part).map(|next| (at, next));
+        if neighbour.is_some() || self.is_cut_off((at, serial)) {
+            return neighbour;
+        }
+        match part {
+            Part::Head => self.paths().map(|[first, _]| first).find(|first| first.0 > at),
+            Part::Tail => self.paths().map(|[_, last]| last).rfind(|last| last.0 < at),
+        }
+    }
+
+    fn is_cut_off(&self, (at, serial): Listed) -> bool {
+        self.0[at].clients.contains(serial) && !self.0[at].is_path(serial)
+    }
+
+    fn walk(&self, from: Option<Listed>, part: Part, count: usize) -> Vec<Listed> {
+        std::iter::successors(from, |at| self.next(*at, part)).take(count).collect()
+    }
+
+    fn clients(&self, place: WindowEntry, max: usize) -> Vec<Listed> {
+        let beside = |at, part| self.next(self.locate(at, part), part);
+        let before = |at, count| {
+            let mut clients = self.walk(beside(at, Part::Tail), Part::Tail, count);
             clients.reverse();
             clients
         };
-        let from = |at: Serial, count: usize| {
-            let here = chain.clients.contains(at).then_some(at);
-            walk(here.or_else(|| chain.neighbour(at, Part::Head)), Part::Head, count)
+        let from = |at, count| {
+            let here =
+                Some(self.locate(at, Part::Head)).filter(|it| self.0[it.0].clients.contains(at));
+            self.walk(here.or_else(|| beside(at, Part::Head)), Part::Head, count)
         };
-        let path = chain.path_ends();
-        let clients = match place {
-            WindowEntry::Start => walk(path.map(|(first, _)| first), Part::Head, max),
+        match place {
+            WindowEntry::Start => self.walk(self.paths().next().map(|it| it[0]), Part::Head, max),
             WindowEntry::Around(at) => {
                 let mut clients = before(at, max / 2);
                 clients.extend(from(at, max - clients.len()));
@@ -90,32 +130,49 @@ impl Registry {
             }
             WindowEntry::Before(at) => before(at, max),
             WindowEntry::From(at) => from(at, max),
-            WindowEntry::After(at) => walk(chain.neighbour(at, Part::Head), Part::Head, max),
-        };
-        let ends = match clients.first() {
-            Some(first) => chain.ends(*first),
-            None => path,
-        };
-        let beyond = |end: Option<&Serial>, part| {
-            end.is_some_and(|end| chain.neighbour(*end, part).is_some())
-        };
-        Some(Window {
-            totals: chain.totals(),
-            ends,
-            gaps: self.gaps(chain),
-            cut_off: self.runs_cut_off(chain),
-            beyond: (beyond(clients.first(), Part::Tail), beyond(clients.last(), Part::Head)),
-            clients,
-        })
+            WindowEntry::After(at) => self.walk(beside(at, Part::Head), Part::Head, max),
+        }
     }
 
-    /// Returns the clients of the path that precede a broken link, up to [`GAPS_MAX`].
-    fn gaps(&self, chain: &Chain) -> Vec<Serial> {
-        let is_gap = |serial: &Serial| {
-            let after = chain.neighbour(*serial, Part::Head);
-            after.is_some_and(|after| !chain.marked.contains(after)) && chain.is_path(*serial)
-        };
-        chain.unlinked_heads.iter().take(UNLINKED_HEADS_MAX).filter(is_gap).take(GAPS_MAX).collect()
+    /// Returns the first and the last client of what a window that begins at `first` is part of.
+    fn ends(&self, first: Option<Listed>) -> Option<(Serial, Serial)> {
+        match first.filter(|first| self.is_cut_off(*first)) {
+            Some((at, serial)) => self.0[at].ends(serial),
+            None => Some((self.paths().next()?[0].1, self.paths().next_back()?[1].1)),
+        }
+    }
+}
+
+/// Returns the clients of the path that precede a broken link.
+fn gaps(chain: &Chain) -> impl Iterator<Item = Serial> {
+    let is_gap = |serial: &Serial| {
+        let after = chain.neighbour(*serial, Part::Head);
+        after.is_some_and(|after| !chain.marked.contains(after)) && chain.is_path(*serial)
+    };
+    chain.unlinked_heads.iter().take(UNLINKED_HEADS_MAX).filter(is_gap)
+}
+
+impl Registry {
+    /// Returns a window of at most `max` clients; `None` if the room has no client. Takes time in
+    /// proportion to `max`.
+    pub fn window(&self, room: &ChainName, place: WindowEntry, max: usize) -> Option<Window> {
+        let listing = Listing(self.index.chains.of_room(room).collect());
+        if listing.0.is_empty() {
+            return None;
+        }
+        let clients = listing.clients(place, max);
+        let beyond =
+            |end: Option<&Listed>, part| end.is_some_and(|end| listing.next(*end, part).is_some());
+        let chains = || listing.0.iter().copied();
+        Some(Window {
+            totals: self.index.chains.totals(room),
+            ends: listing.ends(clients.first().copied()),
+            tips: listing.paths().map(|[_, (_, tip)]| tip).collect(),
+            gaps: chains().flat_map(gaps).take(GAPS_MAX).collect(),
+            cut_off: chains().flat_map(|it| self.runs_cut_off(it)).take(GAPS_MAX).collect(),
+            beyond: (beyond(clients.first(), Part::Tail), beyond(clients.last(), Part::Head)),
+            clients: clients.into_iter().map(|(_, serial)| serial).collect(),
+        })
     }
 
     fn runs_cut_off(&self, chain: &Chain) -> Vec<CutOff> {
@@ -140,21 +197,20 @@ impl Registry {
 
     /// Returns the neighbour in its run that a client's socket faces.
     pub fn neighbour(&self, serial: Serial, part: Part) -> Option<Serial> {
-        let chain = &self.client(serial)?.chain;
-        self.index.chains.get(chain)?.neighbour(serial, part)
+        self.index.chains.of_client(self.client(serial)?)?.neighbour(serial, part)
     }
 
     /// Returns whether a client is in the path of its chain.
     pub fn is_path(&self, serial: Serial) -> bool {
         let client = self.client(serial);
-        let chain = client.and_then(|client| self.index.chains.get(&client.chain));
+        let chain = client.and_then(|client| self.index.chains.of_client(client));
         chain.is_some_and(|chain| chain.is_path(serial))
     }
 
     /// If a waiting socket is an end of a gap, returns the client at the other end, and when the
     /// gap's window ends. The silent clients between the two are cut off at that time.
     pub fn gathering(&self, serial: Serial, part: Part) -> Option<(Serial, Timestamp)> {
-        let chain = self.index.chains.get(&self.client(serial)?.chain)?;
+        let chain = self.index.chains.of_client(self.client(serial)?)?;
         let facing =
             chain.across_gap((serial, part)).filter(|_| chain.asks.contains(&(serial, part)))?;
         let left = if part == Part::Head { serial } else { facing };

@@ -116,7 +116,7 @@ impl Registry {
             return;
         };
         // This decides whether the next client's waiting tail may count as first (rule 12).
-        self.index.unsettled.insert((client.chain.clone(), serial));
+        self.index.unsettled.insert((client.chain_key(), serial));
         self.edit_client(serial, |client| {
             client.is_abandoned = is_abandoned;
             if is_abandoned {

@@ -126,7 +126,8 @@ impl Registry {
         let is_recent = |time| self.now().ms_since(time) < FAILOVER_GRACE_MS;
         let is_awaited =
             |it: &Client| !self.is_current_incarnation(it.session) && is_recent(it.refreshed);
-        let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
+        let clients =
+            self.index.chains.of_nodes(chain).into_iter().flat_map(|known| known.clients.iter());
         self.rules().awaits_members_of_closed_rooms()
             && self.image.meta.recovery_until.is_some_and(is_recent)
             && clients.enumerate().any(|(step, client)| {
@@ -141,7 +142,7 @@ impl Registry {
     }
 
     pub(crate) fn member_count(&self, chain: &ChainName) -> u64 {
-        self.chain(chain).map_or(0, |known| known.ranks.len())
+        self.index.chains.of_nodes(chain).map_or(0, |known| known.ranks.len())
     }
 
     /// Clears the closed flag of a room that has no members left. Otherwise the room would count as

@@ -9,9 +9,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     base::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr},
     registry::{
-        AfterSend, Cause, Client, CloseReason, DepartureReason, EventKind, LinkedBy, Message,
-        Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent, Request, Rules,
-        Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS, record::LinkFailure,
+        AfterSend, Cause, ChainKey, ChainKind, Client, CloseReason, DepartureReason, EventKind,
+        LinkedBy, Message, Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent,
+        Request, Rules, Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS,
+        record::LinkFailure,
     },
 };
 
@@ -47,7 +48,13 @@ impl Registry {
         if self.bars_legacy(chain) {
             return self.refuse(session, Refusal::BadToken, sockets);
         }
-        self.open_deserted_room(chain);
+        let kind = if self.rules().separates_kinds() {
+            ChainKind::Plain
+        } else {
+            self.open_deserted_room(chain);
+            ChainKind::Nodes
+        };
+        let chain = &ChainKey::new(chain, kind);
         // Rule 3: any client that still holds one of these sockets is replaced by the newcomer.
         let replaced: BTreeSet<Serial> = holders.into_iter().flatten().collect();
         // A replacement frees its own place in the quota, so only a plain join may have to evict.
@@ -75,7 +82,7 @@ impl Registry {
     pub(in crate::registry) fn join(
         &mut self,
         (session, source): (SessionId, Source),
-        chain: &ChainName,
+        chain: &ChainKey,
         (head, tail): (&HeadAddr, &TailAddr),
         partners: [Option<Socket>; 2],
     ) -> Serial {
@@ -96,7 +103,8 @@ impl Registry {
             what: EventKind::Joined,
         });
         let serial = self.insert(Record::Client(Client {
-            chain: self.index.chains.name(chain),
+            chain: self.index.chains.of_kind(chain.kind).name(&chain.room),
+            kind: chain.kind,
             head: head.clone(),
             tail: tail.clone(),
             source,
@@ -108,7 +116,7 @@ impl Registry {
             head_side,
             tail_side,
         }));
-        self.update_room_retention(chain);
+        self.update_room_retention(&chain.room);
         serial
     }
 
@@ -249,9 +257,9 @@ impl Registry {
         }
     }
 
-    /// Removes all clients of a chain, and closes their sessions.
+    /// Removes all clients of a room, and closes their sessions.
     pub(in crate::registry) fn drop_clients(&mut self, chain: &ChainName) {
-        let clients = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
+        let clients = self.index.chains.of_room(chain).flat_map(|known| known.clients.iter());
         for client in clients.collect::<Vec<_>>() {
             self.end_membership(client, DepartureReason::Removed);
             self.forget_client(client, Cause::Forgotten, None);

@@ -35,7 +35,8 @@ impl Registry {
             }
         }
         clients.truncate(REMOVALS_MAX);
-        let remaining = self.chain(chain).into_iter().flat_map(|known| known.clients.iter());
+        let remaining =
+            self.index.chains.of_nodes(chain).into_iter().flat_map(|known| known.clients.iter());
         for session in Vec::from_iter(remaining.filter_map(|client| self.session_of(client))) {
             self.notify(session, RoomNotice::Removed(clients.clone()));
         }

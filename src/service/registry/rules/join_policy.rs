@@ -66,10 +66,16 @@ impl Registry {
         (self.connected(&request.chain) + reserved >= most).then_some(Refusal::ChainFull)
     }
 
-    /// Returns whether legacy clients may not join a chain.
+    /// Returns whether legacy clients may not join a room. A member's closing concerns only the
+    /// nodes, but a back end's or an operator's concerns everybody (rule 45).
     pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
+        let is_closed = if self.rules().separates_kinds() {
+            self.room(chain).is_some_and(|room| room.is_held)
+        } else {
+            self.is_closed(chain)
+        };
         self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy())
-            || self.is_closed(chain)
+            || is_closed
             || chain.seats().is_some()
     }
 

@@ -33,6 +33,7 @@ pub(super) mod repair;
 mod room;
 pub(super) mod run;
 mod seats;
+mod separation;
 pub(super) mod settle;
 pub(super) mod sign_in;
 pub(super) mod time;

@@ -23,6 +23,13 @@ impl Registry {
         id: &RepairId,
         orphan: &Socket,
     ) {
+        // As an unknown socket, a node's socket could be paired with a plain JSON client (rule 45).
+        let is_kept_by_node = |(it, _)| self.is_node(it) && !self.yields_sockets_to(it, source);
+        if self.rules().separates_kinds()
+            && self.find(orphan.endpoint()).is_some_and(is_kept_by_node)
+        {
+            return self.refuse(session, Refusal::NotOwner, [Some(orphan), None]);
+        }
         let owned = self.find_owned(source, orphan);
         if let Some((serial, _)) = owned {
             self.mark_active(serial, session);
@@ -204,14 +211,20 @@ impl Registry {
             return;
         }
         for socket in removed.sockets().into_iter().flatten() {
-            let naming = self.index.answers_by_partner.from((socket, Serial(0)));
-            let naming = naming.take_while(|(named, _)| *named == socket).map(|(_, serial)| serial);
-            // A remaining client keeps its responses, by which rule 25 recognises a delayed copy of
-            // its request.
-            let naming = naming.filter(|answer| !self.is_answer_for_client(*answer));
-            for answer in Vec::from_iter(self.answers_for(socket, removed.source).chain(naming)) {
+            for answer in Vec::from_iter(self.answers_for(socket, removed.source)) {
                 self.remove(answer);
             }
+            self.forget_answers_naming(socket);
+        }
+    }
+
+    /// Deletes the cached responses whose partner is `socket`. A client keeps its responses, by
+    /// which rule 25 recognises a delayed copy of its request.
+    pub(super) fn forget_answers_naming(&mut self, socket: Endpoint) {
+        let naming = self.index.answers_by_partner.from((socket, Serial(0)));
+        let naming = naming.take_while(|(named, _)| *named == socket).map(|(_, serial)| serial);
+        for answer in Vec::from_iter(naming.filter(|answer| !self.is_answer_for_client(*answer))) {
+            self.remove(answer);
         }
     }
 

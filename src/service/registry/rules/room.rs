@@ -185,11 +185,16 @@ impl Registry {
         }
     }
 
-    /// Starts the retention of a room whose chain has become empty, or cancels it if the chain has
-    /// a client again.
+    /// Returns whether a room's chain of nodes has a client.
+    pub(in crate::registry) fn has_nodes(&self, chain: &ChainName) -> bool {
+        self.index.chains.of_nodes(chain).is_some_and(|known| !known.clients.is_empty())
+    }
+
+    /// Starts the retention of a room whose chain of nodes has become empty, or cancels it if that
+    /// chain has a client again.
     pub(in crate::registry) fn update_room_retention(&mut self, chain: &ChainName) {
         let Some(room) = self.room(chain) else { return };
-        let is_empty = self.clients_of(chain) == 0;
+        let is_empty = !self.has_nodes(chain);
         if is_empty != room.empty_until.is_some() {
             let empty_until = is_empty.then(|| self.now().plus_ms(self.policy().retention_ms));
             self.store_room(Room { empty_until, ..room.clone() });

@@ -8,15 +8,15 @@
 //! - the first section of each cut-off run stores why the run was cut off.
 
 use crate::{
-    base::ids::{ChainName, Part},
+    base::ids::Part,
     registry::{
-        Cause, Cut, EventKind, Record, Registry, RegistryEvent, Section, Serial,
+        Cause, ChainKey, Cut, EventKind, Record, Registry, RegistryEvent, Section, Serial,
         index::{path::Chain, sections::SectionId},
     },
 };
 
 impl Registry {
-    pub(in crate::registry) fn chain(&self, chain: &ChainName) -> Option<&Chain> {
+    pub(in crate::registry) fn chain(&self, chain: &ChainKey) -> Option<&Chain> {
         self.index.chains.get(chain)
     }
 
@@ -33,7 +33,7 @@ impl Registry {
     }
 
     /// Sets the section that follows `id` in its run. With `None`, the run ends at `id`.
-    fn set_next(&mut self, id: SectionId, next: Option<SectionId>) {
+    pub(super) fn set_next(&mut self, id: SectionId, next: Option<SectionId>) {
         if self.section(id).is_some_and(|section| section.next != next) {
             // Use two steps, so that the index splits off the old successor before it joins the new
             // successor.
@@ -45,10 +45,11 @@ impl Registry {
     /// Returns the section that covers the serial `first` and has no client before it. If the
     /// covering section has earlier clients, it is split at `first`. Returns `None` if no section
     /// covers that serial.
-    fn section_from(&mut self, chain: &ChainName, first: Serial) -> Option<SectionId> {
+    fn section_from(&mut self, chain: &ChainKey, first: Serial) -> Option<SectionId> {
         if self.chain(chain)?.sections.is_empty() {
             let whole = Section {
-                chain: chain.clone(),
+                chain: chain.room.clone(),
+                kind: chain.kind,
                 first: Serial(0),
                 last: None,
                 next: None,
@@ -65,7 +66,8 @@ impl Registry {
         self.set_next(id, None);
         self.edit_section(id, |section| section.last = Some(Serial(first.0 - 1)));
         let rest = self.insert(Record::Section(Section {
-            chain: chain.clone(),
+            chain: chain.room.clone(),
+            kind: chain.kind,
             first,
             last: section.last,
             next: None,
@@ -80,7 +82,7 @@ impl Registry {
     /// in the same run, and must not be linked with the clients outside this range.
     pub(in crate::registry) fn cut(
         &mut self,
-        chain: &ChainName,
+        chain: &ChainKey,
         first: Serial,
         last: Serial,
         cause: Cause,
@@ -124,7 +126,7 @@ impl Registry {
     }
 
     /// Reattaches the cut-off run that contains the client `of` behind the tip.
-    pub(in crate::registry) fn reattach_run(&mut self, chain: &ChainName, of: Serial) {
+    pub(in crate::registry) fn reattach_run(&mut self, chain: &ChainKey, of: Serial) {
         let Some(known) = self.chain(chain) else { return };
         let (Some(section), Some(open)) = (known.sections.find(of), known.sections.open()) else {
             return;
@@ -162,7 +164,7 @@ impl Registry {
     /// section in `ends`, its client nearest to the cut and both ends of its run.
     fn unsettle_ends(
         &mut self,
-        chain: &ChainName,
+        chain: &ChainKey,
         also: Serial,
         ends: impl Iterator<Item = (SectionId, Part)>,
     ) {
@@ -180,7 +182,7 @@ impl Registry {
     /// Drops a section that has no client, unless it takes newcomers.
     pub(in crate::registry) fn drop_if_empty(
         &mut self,
-        chain: &ChainName,
+        chain: &ChainKey,
         section: Option<SectionId>,
     ) {
         let Some(id) = section else { return };
@@ -208,7 +210,7 @@ impl Registry {
 
     /// Merges a section with each section that is adjacent to it both in the run and in the order
     /// of serials. This keeps the number of sections small.
-    fn merge_beside(&mut self, chain: &ChainName, id: SectionId) {
+    fn merge_beside(&mut self, chain: &ChainKey, id: SectionId) {
         let merges = |known: &Chain, id: SectionId| {
             let [_, after] = known.sections.beside(known.sections.range(id).0);
             after.filter(|after| known.sections.after(id) == Some(*after))
@@ -234,7 +236,7 @@ impl Registry {
     }
 
     /// Removes the remaining sections and the index of a chain that has no client.
-    pub(in crate::registry) fn drop_chain(&mut self, chain: &ChainName) {
+    pub(in crate::registry) fn drop_chain(&mut self, chain: &ChainKey) {
         while let Some(open) = self.chain(chain).and_then(|known| known.sections.open()) {
             // A cut-off run may have left sections of its own.
             if let Some(before) = self.chain(chain).and_then(|known| known.sections.before(open)) {
@@ -242,12 +244,12 @@ impl Registry {
             }
             self.remove(open);
         }
-        self.index.chains.remove(chain);
+        self.index.chains.of_kind_mut(chain.kind).remove(&chain.room);
     }
 
     fn note_run(
         &mut self,
-        chain: &ChainName,
+        chain: &ChainKey,
         first: Serial,
         last: Serial,
         what: impl FnOnce(u64) -> EventKind,
@@ -262,7 +264,7 @@ impl Registry {
 
     /// Returns why a client is cut off; `None` if it is in the path.
     pub fn cut_of(&self, serial: Serial) -> Option<&Cut> {
-        let known = self.chain(&self.client(serial)?.chain)?;
+        let known = self.index.chains.of_client(self.client(serial)?)?;
         let (first, _) = known.sections.ends(known.sections.find(serial)?);
         self.section(first)?.cut.as_ref()
     }

@@ -63,7 +63,11 @@ impl Registry {
         }
         let is_former =
             |it: &Serial| self.account_of(*it).is_some_and(|it| it.membership.is_none());
-        let oldest = self.chain(chain).and_then(|known| known.clients.iter().find(is_former));
+        let oldest = self
+            .index
+            .chains
+            .of_nodes(chain)
+            .and_then(|known| known.clients.iter().find(is_former));
         self.dismiss(chain, Vec::from_iter(oldest), Self::remember_displacement);
     }
 

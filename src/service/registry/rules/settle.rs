@@ -14,17 +14,17 @@
 //! tail, and `known` is the index of their chain.
 
 use crate::{
-    base::ids::{ChainName, Part, RepairId, Timestamp},
+    base::ids::{Part, RepairId, Timestamp},
     registry::{
-        Cause, Client, CloseReason, EventKind, LinkedBy, Past, PendingRef, PendingRequest, Record,
-        Registry, RegistryEvent, Request, Rules, Serial, Side, index::timers::Timer,
-        policy::SHORT_LINK_MS, record::LinkFailure,
+        Cause, ChainKey, Client, CloseReason, EventKind, LinkedBy, Past, PendingRef,
+        PendingRequest, Record, Registry, RegistryEvent, Request, Rules, Serial, Side,
+        index::timers::Timer, policy::SHORT_LINK_MS, record::LinkFailure,
     },
 };
 
 /// A request that is *free*, meaning that it may be paired by its repair id (rule 11). The key
 /// holds the id, the chain of the request's client (`None` for a caller), and the request.
-type FreeKey = (RepairId, Option<ChainName>, PendingRef);
+type FreeKey = (RepairId, Option<ChainKey>, PendingRef);
 
 /// The most clients in an *obstacle* (rule 8): clients between two waiting sockets that are cut off
 /// even if they are waiting too.
@@ -83,13 +83,13 @@ impl Registry {
     /// Marks a client's position as unsettled.
     pub(in crate::registry) fn unsettle_client(&mut self, serial: Serial) {
         if let Some(client) = self.client(serial) {
-            let chain = client.chain.clone();
+            let chain = client.chain_key();
             self.index.unsettled.insert((chain, serial));
         }
     }
 
     /// Applies the rules around the position `place`. The client there may have been removed.
-    fn settle_place(&mut self, chain: &ChainName, place: Serial) {
+    fn settle_place(&mut self, chain: &ChainKey, place: Serial) {
         // When a whole chain is dropped, settling its first position removes the chain's index. The
         // other positions may still have windows to close.
         let Some(known) = self.chain(chain) else { return self.close_windows(place) };
@@ -159,7 +159,7 @@ impl Registry {
     }
 
     /// Cancels the window of each socket at `place` that is not waiting.
-    fn close_windows_of_silent(&mut self, chain: &ChainName, place: Serial) {
+    fn close_windows_of_silent(&mut self, chain: &ChainKey, place: Serial) {
         let asks =
             |part| self.chain(chain).is_some_and(|known| known.asks.contains(&(place, part)));
         let (tail, head) = (asks(Part::Tail), asks(Part::Head));
@@ -173,7 +173,7 @@ impl Registry {
 
     /// Rule 6: the path's first client has no predecessor, so its tail stops waiting by CONNECT. A
     /// RECONNECT keeps waiting, because its repair id may still match.
-    fn exempt_the_first(&mut self, chain: &ChainName) {
+    fn exempt_the_first(&mut self, chain: &ChainKey) {
         let Some((first, _)) = self.chain(chain).and_then(|known| known.path_ends()) else {
             return;
         };
@@ -193,14 +193,14 @@ impl Registry {
     }
 
     /// Rules 5, 8, 9 and 31: settles a waiting head, and sets or cancels its window.
-    fn settle_head(&mut self, chain: &ChainName, left: Serial) {
+    fn settle_head(&mut self, chain: &ChainKey, left: Serial) {
         let deadline = self.settle_gap(chain, left);
         self.index.set_window(Timer::Gather(left), deadline);
     }
 
     /// Links the waiting head of `left`, or cuts off the clients after it, if a rule allows that
     /// now. Otherwise returns the end of its gather window or hold-down, if it has either.
-    fn settle_gap(&mut self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
+    fn settle_gap(&mut self, chain: &ChainKey, left: Serial) -> Option<Timestamp> {
         if self.cut_deserted(chain, left, Part::Head) {
             return None;
         }
@@ -265,7 +265,7 @@ impl Registry {
     /// Rule 31: returns when the clients after the waiting head of `left` are cut off, so that
     /// `left` becomes the tip. That applies if the next client is absent and no later socket of the
     /// path waits.
-    fn lost_end_deadline(&self, chain: &ChainName, left: Serial) -> Option<Timestamp> {
+    fn lost_end_deadline(&self, chain: &ChainKey, left: Serial) -> Option<Timestamp> {
         let known = self.chain(chain).filter(|_| self.rules() >= Rules::V6)?;
         let next = known.neighbour(left, Part::Head)?;
         let at = PendingRef::Side(left, Part::Head);
@@ -292,7 +292,7 @@ impl Registry {
     /// Rule 8: cuts off the client that a waiting socket faces, if that client is *deserted*: it is
     /// silent, has no partner, and has lost a partner. The path's first client stays, because no
     /// earlier client could be linked past it. Returns whether the client was cut off.
-    fn cut_deserted(&mut self, chain: &ChainName, serial: Serial, part: Part) -> bool {
+    fn cut_deserted(&mut self, chain: &ChainKey, serial: Serial, part: Part) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let Some(lost) = known.neighbour(serial, part) else { return false };
         let is_lost = self.client(lost).is_some_and(|client| client.is_idle() && !client.is_new());
@@ -309,7 +309,7 @@ impl Registry {
     /// after it, and links it with the tail beyond them, if there is such a tail.
     pub(in crate::registry) fn expire_head_window(&mut self, left: Serial) {
         self.index.set_window(Timer::Gather(left), None);
-        let Some(chain) = self.client(left).map(|client| client.chain.clone()) else { return };
+        let Some(chain) = self.client(left).map(|client| client.chain_key()) else { return };
         let Some(known) = self.chain(&chain) else { return };
         let Some(right) = known.across_gap((left, Part::Head)) else {
             if self.lost_end_deadline(&chain, left).is_some()
@@ -452,7 +452,7 @@ impl Registry {
     /// Rule 7: a hold-down applies only while there is a client beyond the neighbour. So a change
     /// at `place` can start or end a hold-down between the two clients before it, or between the
     /// two clients after it.
-    fn settle_hold_downs_around(&mut self, chain: &ChainName, place: Serial) {
+    fn settle_hold_downs_around(&mut self, chain: &ChainKey, place: Serial) {
         let known = self.chain(chain).filter(|known| known.hold_downs > 0);
         let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
         let before = known.neighbour(place, Part::Tail);
@@ -473,7 +473,7 @@ impl Registry {
     /// Rule 8: cuts off an obstacle near `place`, and returns whether there was an obstacle. The
     /// clients of an obstacle may be waiting themselves, so its ends need not be the nearest
     /// waiting sockets. Therefore this tries every head that is close enough to be affected.
-    fn cut_obstacle_around(&mut self, chain: &ChainName, place: Serial) -> bool {
+    fn cut_obstacle_around(&mut self, chain: &ChainKey, place: Serial) -> bool {
         let Some(known) = self.chain(chain).filter(|known| known.hold_downs > 0) else {
             return false;
         };
@@ -487,7 +487,7 @@ impl Registry {
     /// That requires that this head and the tail beyond have both given up on them, and that at
     /// least one of the two has a hold-down. It does not matter if the obstacle's clients are
     /// waiting too: their relinks are what has kept the chain split.
-    fn cut_obstacle(&mut self, chain: &ChainName, left: Serial) -> bool {
+    fn cut_obstacle(&mut self, chain: &ChainKey, left: Serial) -> bool {
         let Some(known) = self.chain(chain) else { return false };
         let behind = |at: Serial| known.neighbour(at, Part::Head);
         let Some(first) = behind(left) else { return false };
@@ -543,7 +543,7 @@ impl Registry {
     }
 
     /// Rules 10 and 12: settles a waiting tail, and sets or cancels its window.
-    fn settle_tail(&mut self, chain: &ChainName, serial: Serial) {
+    fn settle_tail(&mut self, chain: &ChainKey, serial: Serial) {
         let deadline = self.settle_tail_window(chain, serial);
         self.index.set_window(Timer::Front(serial), deadline);
     }
@@ -551,7 +551,7 @@ impl Registry {
     /// Applies the immediate rules to a waiting tail, and returns the end of its window, if any. A
     /// tail at the end of a gap normally has no window of its own, because the head's gather window
     /// closes the gap.
-    fn settle_tail_window(&mut self, chain: &ChainName, serial: Serial) -> Option<Timestamp> {
+    fn settle_tail_window(&mut self, chain: &ChainKey, serial: Serial) -> Option<Timestamp> {
         let at = PendingRef::Side(serial, Part::Tail);
         if self.pending_request(at).is_none() || self.cut_deserted(chain, serial, Part::Tail) {
             return None;
@@ -593,7 +593,7 @@ impl Registry {
     /// (rule 10).
     pub(in crate::registry) fn expire_tail_window(&mut self, serial: Serial) {
         self.index.set_window(Timer::Front(serial), None);
-        let Some(chain) = self.client(serial).map(|client| client.chain.clone()) else { return };
+        let Some(chain) = self.client(serial).map(|client| client.chain_key()) else { return };
         let Some(known) = self.chain(&chain) else { return };
         if known.is_path(serial) {
             self.edit_client(serial, |client| client.is_marked = true);
@@ -614,8 +614,10 @@ impl Registry {
     }
 
     /// Rule 10: records whether the client at `place` ends a cut-off run and has a waiting head.
-    fn settle_run_end(&mut self, chain: &ChainName, place: Serial) {
-        let Some(known) = self.index.chains.get_mut(chain) else { return };
+    fn settle_run_end(&mut self, chain: &ChainKey, place: Serial) {
+        let Some(known) = self.index.chains.of_kind_mut(chain.kind).get_mut(&chain.room) else {
+            return;
+        };
         let waits = known.asks.contains(&(place, Part::Head))
             && !known.is_path(place)
             && known.ends(place).is_some_and(|(_, last)| last == place);
@@ -628,7 +630,7 @@ impl Registry {
 
     /// Rule 10: reattaches a cut-off run whose last head is waiting, unless the tip's head is
     /// waiting too. A newcomer brings only one tail, so it could not serve both heads.
-    fn settle_tip(&mut self, chain: &ChainName) {
+    fn settle_tip(&mut self, chain: &ChainKey) {
         let Some(known) = self.chain(chain) else { return };
         let waiting = known.waiting_run();
         let Some((_, tip)) = known.path_ends() else {
@@ -654,7 +656,7 @@ impl Registry {
         let (chain, free_at) = match at {
             PendingRef::Caller(_) => (None, Some(now)),
             PendingRef::Side(serial, part) => {
-                let chain = self.client(serial)?.chain.clone();
+                let chain = self.client(serial)?.chain_key();
                 let has_gap = self.chain(&chain)?.across_gap((serial, part)).is_some();
                 let free_at = self.pending_request(at)?.since.plus_ms(self.policy().gather_ms);
                 (Some(chain), (!has_gap).then_some(free_at))

@@ -16,10 +16,10 @@ use crate::{
         seats::ChainNameExt as _,
     },
     registry::{
-        Account, AfterSend, Attributes, BoundKeys, Cause, CheckedSignIn, Client, CloseReason,
-        ConnectionState, DepartureReason, EventKind, Grace, Grants, LastSent, LinkedBy, Message,
-        Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record, Refusal, Registry,
-        RoomNotice, Serial, SessionEffect, Side, SignIn, UnlinkedReason, index::path::Chain,
+        Account, AfterSend, Attributes, BoundKeys, Cause, ChainKey, ChainKind, CheckedSignIn,
+        Client, CloseReason, ConnectionState, DepartureReason, EventKind, Grace, Grants, LastSent,
+        LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record,
+        Refusal, Registry, RoomNotice, Serial, SessionEffect, Side, SignIn, UnlinkedReason,
     },
 };
 
@@ -31,6 +31,10 @@ impl Registry {
     pub fn account_of(&self, client: Serial) -> Option<&Account> {
         let record = self.image.records.get(self.index.accounts.of(client)?)?;
         if let Record::Account(account) = record { Some(account) } else { None }
+    }
+
+    pub(in crate::registry) fn is_node(&self, client: Serial) -> bool {
+        self.index.accounts.of(client).is_some()
     }
 
     /// Returns the session of a protocol 2 client, if it is connected.
@@ -166,7 +170,7 @@ impl Registry {
         if known.is_none() && rivals.is_empty() {
             self.open_deserted_room(chain);
             if replaced.is_empty() {
-                self.admit_client(*source, *session, chain);
+                self.admit_client(*source, *session, &ChainKey::new(chain, ChainKind::Nodes));
             }
         }
         self.dismiss(chain, rivals, Self::remember_replacement);
@@ -211,7 +215,11 @@ impl Registry {
 
     /// Converts a legacy client to protocol 2, if the request names both of its sockets and may
     /// take them. It is then the same program, so it keeps its position and its partners (rule 21).
+    /// From version 14 on, those are in the wrong chain, so the node replaces the client instead.
     fn adopt_legacy_client(&mut self, request: &SignIn) -> Option<Serial> {
+        if self.rules().separates_kinds() {
+            return None;
+        }
         let SignIn { source, chain, head, tail, secret, .. } = request;
         let (client, part) = self.find(head.0.endpoint())?;
         let is_same = part == Part::Head
@@ -247,12 +255,14 @@ impl Registry {
         user: Option<(&Arc<str>, Grants)>,
     ) {
         let SignIn { session, source, chain, head, tail, secret, seq, profile, .. } = request;
-        let gap = self.open_gap(chain);
-        let client = self.join((*session, *source), chain, (head, tail), [None, None]);
+        let key = ChainKey::new(chain, ChainKind::Nodes);
+        let gap = self.open_gap(&key);
+        let client = self.join((*session, *source), &key, (head, tail), [None, None]);
+        let chain = self.index.chains.of_kind(key.kind).name(chain);
         let membership = self.first_membership(client);
         self.insert(Record::Account(Box::new(Account {
             client,
-            chain: self.index.chains.name(chain),
+            chain: chain.clone(),
             secret: *secret,
             seq: *seq,
             session: Some(*session),
@@ -265,12 +275,12 @@ impl Registry {
             keys: keys.map(Box::new),
         })));
         if let Some((user, grants)) = user {
-            let (chain, user) = (self.index.chains.name(chain), Some(Arc::clone(user)));
+            let user = Some(Arc::clone(user));
             let attributes = Attributes { user, grants, ..Attributes::blank(client, chain) };
             self.insert(Record::Attributes(Box::new(attributes)));
         }
         self.welcome(client, *session, false);
-        self.close_gap(chain, gap, client);
+        self.close_gap(&key, gap, client);
     }
 
     /// Resumes a known client, possibly with new sockets or metadata. It keeps its position and its
@@ -394,11 +404,13 @@ impl Registry {
     }
 
     /// Handles STATUS: sends the totals of the session's chain. A session without a client gets the
-    /// totals of the default chain, which legacy clients use.
+    /// totals of the default room, which plain JSON clients use.
     pub(in crate::registry) fn send_status(&mut self, session: SessionId) {
         let client = self.index.accounts.at(session).and_then(|client| self.client(client));
-        let chain = client.map_or_else(ChainName::default, |client| client.chain.clone());
-        let totals = self.chain(&chain).map(Chain::totals).unwrap_or_default();
+        let totals = match client.and_then(|client| self.index.chains.of_client(client)) {
+            Some(chain) => chain.totals(),
+            None => self.index.chains.totals(&ChainName::default()),
+        };
         self.send_notification(session, Notification::Status(totals));
     }
 

@@ -5,8 +5,8 @@
 //! chain. No link ends for this, so a false report cannot displace a client.
 
 use crate::{
-    base::ids::{ChainName, Part},
-    registry::{Cause, LinkedBy, PendingRef, Registry, Serial},
+    base::ids::Part,
+    registry::{Cause, ChainKey, LinkedBy, PendingRef, Registry, Serial},
 };
 
 /// Two neighbours that a hold-down separates.
@@ -20,7 +20,7 @@ impl Registry {
     /// If the path's last gap is between unreachable neighbours, cuts off the later neighbour and
     /// all clients behind it, so that the next client joins in the gap. [`Self::close_gap`] must
     /// follow.
-    pub(in crate::registry) fn open_gap(&mut self, chain: &ChainName) -> Option<UnreachableGap> {
+    pub(in crate::registry) fn open_gap(&mut self, chain: &ChainKey) -> Option<UnreachableGap> {
         let known = self.chain(chain).filter(|known| known.hold_downs > 0)?;
         let (_, tip) = known.path_ends()?;
         let (later, Part::Tail) = known.next_request((tip, Part::Head), false)? else {
@@ -39,7 +39,7 @@ impl Registry {
     /// Reattaches the clients behind the newcomer. Its tail is linked first, as in any other join.
     pub(in crate::registry) fn close_gap(
         &mut self,
-        chain: &ChainName,
+        chain: &ChainKey,
         gap: Option<UnreachableGap>,
         newcomer: Serial,
     ) {

@@ -393,10 +393,13 @@ impl Script {
         text
     }
 
+    /// Draws a line for each chain. A room's nodes come before its plain JSON clients.
     fn draw(&self) -> String {
         let mut text = String::new();
-        for (name, chain) in self.registry.index.chains.iter() {
-            let _ = write!(text, "{}", if name.0.is_empty() { "chain:" } else { &name.0 });
+        let mut chains = Vec::from_iter(self.registry.index.chains.iter());
+        chains.sort_by(|a, b| a.0.cmp(&b.0));
+        for (ChainKey { room, .. }, chain) in chains {
+            let _ = write!(text, "{}", if room.0.is_empty() { "chain:" } else { &room.0 });
             let path = chain.path_ends().map(|(first, _)| first);
             self.draw_run(&mut text, chain, path);
             for front in chain.sections.fronts() {

@@ -4,8 +4,8 @@ use super::*;
 use crate::{
     base::ids::{Endpoint, HistoryId, OrphanAddr, Part, Source},
     registry::{
-        Account, BatchId, Cause, Command, Cut, JoinPolicy, LastSent, LinkedBy, Parting, Past,
-        PendingRef, Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn,
+        Account, BatchId, Cause, ChainKind, Command, Cut, JoinPolicy, LastSent, LinkedBy, Parting,
+        Past, PendingRef, Policy, ProbeState, Profile, Rules, SecretHash, Section, SignIn,
         UnlinkedReason,
     },
 };
@@ -130,6 +130,7 @@ fn ask(request: Request, line: ConnectionState) -> PendingRequest {
 fn client(head_side: Side, tail_side: Side) -> Record {
     Record::Client(Client {
         chain: ChainName("".into()),
+        kind: ChainKind::Nodes,
         head: HeadAddr(socket("192.0.2.1:1024")),
         tail: TailAddr(socket("[2001:db8::1]:7")),
         source: source(),
@@ -177,7 +178,7 @@ pub(super) fn records() -> Vec<(&'static str, Record)> {
     let endpoint: Endpoint = socket("192.0.2.1:5").endpoint();
     let section = |last, next, cut| {
         let (chain, first) = (ChainName("c".into()), Serial(11));
-        Record::Section(Section { chain, first, last, next, cut })
+        Record::Section(Section { chain, kind: ChainKind::Nodes, first, last, next, cut })
     };
     let cut = Cut { since: Timestamp(1000), cause: Cause::Silent };
     vec![
@@ -239,6 +240,20 @@ fn golden_bytes_of_version_3() {
         "meta",
         &crate::registry::Meta { rules, abandoned_retention_ms, ..Default::default() },
     );
+    page.close();
+}
+
+#[test]
+fn golden_bytes_of_version_14() {
+    let mut page = crate::golden::Page::open("../rules-14/storage.txt");
+    let kind = ChainKind::Plain;
+    let Record::Client(plain) = client(Side::Open(Past::New), Side::Open(Past::Lost)) else {
+        unreachable!("it is a client")
+    };
+    page.holds("record-client-plain", &(Serial(300), Record::Client(Client { kind, ..plain })));
+    let (chain, first) = (ChainName("c".into()), Serial(11));
+    let section = Section { chain, kind, first, last: None, next: None, cut: None };
+    page.holds("record-section-plain", &(Serial(301), Record::Section(section)));
     page.close();
 }
 

@@ -177,7 +177,9 @@ export function chain(chain, known) {
     const isPage = chain.pages?.includes(client.serial) ?? false;
     clientCard(row, client, isPage, known?.client?.serial === client.serial ? known.part : null);
     standing(row.querySelector(".standing"), client, chain);
-    join(row, client, next, chain.later);
+    // The nodes and the plain JSON clients each have a tip, and no link is due between the two paths.
+    if (chain.tips.includes(client.serial)) join(row, client, null, false);
+    else join(row, client, next, chain.later);
     transport(row.querySelector(".transport"), transports.get(client.serial));
   });
   sayOrHide(byId("begin"), beginWords(chain));

@@ -97,6 +97,10 @@ impl Sections {
         self.runs().slots.len()
     }
 
+    pub(in crate::registry) fn ids(&self) -> impl Iterator<Item = SectionId> + '_ {
+        self.runs().slots.keys().copied()
+    }
+
     /// Returns the section that has this serial in its range.
     pub(in crate::registry) fn find(&self, serial: Serial) -> Option<SectionId> {
         let Runs { forest, by_first, open, .. } = self.0.as_deref()?;

@@ -6,10 +6,10 @@
 //! and ranks the networks by their evictable entries.
 
 use crate::{
-    base::ids::{ChainName, QuotaKey, SessionId, Source},
+    base::ids::{QuotaKey, SessionId, Source},
     registry::{
-        Cause, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent, Serial,
-        index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
+        Cause, ChainKey, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent,
+        Serial, index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -85,7 +85,7 @@ impl Registry {
         &mut self,
         source: Source,
         session: SessionId,
-        chain: &ChainName,
+        chain: &ChainKey,
     ) {
         let bounds = (self.policy().clients_max, self.policy().clients_per_source_max);
         let victim = |registry: &Self, limit| {
@@ -108,7 +108,7 @@ impl Registry {
     /// most never-linked silent clients, or else with the most clients, so that a flood harms only
     /// its sender. Other criteria could be abused: a few connections can keep many clients waiting,
     /// and two hostile clients can get healthy clients reported or cut off.
-    fn client_to_evict(&self, source: Source, chain: &ChainName) -> Option<Serial> {
+    fn client_to_evict(&self, source: Source, chain: &ChainKey) -> Option<Serial> {
         let quotas = &self.index.client_quotas;
         // Spare the tip. If every source has one client, the tip is the newest and would always be
         // evicted, so no newcomer would ever find a client to link with.
