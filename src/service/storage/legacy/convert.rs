@@ -53,6 +53,7 @@ pub(super) fn record(old: Record) -> Option<registry::Record> {
         Record::Client(old) if old.is_out => return None,
         Record::Client(old) => registry::Record::Client(registry::Client {
             chain: old.chain,
+            kind: registry::ChainKind::default(),
             head: HeadAddr(old.head),
             tail: TailAddr(old.tail),
             source: Source::of(old.source),

@@ -169,6 +169,7 @@ fn record(random: &mut TestRng) -> Record {
         2 => Record::Caller(Caller { socket: socket(random), source, ask }),
         _ => Record::Client(Client {
             chain: ChainName("c".into()),
+            kind: <_>::default(),
             head: HeadAddr(socket(random)),
             tail: TailAddr(socket(random)),
             source,
