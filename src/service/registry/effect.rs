@@ -185,7 +185,7 @@ pub enum CloseReason {
 /// Why a request changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Refusal {
-    /// A socket of the request was registered from another source address.
+    /// A socket of the request belongs to another source address, or to a node.
     NotOwner,
     /// Protocol 2: another client uses this socket.
     AddressTaken(Part),

@@ -5,8 +5,7 @@ use super::{
 };
 use crate::base::ids::SessionId;
 
-/// The whole result of applying a proposal. It wraps [`Applied`], because adding fields or variants
-/// to that type and its parts would break the public API.
+/// The whole result of applying a proposal. [`Applied`] is the part about links.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ApplyOutcome {
@@ -52,7 +51,7 @@ impl MatchOutcome {
     }
 }
 
-/// An effect on a session that the released [`Effect`](super::Effect) has no variant for.
+/// An effect on a node's session that concerns no link: a signal, a refusal or a notice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SessionEffect {

@@ -12,8 +12,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct EventLog {
     events: VecDeque<Event>,
-    /// The notices with which rooms have refused or ended sessions. They are kept separately,
-    /// because adding variants to the public `Refusal` would break the API.
+    /// The notices with which rooms have refused or ended sessions. They say more than the
+    /// `Refusal` of the event.
     room_refusals: VecDeque<(SessionId, RoomNotice)>,
     capacity: usize,
 }

@@ -384,7 +384,7 @@ fn of_refusal(why: Refusal) -> &'static str {
              or is strict"
         }
         Refusal::ChainFull => "its chain has reached its limit of connected clients",
-        Refusal::NotOwner => "one of its sockets belongs to another source address",
+        Refusal::NotOwner => "one of its sockets belongs to another source address, or to a node",
         Refusal::TakenOver { .. } => "the client has since opened a newer connection",
     }
 }

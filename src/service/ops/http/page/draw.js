@@ -178,7 +178,7 @@ export function chain(chain, known) {
     clientCard(row, client, isPage, known?.client?.serial === client.serial ? known.part : null);
     standing(row.querySelector(".standing"), client, chain);
     // The nodes and the plain JSON clients each have a tip, and no link is due between the two paths.
-    if (chain.tips.includes(client.serial)) join(row, client, null, false);
+    if (chain.tips?.includes(client.serial)) join(row, client, null, false);
     else join(row, client, next, chain.later);
     transport(row.querySelector(".transport"), transports.get(client.serial));
   });
