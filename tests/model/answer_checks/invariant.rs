@@ -244,6 +244,25 @@ mod tests {
     }
 
     #[test]
+    fn version_14_ends_only_the_answers_that_name_a_node() {
+        let [socket, node, plain] =
+            [1, 2, 3].map(|port| Socket::parse(&format!("10.0.0.1:{port}")).unwrap().endpoint());
+        let source = Source::from(IpAddr::from([10, 0, 0, 1]));
+        for (rules, partner, ends) in [(14, node, true), (14, plain, false), (13, node, false)] {
+            let (applied, policy) = (Applied::default(), Policy::default());
+            let (mut told, seen) = (Told::default(), tick(&applied, &policy));
+            let (key, me) = ((RepairId("a".into()), socket, source), (socket, source, None));
+            told.v2_sockets.insert(node);
+            told.answers.insert(key.clone(), (partner, Timestamp(0)));
+            told.clock = 1;
+            told.facts.insert(me.clone(), Fact { partner, at: 1, by_id: false });
+            told.see(Seen { command: &Command::Raise { rules: Rules(rules) }, ..seen }).unwrap();
+            assert_eq!(told.in_force(&me), !ends, "{rules} {partner}");
+            assert_eq!(told.invariant_i4_retry(seen, SESSION, &key).is_ok(), ends);
+        }
+    }
+
+    #[test]
     fn a_retry_may_not_get_the_partner_of_an_offer_that_expired() {
         for (expires, expected) in [(false, None), (true, REFUSAL)] {
             let (mut told, mut applied) = (Told::default(), Applied::default());

@@ -257,6 +257,7 @@ impl Told {
             Command::SignIn(request) => self.gone = self.signed_in(seen, request),
             Command::SignInWithKeys(it) => self.gone = self.signed_in(seen, &it.request),
             Command::Leave { .. } | Command::Lose { .. } => self.invalidate_v2_links(),
+            Command::Raise { rules } if *rules >= Rules::V14 => self.separate_kinds(),
             Command::AcceptProbes(_)
             | Command::DropChain(_)
             | Command::Late(_)
@@ -348,6 +349,13 @@ impl Told {
     fn invalidate_v2_links(&mut self) {
         let theirs = self.facts.iter().filter(|(_, fact)| self.v2_sockets.contains(&fact.partner));
         self.invalidated_at.extend(theirs.map(|(key, _)| (key.clone(), self.clock)));
+    }
+
+    /// Ends the links with protocol 2 clients, and the cached answers that name them (rule 45).
+    fn separate_kinds(&mut self) {
+        self.invalidate_v2_links();
+        let theirs = self.answers.iter().filter(|(_, (it, _))| self.v2_sockets.contains(it));
+        self.deleted.extend(theirs.map(|(key, _)| key.clone()));
     }
 
     /// Records a RECONNECT, and invalidates the answers that it may end. Returns the clients that
