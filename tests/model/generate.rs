@@ -75,6 +75,8 @@ pub(crate) struct Weights {
     keys: bool,
     /// Whether the rules are raised to the newest version, whatever the fields above say.
     newest: bool,
+    /// With `newest`: whether the sequence runs under version 13 until a random step.
+    upgrades: bool,
 }
 
 /// The commands of honest clients and an honest operator.
@@ -100,6 +102,7 @@ pub(crate) const HONEST: Weights = Weights {
     outages: false,
     keys: false,
     newest: false,
+    upgrades: false,
 };
 
 /// Every kind of command, often with mismatched sockets, sources and chains.
@@ -125,6 +128,7 @@ pub(crate) const ANYTHING: Weights = Weights {
     outages: false,
     keys: false,
     newest: false,
+    upgrades: false,
 };
 
 /// Small limits and short timeouts, so that tables fill up and deadlines pass.
@@ -155,6 +159,7 @@ pub(crate) const RUNS: Weights = Weights {
     outages: false,
     keys: false,
     newest: false,
+    upgrades: false,
 };
 
 /// Neighbours that repeatedly report each other, which causes hold-downs (rule 7).
@@ -186,6 +191,7 @@ pub(crate) const CROWD: Weights = Weights {
     outages: false,
     keys: false,
     newest: false,
+    upgrades: false,
 };
 
 /// Protocol 2 clients among legacy clients. They report each other, change their sockets, and send
@@ -235,6 +241,12 @@ pub(crate) fn under_newest_rules(seed: u64, mixes: &[Weights]) -> Weights {
     Weights { newest: true, ..mixes[TestRng::from_seed(!seed).below(mixes.len())] }
 }
 
+/// Like [`under_newest_rules`], but the rooms first fill up under version 13, in which nodes and
+/// plain JSON clients share a chain.
+pub(crate) fn upgraded_from_13(seed: u64, mixes: &[Weights]) -> Weights {
+    Weights { upgrades: true, ..under_newest_rules(seed, mixes) }
+}
+
 /// Generates the steps of one sequence. The generator observes the registry's effects, so that it
 /// knows which sessions are still open.
 #[derive(Debug)]
@@ -266,6 +278,8 @@ pub(crate) struct Generator {
     extra: TestRng,
     /// The rules are raised when this many steps are left; `None` if they stay at version 2.
     raise_at: Option<u64>,
+    /// With [`Weights::upgrades`], the newest rules follow when this many steps are left.
+    upgrade_at: Option<u64>,
     is_raised: bool,
     has_graces: bool,
     has_operations: bool,
@@ -289,11 +303,13 @@ impl Generator {
         };
         let mut extra = TestRng::from_seed(!seed);
         let raise_at = match extra.under(4) {
+            _ if weights.upgrades => Some(left),
             0 if !weights.newest => None,
             1 => Some(extra.under(left)),
             _ => Some(left),
         };
         Self {
+            upgrade_at: weights.upgrades.then(|| extra.under(left)),
             extra,
             raise_at,
             is_raised: false,
@@ -355,6 +371,7 @@ impl Generator {
     /// Returns the rules version to which the sequence raises its registry.
     fn raised_rules(&self) -> Rules {
         match self.weights {
+            Weights { upgrades: true, .. } => Rules::V13,
             Weights { newest: true, .. } => Rules::NEWEST,
             Weights { ice: false, .. } => Rules::V3,
             Weights { keys: true, .. } if self.is_frozen => Rules::V7,
@@ -379,6 +396,9 @@ impl Generator {
             self.has_graces = rules >= Rules::V11;
             self.has_operations = rules >= Rules::V12;
             self.pending.push(Command::Raise { rules });
+        }
+        if self.upgrade_at.take_if(|at| *at == self.left).is_some() {
+            self.pending.push(Command::Raise { rules: Rules::NEWEST });
         }
         if let Some(command) = self.pending.pop() {
             return Some(Step { wait_ms: 0, behind_ms: 0, command, rebuild: false });

@@ -31,7 +31,7 @@ use emnetchain_fuzz::TestRng;
 use emnetchain_service::registry::{Registry, Rules};
 use generate::{
     ANYTHING, CHURN, CROWD, HOLD_DOWNS, HONEST, ICE, KEYS, LEGACY_MIXES, OUTAGES, PROTOCOL_2,
-    PROTOCOL_2_MIXES, RUNS, TIGHT, Weights, under_newest_rules,
+    PROTOCOL_2_MIXES, RUNS, TIGHT, Weights, under_newest_rules, upgraded_from_13,
 };
 use liveness::survivors_become_one_path as assert_heals;
 use model::{Model, Planted};
@@ -71,6 +71,7 @@ properties! {
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
     clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, PROTOCOL_2_MIXES);
     legacy_clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, LEGACY_MIXES);
+    mixed_rooms_under_the_newest_rules: 3_000, |seed| assert_agrees(seed, upgraded_from_13(seed, PROTOCOL_2_MIXES));
     rooms_with_tokens_removals_and_state: 1_000, |seed| rooms::assert_agrees(seed, Rules::V7);
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
@@ -173,6 +174,12 @@ fn planted_key_bugs_are_detected() {
 #[ignore = "long"]
 fn planted_answers_that_outlive_their_clients_are_detected() {
     assert_detected(under_newest_rules(0, &[ANYTHING]), &[Planted::AnswersOutliveClients]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn planted_separation_bugs_are_detected() {
+    assert_detected(upgraded_from_13(0, &[PROTOCOL_2]), &Planted::SEPARATION_BUGS);
 }
 
 /// Disables each rule that protects honest clients from hostile or unlucky clients, one rule at a

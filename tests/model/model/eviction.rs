@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use emnetchain_common::base::ids::{ChainName, Network, Source};
+use emnetchain_common::base::ids::{Network, Source};
 use emnetchain_service::registry::CloseReason;
 
-use super::{Answer, Ask, Asker, Client, Model, Name, Partner, Past, Planted};
+use super::{Answer, Ask, Asker, Chain, Client, Model, Name, Partner, Past, Planted};
 
 /// The limit that a newcomer would exceed: its source's quota, its IPv6 /48's quota, or the table's
 /// size.
@@ -19,7 +19,7 @@ enum Exceeded {
 impl Model {
     /// Evicts up to two clients for a newcomer. Returns whether the newcomer is admitted; only a
     /// planted bug refuses a newcomer.
-    pub(super) fn evict_for_client(&mut self, source: Source, chain: &ChainName) -> bool {
+    pub(super) fn evict_for_client(&mut self, source: Source, chain: &Chain) -> bool {
         for evicted in 0..2 {
             let sources: Vec<Source> = self.clients.iter().map(|client| client.source).collect();
             let policy = &self.policy;

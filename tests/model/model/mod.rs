@@ -12,6 +12,7 @@ mod rules;
 mod version11;
 mod version12;
 mod version13;
+mod version14;
 mod version3;
 mod version4;
 mod version5;
@@ -70,6 +71,7 @@ struct Parted {
 struct Client {
     /// The client's id, which a protocol 2 client also receives as its node id.
     name: Name,
+    /// The client's room.
     chain: ChainName,
     sockets: [Socket; 2],
     partners: [Partner; 2],
@@ -90,9 +92,22 @@ struct Client {
     v2: Option<protocol_2::Protocol2State>,
 }
 
+/// One of the two chains of a room (rule 45).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Chain {
+    room: ChainName,
+    is_plain: bool,
+}
+
+impl Chain {
+    fn of_nodes(room: &ChainName) -> Self {
+        Self { room: room.clone(), is_plain: false }
+    }
+}
+
 #[derive(Clone, Debug)]
 struct Run {
-    chain: ChainName,
+    chain: Chain,
     /// When the run was cut off, or `None` if the run is the path.
     cut: Option<Timestamp>,
     clients: Vec<Name>,
@@ -374,7 +389,7 @@ impl Model {
                 self.terms.insert(terms.chain.clone(), (**terms).clone());
             }
             Command::DropTerms { chain } => drop(self.terms.remove(chain)),
-            Command::Raise { rules } => self.rules = self.rules.max(*rules),
+            Command::Raise { rules } => self.raise(*rules),
             Command::Late(late) => self.late(late),
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
@@ -478,7 +493,7 @@ impl Model {
         {
             return self.refuse(session, Refusal::BadToken); // rule 22
         }
-        if owners.is_empty() && !self.evict_for_client(source, chain) {
+        if owners.is_empty() && !self.evict_for_client(source, &self.plain_chain(chain)) {
             return self.refuse(session, Refusal::NotOwner); // only with a planted bug
         }
         let partners = match owners.is_empty() {
@@ -507,7 +522,7 @@ impl Model {
             links: [0; 2],
             v2: None,
         });
-        self.place_newcomer(chain, name);
+        self.place_newcomer(&self.plain_chain(chain), name);
         self.ask_by_connect(name, session); // rule 4
         self.tell_partners(name, session);
     }
@@ -555,7 +570,7 @@ impl Model {
     /// Makes a client's sockets wait on this session if they have no partner (rule 4).
     fn ask_by_connect(&mut self, name: Name, session: SessionId) {
         for part in PARTS {
-            let chain = &self.client(name).chain;
+            let chain = &self.run(name).chain;
             let first = part == Part::Tail && self.path(chain).first() == Some(&name);
             let waits = self.ask_of(name, part).is_some();
             if self.partner(name, part).is_none() && (waits || !first) {
@@ -565,6 +580,9 @@ impl Model {
     }
 
     fn reconnect(&mut self, session: SessionId, source: Source, id: &RepairId, socket: &Socket) {
+        if self.is_kept_by_node(socket, source) {
+            return self.refuse(session, Refusal::NotOwner); // rule 45
+        }
         let owner = self.legacy_owner(source, socket);
         let by = match owner {
             Some((name, part)) => Asker::Client(name, part),
@@ -937,7 +955,7 @@ impl Model {
     }
 
     /// Appends clients to the path of a chain.
-    fn append(&mut self, chain: &ChainName, mut clients: Vec<Name>) {
+    fn append(&mut self, chain: &Chain, mut clients: Vec<Name>) {
         match self.runs.iter_mut().find(|run| run.chain == *chain && run.cut.is_none()) {
             Some(path) => path.clients.append(&mut clients),
             None => self.runs.push(Run { chain: chain.clone(), cut: None, clients }),
@@ -1110,7 +1128,7 @@ impl Model {
         self.runs.iter().find(|run| run.clients.contains(&name)).expect("each client has a run")
     }
 
-    fn path(&self, chain: &ChainName) -> &[Name] {
+    fn path(&self, chain: &Chain) -> &[Name] {
         let path = self.runs.iter().find(|run| run.chain == *chain && run.cut.is_none());
         path.map(|path| &path.clients[..]).unwrap_or_default()
     }

@@ -31,6 +31,12 @@ pub(crate) enum Planted {
     KeysStay,
     /// A strict chain admits clients without keys.
     StrictAdmitsAll,
+    /// A plain JSON client joins the chain of the nodes.
+    KindsMix,
+    /// A RECONNECT for a node's socket waits for its repair id.
+    IdsReachNodes,
+    /// The upgrade to version 14 leaves the stored chains as they are.
+    RoomsStayMixed,
     /// The oldest cached answer is evicted, whichever network has the most answers.
     AnswersByAge,
     /// The answers for a removed client's sockets stay cached.
@@ -151,6 +157,10 @@ impl Planted {
 
     /// The bugs in the features of rules version 7.
     pub(crate) const KEY_BUGS: [Self; 2] = [Self::KeysStay, Self::StrictAdmitsAll];
+
+    /// The bugs in keeping nodes and plain JSON clients apart (rule 45).
+    pub(crate) const SEPARATION_BUGS: [Self; 3] =
+        [Self::KindsMix, Self::IdsReachNodes, Self::RoomsStayMixed];
 
     /// The bugs in the handling of protocol 2 clients (rule 21).
     pub(crate) const PROTOCOL_2_BUGS: [Self; 4] =

@@ -8,7 +8,7 @@ use emnetchain_service::registry::{
 };
 
 use super::{
-    Asker, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
+    Asker, Chain, Client, Model, Name, PARTS, Partner, Past, Planted, Run, at, same,
     version5::{DISCONNECTED_MS, FAILOVER_MS},
     version6::HANDSHAKE_MS,
 };
@@ -86,7 +86,7 @@ impl Model {
             holders.push(holder);
         }
         if known.is_none() && holders.is_empty() {
-            self.evict_for_client(*source, chain);
+            self.evict_for_client(*source, &Chain::of_nodes(chain));
         }
         holders.sort_unstable();
         holders.dedup();
@@ -145,7 +145,7 @@ impl Model {
                 keys,
             }),
         });
-        self.place_newcomer(chain, name);
+        self.place_newcomer(&Chain::of_nodes(chain), name);
         self.welcome(name, *session, false);
         self.ask_by_connect(name, *session);
     }
@@ -160,7 +160,7 @@ impl Model {
             && back_until <= self.now
     }
 
-    /// Lets a legacy client that switches to protocol 2 keep its position (rule 21).
+    /// Lets a legacy client that switches to protocol 2 keep its position, before version 14.
     fn adopt(&mut self, request: &SignIn) -> Option<Name> {
         let sockets = [&request.tail.0, &request.head.0];
         let is_same = |client: &&Client| {
@@ -169,7 +169,7 @@ impl Model {
                 && PARTS.into_iter().all(|part| same(&client.sockets[at(part)], sockets[at(part)]))
         };
         let name = self.clients.iter().find(is_same)?.name;
-        if !self.has_free_sockets(name, request.source) {
+        if self.is_v14() || !self.has_free_sockets(name, request.source) {
             return None;
         }
         let account = self.new_name();
@@ -330,7 +330,7 @@ impl Model {
         for name in names {
             let is_probed = self.probe(name) == ProbeState::Pending; // rule 23
             let Some(session) = self.session_of(name).filter(|_| !is_probed) else { continue };
-            let is_first = self.path(&self.client(name).chain).first() == Some(&name);
+            let is_first = self.path(&self.run(name).chain).first() == Some(&name);
             for part in PARTS {
                 if self.is_open(name, part) && !(is_first && part == Part::Tail) {
                     self.ask(Asker::Client(name, part), session, None);

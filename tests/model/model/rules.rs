@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use emnetchain_common::base::ids::{ChainName, Part, Timestamp};
+use emnetchain_common::base::ids::{Part, Timestamp};
 use emnetchain_service::registry::{CloseReason, Rules};
 
 use super::{
-    Ask, Asker, Due, Model, Name, PARTS, Parted, Partner, Past, Planted, Run, at, order, owns_any,
-    same,
+    Ask, Asker, Chain, Due, Model, Name, PARTS, Parted, Partner, Past, Planted, Run, at, order,
+    owns_any, same,
 };
 
 /// A relink is short if it is reported within this time (rule 7).
@@ -36,7 +36,7 @@ impl Parted {
 impl Model {
     /// Applies the rules until nothing changes: first the rules about runs, then repair ids.
     pub(super) fn settle(&mut self) {
-        let chains: BTreeSet<ChainName> = self.clients.iter().map(|c| c.chain.clone()).collect();
+        let chains: BTreeSet<Chain> = self.runs.iter().map(|run| run.chain.clone()).collect();
         while self.ask_for_connected()
             || chains.iter().any(|chain| self.settle_chain(chain))
             || self.pair_same_id()
@@ -45,7 +45,7 @@ impl Model {
         self.send_updates(); // rule 21
     }
 
-    fn settle_chain(&mut self, chain: &ChainName) -> bool {
+    fn settle_chain(&mut self, chain: &Chain) -> bool {
         self.end_first_tail(chain)
             || self.cut_deserted(chain)
             || self.cut_obstacle(chain)
@@ -56,7 +56,7 @@ impl Model {
             || self.end_mark(chain)
     }
 
-    fn link_facing(&mut self, chain: &ChainName) -> bool {
+    fn link_facing(&mut self, chain: &Chain) -> bool {
         let gaps = self.gaps(chain);
         let facing = gaps.iter().find(|gap| {
             gap.between.is_empty() && self.is_undecided(gap) && self.held_down_until(gap).is_none()
@@ -86,13 +86,13 @@ impl Model {
         };
         if client.is_some_and(|it| {
             it.partners[at(Part::Head)] != Partner::None
-                && self.gaps(&it.chain).iter().any(is_released)
+                && self.gaps(&self.run(name).chain).iter().any(is_released)
         }) {
             self.send_update(name, Part::Tail);
         }
     }
 
-    fn end_first_tail(&mut self, chain: &ChainName) -> bool {
+    fn end_first_tail(&mut self, chain: &Chain) -> bool {
         let first = self.path(chain).first().and_then(|first| self.ask_of(*first, Part::Tail));
         let ends = first.filter(|ask| ask.id.is_none() && self.has_no_offer(ask)).cloned();
         let Some(Ask { name, session, by: Asker::Client(..), .. }) = ends else { return false };
@@ -101,7 +101,7 @@ impl Model {
         true
     }
 
-    fn cut_at_once(&mut self, chain: &ChainName) -> bool {
+    fn cut_at_once(&mut self, chain: &Chain) -> bool {
         let both_say = |gap: &&Gap| {
             let [first, last] = gap.between[..] else { return false };
             matches!(self.client(first).partners[at(Part::Head)], Partner::Linked(..))
@@ -116,7 +116,7 @@ impl Model {
 
     /// Cuts off an obstacle (rule 8): one or two clients, waiting or not, whose neighbours on both
     /// sides have given up on them. At least one of those neighbours must have a hold-down.
-    fn cut_obstacle(&mut self, chain: &ChainName) -> bool {
+    fn cut_obstacle(&mut self, chain: &Chain) -> bool {
         let runs = self.runs.iter().filter(|run| run.chain == *chain);
         let mut stretches = runs.flat_map(|run| {
             let from = |first| [3, 4].map(|len| run.clients.get(first..first + len));
@@ -230,7 +230,7 @@ impl Model {
     }
 
     /// Cuts off a deserted client that a waiting socket faces (rule 8).
-    fn cut_deserted(&mut self, chain: &ChainName) -> bool {
+    fn cut_deserted(&mut self, chain: &Chain) -> bool {
         let is_lost = |name: Name| {
             let is_new = |part: &Part| self.client(name).pasts[at(*part)] == Past::New;
             PARTS.iter().all(|part| self.is_open(name, *part))
@@ -253,13 +253,13 @@ impl Model {
         lost.is_some_and(|lost| self.cut_off(&[lost]))
     }
 
-    fn come_back_by_tail(&mut self, chain: &ChainName) -> bool {
+    fn come_back_by_tail(&mut self, chain: &Chain) -> bool {
         let asks = |run: &&Run| self.ask_of(run.clients[0], Part::Tail).is_some();
         let run = self.cut_off_runs(chain).filter(asks).min_by_key(|run| run.clients[0]).cloned();
         run.is_some_and(|run| self.bring_back(chain, run.clients)) // rule 10
     }
 
-    fn come_back_by_head(&mut self, chain: &ChainName) -> bool {
+    fn come_back_by_head(&mut self, chain: &Chain) -> bool {
         let asks = |client: Option<&Name>| {
             client.is_some_and(|client| self.ask_of(*client, Part::Head).is_some())
         };
@@ -269,12 +269,12 @@ impl Model {
         run.is_some_and(|run| self.bring_back(chain, run.clients)) // rule 10
     }
 
-    fn cut_off_runs<'a>(&'a self, chain: &'a ChainName) -> impl Iterator<Item = &'a Run> {
+    fn cut_off_runs<'a>(&'a self, chain: &'a Chain) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(move |run| run.chain == *chain && run.cut.is_some())
     }
 
     /// Moves these clients from their cut-off run to the end of the path (rule 10).
-    fn bring_back(&mut self, chain: &ChainName, clients: Vec<Name>) -> bool {
+    fn bring_back(&mut self, chain: &Chain, clients: Vec<Name>) -> bool {
         self.has_returned = true;
         self.take_from_run(&clients);
         self.client_mut(clients[0]).counts_as_first = false; // rule 12
@@ -298,7 +298,7 @@ impl Model {
         self.runs.retain(|run| !run.clients.is_empty());
     }
 
-    fn end_mark(&mut self, chain: &ChainName) -> bool {
+    fn end_mark(&mut self, chain: &Chain) -> bool {
         let first = self.path(chain).first().copied();
         let first = first.map(|first| self.client_mut(first));
         first.is_some_and(|first| std::mem::take(&mut first.counts_as_first)) // rule 12
@@ -312,7 +312,7 @@ impl Model {
             let b = free[n + 1..].iter().find(|b| {
                 let at_odds = match (&a.by, &b.by) {
                     (Asker::Client(a, _), Asker::Client(b, _)) => {
-                        a == b || self.client(*a).chain != self.client(*b).chain
+                        a == b || self.run(*a).chain != self.run(*b).chain
                     }
                     (Asker::Client(c, _), Asker::Stranger(socket, source)) => {
                         let client = self.client(*c);
@@ -336,7 +336,7 @@ impl Model {
 
     fn is_end_of_gap(&self, ask: &Ask) -> bool {
         let Asker::Client(client, _) = ask.by else { return false };
-        let mut gaps = self.gaps(&self.client(client).chain).into_iter();
+        let mut gaps = self.gaps(&self.run(client).chain).into_iter();
         gaps.any(|gap| gap.head.name == ask.name || gap.tail.name == ask.name)
     }
 
@@ -344,7 +344,7 @@ impl Model {
     /// socket, and links the two unless a hold-down remains between them. If no socket waits after
     /// the head, it cuts off the rest of the run.
     pub(super) fn close_gap(&mut self, head: Name) {
-        let gaps = self.gaps(&self.client(head).chain);
+        let gaps = self.gaps(&self.run(head).chain);
         let Some(gap) = gaps.into_iter().find(|gap| gap.ends.0 == head) else {
             let rest = self.run(head).clients.iter().skip_while(|it| **it != head).skip(1);
             self.cut_off(&Vec::from_iter(rest.copied())); // rule 31
@@ -375,7 +375,7 @@ impl Model {
     pub(super) fn windows(&self) -> Vec<(Timestamp, Due)> {
         let gather_ms = self.policy.gather_ms;
         let mut windows = Vec::new();
-        let chains: BTreeSet<&ChainName> = self.runs.iter().map(|run| &run.chain).collect();
+        let chains: BTreeSet<&Chain> = self.runs.iter().map(|run| &run.chain).collect();
         for gap in chains.into_iter().flat_map(|chain| self.gaps(chain)) {
             let open = !gap.between.is_empty() && self.is_undecided(&gap) && !self.is_held(&gap);
             windows.extend(open.then(|| (self.gap_ends(&gap), Due::Gap(gap.ends.0)))); // rule 9
@@ -426,7 +426,7 @@ impl Model {
         sides.filter_map(|(c, part)| Some((c, part, self.ask_of(c, part)?))).collect()
     }
 
-    fn gaps(&self, chain: &ChainName) -> Vec<Gap> {
+    fn gaps(&self, chain: &Chain) -> Vec<Gap> {
         let mut gaps = Vec::new();
         for run in self.runs.iter().filter(|run| run.chain == *chain) {
             for pair in self.asks_in(run).windows(2) {

@@ -1,9 +1,9 @@
 //! What rules version 4 adds: the `ice` capability (rule 26), and newcomers in a gap (rule 27).
 
-use emnetchain_common::base::ids::{ChainName, Part, SessionId, Socket};
+use emnetchain_common::base::ids::{Part, SessionId, Socket};
 use emnetchain_service::registry::{LinkSignal, PathReport, SessionEffect, SignIn};
 
-use super::{Model, Name, Partner, Planted, at, owns_any};
+use super::{Chain, Model, Name, Partner, Planted, at, owns_any};
 
 impl Model {
     pub(super) fn has_ice(&self, name: Name) -> bool {
@@ -64,7 +64,7 @@ impl Model {
     }
 
     /// Puts a newcomer between unreachable neighbours (rule 27), or behind the tip (rule 4).
-    pub(super) fn place_newcomer(&mut self, chain: &ChainName, name: Name) {
+    pub(super) fn place_newcomer(&mut self, chain: &Chain, name: Name) {
         let Some(place) = self.unreachable_place(chain) else {
             return self.append(chain, vec![name]);
         };
@@ -75,7 +75,7 @@ impl Model {
         self.client_mut(later).counts_as_first = false; // rule 12
     }
 
-    fn unreachable_place(&self, chain: &ChainName) -> Option<usize> {
+    fn unreachable_place(&self, chain: &Chain) -> Option<usize> {
         let path = self.path(chain);
         let asks = |place: usize, part| self.ask_of(path[place], part).is_some();
         let mut sides = (0..path.len()).flat_map(|it| [(it, Part::Tail), (it, Part::Head)]);

@@ -5,20 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use emnetchain_common::base::{
     codec,
-    ids::{ChainName, Endpoint, Part, RepairId, SessionId, Source, Timestamp},
+    ids::{Endpoint, Part, RepairId, SessionId, Source, Timestamp},
 };
 use emnetchain_service::registry::{
-    self, ConnectionState, Past, PendingRef, Record, Registry, Serial, Totals, WindowEntry,
+    self, ChainKind, ConnectionState, Past, PendingRef, Record, Registry, Serial, Totals,
+    WindowEntry,
 };
 
-use super::{Ask, Asker, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
+use super::{Ask, Asker, Chain, Model, Name, PARTS, Partner, Run, at, version5::MemberLists};
 
 /// The state between two commands.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct View {
     totals: Totals,
     members: MemberLists,
-    paths: BTreeMap<ChainName, Vec<ClientView>>,
+    paths: BTreeMap<Chain, Vec<ClientView>>,
     cut_off: BTreeSet<Vec<ClientView>>,
     strangers: BTreeSet<(Endpoint, Source, AskView)>,
     answers: BTreeSet<(RepairId, Endpoint, Source, Endpoint, Timestamp)>,
@@ -184,8 +185,9 @@ pub(crate) fn view_of(registry: &Registry) -> View {
             let run = std::iter::successors(Some(run.first), next).collect();
             view.cut_off.insert(all(run));
         }
-        if !window.clients.is_empty() {
-            view.paths.insert(chain, all(window.clients));
+        for path in window.clients.split_inclusive(|serial| window.tips.contains(serial)) {
+            let is_plain = registry.client(path[0]).is_some_and(|it| it.kind == ChainKind::Plain);
+            view.paths.insert(Chain { room: chain.clone(), is_plain }, all(path.to_vec()));
         }
     }
     for record in records() {
