@@ -43,12 +43,6 @@ impl Registry {
             known.store = None;
         }
     }
-
-    /// Like [`Self::leave_history_at`], but without a clock. Two restores of the same backup then
-    /// issue the same serials.
-    pub fn leave_history(&mut self) {
-        self.leave_history_at(0);
-    }
 }
 
 #[cfg(test)]

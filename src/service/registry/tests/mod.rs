@@ -6,7 +6,8 @@
 //! The scripts directly in `testscripts/` run under every rules version. The scripts in `rules-2/`
 //! show behaviour that only version 2 has. The scripts in any other `rules-N/` show what version N
 //! added. Most start at an earlier version and raise it themselves, often after showing the old
-//! behaviour.
+//! behaviour. The scripts in `one-chain/` run under versions 2 to 13, in which nodes and plain JSON
+//! clients share a chain.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` rewrites the expected outputs. Review the diff
 //! afterwards.
@@ -333,7 +334,7 @@ impl Script {
     /// `restore`: a new cluster starts from a backup of the present state.
     fn restore(&mut self) -> Result<Applied, Violation> {
         self.start();
-        self.registry.leave_history();
+        self.registry.leave_history_at(0);
         self.restart()
     }
 
@@ -593,14 +594,16 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 #[ignore = "slow"]
 fn scripts_have_the_same_output_under_older_rules() {
-    for rules in (Rules::FIRST.0..Rules::V13.0).map(Rules) {
+    for rules in (Rules::FIRST.0..Rules::V14.0).map(Rules) {
         assert!(run_scripts(".", rules) > 80);
+        assert!(run_scripts("one-chain", rules) > 5);
     }
 }
 
 #[test]
 fn scripts() {
-    assert!(run_scripts(".", Rules::V13) > 80);
+    assert!(run_scripts(".", Rules::V14) > 80);
+    assert!(run_scripts("one-chain", Rules::V13) > 5);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
     assert!(run_scripts("rules-4", Rules::V3) > 5);
@@ -612,6 +615,7 @@ fn scripts() {
     assert!(run_scripts("rules-11", Rules::V10) > 4);
     assert!(run_scripts("rules-12", Rules::V11) > 3);
     assert!(run_scripts("rules-13", Rules::V12) > 3);
+    assert!(run_scripts("rules-14", Rules::V13) > 4);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {
