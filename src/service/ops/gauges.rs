@@ -24,12 +24,8 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const OTHER_CHAINS: &str = "_other";
 
 /// Sets the gauges that are derived from the registry and from raft.
-pub fn refresh(cluster: &Cluster, image: &ImageProgress, metrics: &Metrics) {
-    refresh_with(cluster, image, metrics, true);
-}
-
-/// As [`refresh`]. Without `names_chains`, all chains are summed under one label.
-pub(super) fn refresh_with(
+/// Without `names_chains`, all chains are summed under one label.
+pub(super) fn refresh(
     cluster: &Cluster,
     image: &ImageProgress,
     metrics: &Metrics,
