@@ -405,12 +405,12 @@ settings! {{
     "Registry" {
         /// How long the registry keeps a protocol 2 client that has neither a session nor a live
         /// neighbour. With 0, only client_retention applies. `auto` is 1h, or client_retention
-        /// if that is set. Legacy clients are exempt. Needs server 0.4.0 on all instances.
+        /// if that is set. Legacy clients are exempt.
         @live abandoned_retention: AutoRetention = Default("auto");
         /// Whether a node may read who the members and the host of its own room are. With
         /// `off`, a node learns only its neighbours, subscriptions to the list end, and
         /// broadcasts lose their shortcuts (the extra links that reduce their latency). Give all
-        /// instances the same value. Needs server 0.4.0 on all instances.
+        /// instances the same value.
         @live member_list: OnOff = Default("on");
         /// Whether /metrics labels the 50 largest rooms with their names. With `off`, all
         /// rooms are summed as `_other`. Turn it off if the names must stay secret (a name is
@@ -422,7 +422,7 @@ settings! {{
         /// File with the keys that verify access tokens. It holds at most 8 keys: HS256 secrets
         /// of at least 32 characters, one per line, and Ed25519, P-256 or RSA keys in PEM. If it
         /// holds a secret, it must be readable only by its owner. Give all instances the same
-        /// keys. Needs server 0.4.0 on all instances.
+        /// keys.
         @live access_keys_file: Option<PathBuf> = Default("none");
         /// Whether a node needs an access token to join. With `required`, every room, including
         /// the unnamed room, refuses a new node that has neither an access token nor the
@@ -438,7 +438,7 @@ settings! {{
         /// Whether a room may have a room state: a document of up to 16 KiB that its members
         /// can read. `off` refuses reads and writes, but deletes no stored state;
         /// removing members, closing rooms and member data keep working. Give all instances the
-        /// same value. Needs server 0.4.0 on all instances.
+        /// same value.
         @live room_state: OnOff = Default("on");
     }
     "Browsers" {

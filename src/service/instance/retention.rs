@@ -1,13 +1,13 @@
-//! Replicates the `abandoned_retention` setting. It is not part of the registry's policy, because
-//! older rules cannot hold it: it is written only once rules version 3 is in force.
+//! Replicates the `abandoned_retention` setting. It has a command of its own, because the stored
+//! form of the registry's policy has no field for it.
 
-use std::{future::pending, time::Duration};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::{
     cluster::{Cluster, ClusterError},
-    registry::{Command, Registry, Rules},
+    registry::{Command, Registry},
     server::Phase,
 };
 
@@ -16,16 +16,10 @@ use crate::{
 pub(super) async fn replicate(
     cluster: Cluster,
     mut phase: watch::Receiver<Phase>,
-    mut rules: watch::Receiver<Rules>,
     mut retention: watch::Receiver<Duration>,
 ) -> String {
     // Before that, the local registry may be behind.
     let _ = phase.wait_for(|phase| *phase >= Phase::Serving).await;
-    // Retention counts from the upgrade, by default for an hour, so nothing expires meanwhile.
-    if rules.wait_for(|rules| *rules >= Rules::V3).await.is_err() {
-        // The main loop has ended, and reports why itself.
-        return pending().await;
-    }
     // The replica has just caught up, so it shows whether the first write is needed. At a reload it
     // may lack another instance's write, so only the registry can tell.
     let mut replicated = Some(cluster.view().read(Registry::abandoned_retention_ms));

@@ -20,14 +20,11 @@ pub(super) struct ServerSessions {
     pub(super) outbox: Arc<Outbox>,
     /// Becomes [`Phase::Serving`] with the first incarnation.
     pub(super) phase: watch::Sender<Phase>,
-    /// The rules version in force, for tasks that wait for an upgrade.
-    pub(super) rules: watch::Sender<Rules>,
 }
 
 impl ClientSessions for ServerSessions {
     fn set_rules(&self, rules: Rules) {
         self.outbox.set_rules(rules);
-        self.rules.send_replace(rules);
     }
 
     fn open(&self, incarnation: Incarnation) {

@@ -32,7 +32,7 @@ use crate::{
     config::Config,
     ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
     platform::console::Exit,
-    registry::{ApplyOutcome, Rules},
+    registry::ApplyOutcome,
     server::{MemberLists, Outbox, Phase},
     storage::{Stores, fault},
     telemetry::metrics::Metrics,
@@ -116,9 +116,9 @@ impl Instance {
         background.spawn(tasks::shed_clients(watching.serving(), Arc::clone(&outbox)));
         let readiness = watching.begin(&metrics, &mut background);
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
-        let running = Running::new(&cluster, &image, &metrics, &phase).with_proposer(&commands);
         let chain_names = live.watch(|it| it.settings.metrics_chain_names.0);
-        let running = Arc::new(running.with_chain_names(chain_names));
+        let running =
+            Arc::new(Running::new(&cluster, &image, &metrics, &phase, &commands, chain_names));
         let sources =
             HttpSources::new(running, &metrics, &readiness, live.watch(|it| it.token.clone()));
         let sources = sources.with_rooms(cluster.view().clone(), rooms);
@@ -128,11 +128,8 @@ impl Instance {
         let policy = live.watch(|it| it.settings.config.policy());
         background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), policy));
         let retention = live.watch(|it| it.settings.abandoned_retention());
-        let (rules, watch_rules) = watch::channel(Rules::FIRST);
-        let replicating =
-            retention::replicate(cluster.clone(), watch_phase, watch_rules, retention);
-        background.spawn(replicating);
-        let sessions = ServerSessions { outbox: Arc::clone(&outbox), phase: phase.clone(), rules };
+        background.spawn(retention::replicate(cluster.clone(), watch_phase, retention));
+        let sessions = ServerSessions { outbox: Arc::clone(&outbox), phase: phase.clone() };
         let main_loop =
             MainLoop::new(cluster.clone(), sessions, bootstrap, config.policy(), progress);
         Ok(Self {
@@ -219,7 +216,8 @@ fn rules_options() -> RulesOptions {
     {
         let number = |name: &str| std::env::var(name).ok()?.parse::<u32>().ok();
         let standard = RulesOptions::default();
-        let newest = number("EMNETCHAIN_TEST_RULES").map_or(standard.newest, Rules);
+        let newest =
+            number("EMNETCHAIN_TEST_RULES").map_or(standard.newest, crate::registry::Rules);
         let raise_after = number("EMNETCHAIN_TEST_RAISE_AFTER_SECONDS");
         let raise_after = raise_after
             .map_or(standard.raise_after, |seconds| std::time::Duration::from_secs(seconds.into()));

@@ -11,7 +11,7 @@ use crate::{
         self,
         membership::change::{Change, ChangeError},
     },
-    registry::{Command, RegistryAndLog},
+    registry::{Command, OperationVerdict, RegistryAndLog},
 };
 
 /// The admin HTTP server's interface to an instance.
@@ -33,6 +33,9 @@ pub trait Backend: Send + Sync {
 
     /// Replicates an operator's command, and waits until this instance has applied it.
     fn order(&self, command: Command) -> BoxFuture<'_, Result<(), ChangeError>>;
+
+    /// Returns the registry's verdict on an operation that this instance has applied recently.
+    fn operation_verdict(&self, id: u64) -> Option<OperationVerdict>;
 
     /// Drains this instance: it accepts no new clients and hands over leadership, but keeps
     /// replicating until it is stopped. Returns a message for the operator.

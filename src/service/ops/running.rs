@@ -19,7 +19,7 @@ use crate::{
         membership::change::{Change, ChangeError},
         node::backup::BackupError,
     },
-    registry::{Command, Registry, RegistryAndLog, queue::Queued},
+    registry::{Command, OperationVerdict, Registry, RegistryAndLog, queue::Queued},
     server::Phase,
     storage::{BackupFault, DigestPoint, ImageProgress},
     telemetry::metrics::Metrics,
@@ -39,13 +39,13 @@ pub struct Running {
     chain_names: watch::Receiver<bool>,
     link_health: Arc<Mutex<LinkHealth>>,
     /// The proposer's queue. It is weak, because a shutdown waits until all senders are dropped.
-    commands: Option<mpsc::WeakSender<Queued>>,
+    commands: mpsc::WeakSender<Queued>,
 }
 
 impl Backend for Running {
     fn refresh(&self) {
         let names_chains = *self.chain_names.borrow();
-        gauges::refresh_with(&self.cluster, &self.image, &self.metrics, names_chains);
+        gauges::refresh(&self.cluster, &self.image, &self.metrics, names_chains);
         let mut health = mutex::lock(&self.link_health);
         if self.metrics.raft_has_leader.get() == 0 {
             // The replica stands still, so what it shows as failing may have recovered.
@@ -72,10 +72,11 @@ impl Backend for Running {
     }
 
     fn order(&self, command: Command) -> BoxFuture<'_, Result<(), ChangeError>> {
-        match &self.commands {
-            Some(queue) => self.cluster.submit(queue, command).boxed(),
-            None => self.cluster.execute(command).boxed(),
-        }
+        self.cluster.submit(&self.commands, command).boxed()
+    }
+
+    fn operation_verdict(&self, id: u64) -> Option<OperationVerdict> {
+        self.cluster.view().operation_verdict(id)
     }
 
     fn drain(&self) -> BoxFuture<'_, String> {
@@ -88,32 +89,25 @@ impl Backend for Running {
 }
 
 impl Running {
-    /// Creates the backend of this cluster member.
-    pub fn new(
+    /// Creates the backend of this cluster member. `commands` is the queue of its proposer, and
+    /// metrics show the names of chains only while `chain_names` is true.
+    pub(crate) fn new(
         cluster: &Cluster,
         image: &ImageProgress,
         metrics: &Metrics,
         phase: &watch::Sender<Phase>,
+        commands: &mpsc::Sender<Queued>,
+        chain_names: watch::Receiver<bool>,
     ) -> Self {
         Self {
             cluster: cluster.clone(),
             image: image.clone(),
             metrics: metrics.clone(),
             phase: phase.clone(),
-            chain_names: watch::channel(true).1,
+            chain_names,
             link_health: Arc::default(),
-            commands: None,
+            commands: commands.downgrade(),
         }
-    }
-
-    /// Sends commands through the instance's proposer, so that they outlast a change of leader.
-    pub(crate) fn with_proposer(self, commands: &mpsc::Sender<Queued>) -> Self {
-        Self { commands: Some(commands.downgrade()), ..self }
-    }
-
-    /// Lets metrics show the names of chains only while this is true.
-    pub(crate) fn with_chain_names(self, chain_names: watch::Receiver<bool>) -> Self {
-        Self { chain_names, ..self }
     }
 
     async fn start_drain(&self) -> String {
@@ -135,9 +129,11 @@ impl Running {
     }
 
     async fn make_backup(&self) -> Result<BackupFile, NoBackup> {
-        let file = self.cluster.try_backup().await?.map_err(|fault| match fault {
-            BackupFault::NoSpace { free } => NoBackup::NoRoom { free: gauges::signed(free) },
-            fault @ BackupFault::Disk(_) => BackupError::of_disk(fault).into(),
+        let file = self.cluster.backup().await.map_err(|error| {
+            if let BackupError::Disk(BackupFault::NoSpace { free }) = error {
+                return NoBackup::NoRoom { free: gauges::signed(free) };
+            }
+            error.into()
         })?;
         Ok(BackupFile {
             bytes: file.bytes(),

@@ -86,8 +86,7 @@ pub use offline::restore::{Restoration, restore};
 pub use offline::scratch::remove_scratch;
 pub use real_disk::RealDisk;
 pub use replica::RegistryView;
-pub(crate) use snapshot::BackupFault;
-pub use snapshot::{SnapshotDraft, SnapshotFile, SnapshotInbox};
+pub use snapshot::{BackupFault, SnapshotDraft, SnapshotFile, SnapshotInbox};
 pub use start::LogEnds;
 pub use state_machine::{SnapshotBuilder, StateMachine, StateMachineOptions};
 

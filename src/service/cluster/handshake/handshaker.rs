@@ -4,6 +4,7 @@
 //! Each side compares its peer's claims ([`PeerFacts`]) with its own knowledge, and rejects a peer
 //! that
 //!
+//! - supports no rules version under which this instance serves: its release is older than 0.7.0;
 //! - has a different history id: clusters that were bootstrapped separately must never merge, even
 //!   if their member lists and cluster ids match;
 //! - was removed from the cluster by an entry that is applied here;
@@ -49,7 +50,7 @@ use crate::{
     },
     cluster::{
         rpc::{
-            hello::{self, Hello, Known, PeerFacts, PeerRefusal},
+            hello::{self, Hello, Known, OLDEST_SERVED, PeerFacts, PeerRefusal},
             transport::{Lane, NodeName, Stream},
         },
         state::{
@@ -338,6 +339,9 @@ impl Handshaker {
 
     /// Decides from a peer's facts whether to accept it.
     fn evaluate(&self, peer: InstanceId, facts: &PeerFacts) -> Result<(), PeerRefusal> {
+        if facts.rules < OLDEST_SERVED {
+            return Err(PeerRefusal::Version);
+        }
         let mine = self.0.view.read(Registry::history);
         if mine.zip(facts.history).is_some_and(|(mine, theirs)| mine != theirs) {
             return Err(PeerRefusal::History);
@@ -380,7 +384,7 @@ impl Handshaker {
             let Some(earlier) = earlier else { return Ok(()) };
             if earlier.is_running().await {
                 log("it is a second process under that node id, and the first is still running");
-                // Earlier releases know no closer code. `learn_refusal` recognises this case.
+                // The wire has no closer code. `learn_refusal` recognises this case.
                 let is_copy = peers.store(peer) == Some(facts.store);
                 return Err(if is_copy { PeerRefusal::RolledBack } else { PeerRefusal::Store });
             }
@@ -524,9 +528,9 @@ impl Handshaker {
     ) -> io::Result<()> {
         let refused = |why: String| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         let hello = Hello { lane, from: self.0.me, to, facts: self.facts(to, None) };
-        stream.write_all(&hello.encode_with(self.own_addrs())).await?;
+        stream.write_all(&hello.encode(self.own_addrs())).await?;
         stream.flush().await?;
-        let (refusal, facts, addrs) = hello::receive_with_addrs(stream).await?;
+        let (refusal, facts, addrs) = hello::receive(stream).await?;
         let mut judged = Ok(());
         if let Some(facts) = &facts {
             judged = self.identify(to, facts).await;
@@ -580,7 +584,7 @@ impl Handshaker {
     ) -> Result<VerifiedPeer, HandshakeError> {
         let refuse = HandshakeError::Refused;
         let broken = |_: io::Error| HandshakeError::Refused(PeerRefusal::Preamble);
-        let (version, (hello, addrs)) = match Hello::read_with_addrs(stream).await {
+        let (version, hello, addrs) = match Hello::read(stream).await {
             Ok(read) => read,
             Err(refusal) => {
                 if refusal == PeerRefusal::Version {
@@ -606,7 +610,7 @@ impl Handshaker {
         stream.write_all(&answer).await.map_err(broken)?;
         stream.flush().await.map_err(broken)?;
         judged.map_err(refuse)?;
-        let (verdict, facts) = hello::receive(stream).await.map_err(broken)?;
+        let (verdict, facts, _) = hello::receive(stream).await.map_err(broken)?;
         if let Some(facts) = facts {
             self.learn(peer, &facts);
             self.learn_refusal(peer, verdict, &facts, own_facts.progress);

@@ -7,6 +7,9 @@
 //! version, an operator requests the upgrade ([`Change::Upgrade`](super::change::Change::Upgrade)),
 //! or the leader performs it after that has held for an hour. From that entry on, an older binary
 //! refuses the log (exit code 78).
+//!
+//! The step up to the oldest version that is served needs only a quorum, and a starting instance
+//! proposes it; see `node::reconcile`.
 
 use std::{
     collections::BTreeSet,
@@ -21,7 +24,7 @@ use tokio::time::sleep;
 
 use super::change::ChangeError;
 use crate::{
-    base::{clock, ids::InstanceId, log, runtime},
+    base::{clock, ids::InstanceId, log},
     cluster::{
         handshake::handshaker::Handshaker,
         replication::{
@@ -29,7 +32,7 @@ use crate::{
             proposer::{EntryWriter, WriteError},
         },
     },
-    registry::{Command, IssuerSeed, Registry, Rules},
+    registry::{Command, Rules},
     storage::{
         RegistryView, StateMachine,
         raft_types::{Member, TypeConfig},
@@ -73,7 +76,8 @@ struct Inner {
     writer: Arc<dyn EntryWriter>,
     view: RegistryView,
     raise_after: Duration,
-    /// The rules with which a new cluster has begun, although its members support newer rules.
+    /// The rules with which a cluster that cannot roll back has begun to serve, although its
+    /// members support newer rules.
     overdue: OnceLock<Rules>,
 }
 
@@ -214,11 +218,6 @@ impl Upgrades {
                 supported_since = None;
                 continue;
             }
-            // An earlier leader may have failed after the upgrade, but before it wrote the key for
-            // certificates.
-            if let Err(error @ WriteError::Stopped(_)) = self.write_issuer().await {
-                return Err(error);
-            }
             let survey = self.survey().await;
             let RaiseDecision::Raise(rules) = survey.judge() else {
                 supported_since = None;
@@ -291,30 +290,8 @@ impl Upgrades {
     }
 
     async fn write(&self, rules: Rules) -> Result<(), WriteError> {
-        let raise = vec![Command::Raise { rules }];
-        self.0.writer.write(None, raise).await?;
-        self.write_issuer().await
+        self.0.writer.write(None, vec![Command::Raise { rules }]).await.map(drop)
     }
-
-    async fn write_issuer(&self) -> Result<(), WriteError> {
-        match self.0.view.read(draw_missing_issuer) {
-            Some(command) => self.0.writer.write(None, vec![command]).await.map(drop),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Returns a command with a random key for signing certificates, if the rules in force use such a
-/// key and the cluster has none yet. If several instances propose a key, the first in the log wins.
-pub(in crate::cluster) fn draw_missing_issuer(registry: &Registry) -> Option<Command> {
-    (registry.rules() >= Rules::V7 && registry.issuer().is_none()).then(|| {
-        let mut seed = [0; 32];
-        for half in seed.chunks_mut(16) {
-            let random = runtime::random().expect("the kernel's random numbers do not run out");
-            half.copy_from_slice(&random.to_be_bytes());
-        }
-        Command::SetIssuer(IssuerSeed::new(seed))
-    })
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ use crate::{
     base::log,
     cluster::{
         membership::change::is_leaving,
-        replication::{proposer::EntryWriter as _, tracker::CommandTracker, writer::Leader},
-        rpc::CallError,
+        replication::{tracker::CommandTracker, writer::Leader},
+        rpc::{CallError, hello::OLDEST_SERVED},
     },
     registry::{Command, Registry, queue::Queued},
 };
@@ -51,29 +51,19 @@ impl Cluster {
         })
     }
 
-    /// Commits an operator's command, and waits until it is applied here. It makes one attempt and
-    /// needs no proposer, so any change of leader leaves the outcome unknown.
-    ///
-    /// # Errors
-    /// If there is no quorum, or the outcome is unknown.
-    pub async fn execute(&self, command: Command) -> Result<(), ChangeError> {
-        self.wait_for_quorum().await?;
-        let written = self.router.write(None, vec![command]).await.map_err(unknown)?;
-        self.confirm_applied(written.index).await
-    }
-
     /// Commits an operator's command through the proposer that reads `queue`, and waits until it is
-    /// applied here. Unlike [`Self::execute`], this survives a change of leader: the proposer
-    /// retries the command, and the registry applies it once. The outcome is unknown only if the
-    /// command has been sent, and this instance then loses the quorum, stops serving or times out.
+    /// applied here. This survives a change of leader: the proposer retries the command, and the
+    /// registry applies it once. The outcome is unknown only if the command has been sent, and this
+    /// instance then loses the quorum, stops serving or times out.
     pub(crate) async fn submit(
         &self,
         queue: &mpsc::WeakSender<Queued>,
         command: Command,
     ) -> Result<(), ChangeError> {
         // The leader refuses a command of newer rules, and the proposer would retry it for ever.
+        // While this instance starts, the command waits in the queue until the rules are served.
         let needed = command.rules();
-        if needed > self.view.read(Registry::rules) {
+        if needed > self.view.read(Registry::rules).max(OLDEST_SERVED) {
             return Err(ChangeError::Refused(format!("this needs rules version {}", needed.0)));
         }
         self.wait_for_quorum().await?;

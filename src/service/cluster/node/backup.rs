@@ -28,9 +28,15 @@ pub enum BackupError {
          and back up its data directory with --data-dir"
     )]
     Behind,
-    /// This replica has diverged, or may have, or its disk cannot take the file.
+    /// This replica has diverged, or may have.
     #[error("{0}; until then ask another instance for a backup")]
     Unfit(String),
+    /// This instance's disk cannot take the file.
+    #[error(
+        "{0}; free some space on this instance's disk, or repair it; until then ask another \
+         instance for a backup"
+    )]
+    Disk(#[from] BackupFault),
     /// The file was not written in time.
     #[error("the snapshot was not written in time; the disk of this instance may be too slow")]
     Late,
@@ -46,14 +52,6 @@ impl Cluster {
     /// If this replica has or may have diverged, it cannot catch up with a leader in time, its disk
     /// cannot take the snapshot in time or at all, or Raft has stopped.
     pub async fn backup(&self) -> Result<SnapshotFile, BackupError> {
-        self.try_backup().await?.map_err(BackupError::of_disk)
-    }
-
-    /// Like [`Self::backup`], but returns the disk's refusal separately. [`BackupError`] is
-    /// released without a variant for it.
-    pub(crate) async fn try_backup(
-        &self,
-    ) -> Result<Result<SnapshotFile, BackupFault>, BackupError> {
         // A backup of a diverged replica would preserve the damage.
         if let Some(why) = self.divergence().borrow().trouble() {
             return Err(BackupError::Unfit(why));
@@ -61,13 +59,11 @@ impl Cluster {
         let caught_up = timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
         let entry = caught_up.map_err(|_| BackupError::Behind)??;
         let write = async {
-            match self.view().prepare_snapshot().await {
-                // Raft takes the file only while it is held.
-                Ok(_held) => self.snapshot_of(entry).await.map(Ok),
-                Err(fault) => Ok(Err(fault)),
-            }
+            // Raft takes the file only while it is held.
+            let _held = self.view().prepare_snapshot().await?;
+            Ok(self.snapshot_of(entry).await?)
         };
-        Ok(timeout(WRITE_TIMEOUT, write).await.map_err(|_| BackupError::Late)??)
+        timeout(WRITE_TIMEOUT, write).await.map_err(|_| BackupError::Late)?
     }
 
     /// Returns a snapshot that covers `entry`, which must be applied here.
@@ -89,11 +85,5 @@ impl Cluster {
             // If Raft has stopped, the next call reports it.
             drop(raft.metrics(is_written, "a backup's snapshot").await);
         }
-    }
-}
-
-impl BackupError {
-    pub(crate) fn of_disk(fault: BackupFault) -> Self {
-        Self::Unfit(format!("{fault}; free some space on this instance's disk, or repair it"))
     }
 }

@@ -6,14 +6,17 @@ use std::{fmt::Write as _, time::Duration};
 
 use openraft::{Instant as _, ServerState, async_runtime::WatchReceiver};
 
-use super::{Cluster, bootstrap_status::removed_text, catch_up::CATCHING_UP};
+use super::{
+    Cluster, bootstrap_status::removed_text, catch_up::CATCHING_UP, local_member::is_quorum,
+};
 use crate::{
     base::ids::InstanceId,
     cluster::{
         handshake::{handshaker::Roster, peers::Reachability},
-        rpc::PeerRefusal,
+        rpc::{PeerRefusal, hello::OLDEST_SERVED},
         state::lease::CUT_OFF_AFTER,
     },
+    registry::Registry,
 };
 
 /// Writes at startup take less than this, unless something is wrong.
@@ -98,6 +101,25 @@ impl Cluster {
             format!(
                 "instance {} leads the other instances, but its heartbeats do not arrive here",
                 leader.0
+            )
+        })
+    }
+
+    /// Describes rules that are too old to serve under, and that this instance may not upgrade yet;
+    /// `None` otherwise. Members that do not support the newer rules exit at the upgrade, so the
+    /// others must be a quorum. Every member that is reached has shown its support in the handshake.
+    pub(crate) fn blocked_upgrade_reason(&self) -> Option<String> {
+        let in_force = self.view().read(Registry::rules);
+        let membership = self.raft.metrics().borrow_watched().membership_config.clone();
+        let supports = |id| id == self.instance || self.is_reached(id);
+        (in_force < OLDEST_SERVED && !is_quorum(&membership, supports)).then(|| {
+            let voters: Vec<_> = membership.membership().voter_ids().map(InstanceId).collect();
+            format!(
+                "the cluster is at rules version {}, and this release serves only from version \
+                 {}; it upgrades the cluster once it reaches a majority of the voters{}",
+                in_force.0,
+                OLDEST_SERVED.0,
+                self.list_unreachable(&voters)
             )
         })
     }

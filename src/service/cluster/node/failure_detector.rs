@@ -105,8 +105,7 @@ impl<'a> FailureDetector<'a> {
             self.view.read(|registry| {
                 // An instance that is down stays unheard, but soon has no sessions. Checking that
                 // spares every tick a scan of all probed members.
-                registry.rules().excuses_unresponsive_instances()
-                    && registry.instances_with_sessions().iter().any(|(it, _)| it == id)
+                registry.instances_with_sessions().iter().any(|(it, _)| it == id)
                     && registry.probed_at(*id).next().is_some()
             })
         })

@@ -22,7 +22,7 @@ use crate::{
         replication::proposer::{EntryWriter as _, WriteError},
         state::{connectivity::PeerReport, lease::FRESH, ticker::LOOK_EVERY},
     },
-    registry::{Command, Registry, Rules},
+    registry::Command,
 };
 
 /// A write to the log is unusually slow after this long, unless recent syncs were about as slow.
@@ -104,9 +104,7 @@ impl<'a> Leadership<'a> {
         let peers: Vec<_> = others.map(|id| known_peer(&cluster.handshaker, id)).collect();
         let sync_time = log.recent().max(log.pending().unwrap_or_default());
         let is_quorum = |ids: &BTreeSet<InstanceId>| is_quorum(&membership, |id| ids.contains(&id));
-        // Members that do not know rules version 13 could not decode a report with this field.
-        let is_known = cluster.view.read(Registry::rules) >= Rules::V13;
-        let probe_time = cluster.connectivity().probe_time(me, is_quorum).filter(|_| is_known);
+        let probe_time = cluster.connectivity().probe_time(me, is_quorum);
         let report = PeerReport {
             leader,
             is_eligible,
@@ -119,8 +117,8 @@ impl<'a> Leadership<'a> {
         cluster.connectivity().own_report()
     }
 
-    /// Returns the other voters that are not being removed and have a recent or assumed status
-    /// report; none unless this instance leads.
+    /// Returns the other voters that are not being removed and have a recent status report; none
+    /// unless this instance leads.
     fn successors(&self) -> Vec<Successor> {
         let cluster = self.0;
         let replication = cluster.raft.metrics().borrow_watched().replication.clone();
@@ -128,7 +126,7 @@ impl<'a> Leadership<'a> {
         let mut reports = cluster.connectivity().reports();
         let voters = cluster.raft.voter_ids().filter(|id| !is_leaving(&cluster.raft, *id));
         let successors = voters.map(InstanceId).filter(|id| *id != cluster.instance).map(|id| {
-            let report = reports.remove(&id).or_else(|| self.assumed_report(id))?;
+            let report = reports.remove(&id)?;
             let matched = replication.get(&id.0).copied().flatten().map(|last| last.index);
             Some(Successor {
                 id,
@@ -138,17 +136,6 @@ impl<'a> Leadership<'a> {
             })
         });
         successors.flatten().collect()
-    }
-
-    /// Makes up a report for a voter of an earlier release, which sends none. Such a voter counts
-    /// as able to lead only while this leader's disk is stuck, because then almost any voter is
-    /// better.
-    fn assumed_report(&self, id: InstanceId) -> Option<PeerReport> {
-        let peer = known_peer(&self.0.handshaker, id);
-        let keeps_up = self.0.local.stalls().of_commit() <= FRESH;
-        let is_better = peer.has_calls && keeps_up && self.0.disk.log.stuck().is_some();
-        let report = PeerReport { serves: 1, is_eligible: true, ..PeerReport::default() };
-        (peer.probed_run.is_none() && is_better).then_some(report)
     }
 
     async fn give_way(&self, (to, reason): Handover) {

@@ -18,7 +18,6 @@ use crate::{
             ticker::{LOOK_EVERY, Ticker},
         },
     },
-    registry::Rules,
     storage::raft_types::Member,
 };
 
@@ -28,10 +27,8 @@ const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Describes a member for the assessment of this instance's connectivity.
 pub(super) fn known_peer(handshaker: &Handshaker, id: InstanceId) -> KnownPeer {
     let peers = handshaker.peers();
-    // Releases before rules version 12 close a probe connection after its handshake.
-    let is_probed = peers.newest_rules(id).min(Some(handshaker.newest_rules())) >= Some(Rules::V12);
     let has_calls = peers.reach(id) == Reachability::Reached;
-    KnownPeer { id, has_calls, probed_run: peers.run(id).filter(|_| is_probed) }
+    KnownPeer { id, has_calls, run: peers.run(id) }
 }
 
 pub(super) struct PathProber<'a> {
@@ -82,9 +79,7 @@ impl<'a> PathProber<'a> {
         loop {
             self.ticker.next().await;
             // The announcements keep dialling a member that is down, so the probes need not.
-            let KnownPeer { has_calls, probed_run, .. } = known_peer(self.handshaker, id);
-            if has_calls
-                && probed_run.is_some()
+            if self.handshaker.peers().reach(id) == Reachability::Reached
                 && let Err(error) = self.probe_over_new_connection(id, member, size).await
             {
                 log::debug!(peer = id.0, ?size, %error, "a probe has failed");

@@ -1,5 +1,6 @@
 //! Reconciles the replicated state with this instance's configuration, after it has joined and
-//! after each reload. In a new cluster this also upgrades the rules and writes the history id.
+//! after each reload. Before an instance first serves, this also upgrades rules that are too old,
+//! and writes the history id and the key for certificates.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -8,24 +9,28 @@ use rand::RngExt as _;
 
 use super::{Cluster, bootstrap::Bootstrap, error::ClusterError, local_member::is_sole_voter};
 use crate::{
-    base::{ids::HistoryId, log, runtime::Runtime},
-    cluster::membership::{
-        change::{Change, apply},
-        upgrade::draw_missing_issuer,
+    base::{
+        ids::HistoryId,
+        log,
+        runtime::{self, Runtime},
     },
-    registry::{Command, Policy, Registry},
+    cluster::{
+        membership::change::{Change, apply},
+        rpc::hello::OLDEST_SERVED,
+    },
+    registry::{Command, IssuerSeed, Policy, Registry},
     storage::raft_types::Member,
 };
 
-/// Attempts to upgrade the rules of a new cluster, and the delay between them. If a member stays
-/// unreachable, the cluster begins to serve, and the leader upgrades when the member returns.
+/// Attempts to upgrade to the newest rules at startup, and the delay between them. If a member
+/// stays unreachable, the cluster begins to serve, and the leader upgrades when the member returns.
 const UPGRADE_ATTEMPTS: usize = 3;
 const UPGRADE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Cluster {
     /// Replicates this instance's configuration: the registry's policy and, if it is the sole
     /// voter, its own address, so that a single instance can grow into a cluster. Waits while there
-    /// is no leader.
+    /// is no leader, or the rules in force are too old to serve.
     ///
     /// # Errors
     /// If a handshake shows that this instance must not use its data directory, the member list
@@ -47,17 +52,20 @@ impl Cluster {
         }
         self.check_list(bootstrap)?;
         self.reconcile_own_member(bootstrap).await?;
-        if self.view().read(|registry| registry.history().is_none()) {
+        let is_new = self.view().read(|registry| registry.history().is_none());
+        if is_new || self.view().read(Registry::rules) < OLDEST_SERVED {
+            self.raise_to_oldest_served().await?;
             self.start_at_newest_rules().await?;
+        }
+        if is_new {
             // Every member may propose an id; the first in the log wins.
             let history = HistoryId(Runtime::thread_rng().random());
             self.write_with_retry(Command::Found { history }).await?;
         }
         self.handshaker.settled();
-        // The leader writes the key for certificates after the upgrade. Propose it here too, so
-        // that this instance serves no client before the key exists.
-        if let Some(command) = self.view().read(draw_missing_issuer) {
-            self.write_with_retry(command).await?;
+        if self.view().read(|registry| registry.issuer().is_none()) {
+            // Every member may propose a key; the first in the log wins.
+            self.write_with_retry(Command::SetIssuer(random_issuer())).await?;
         }
         if self.view().read(|registry| *registry.policy() != policy) {
             self.write_with_retry(Command::SetPolicy(policy)).await?;
@@ -65,9 +73,28 @@ impl Cluster {
         Ok(())
     }
 
-    /// Upgrades a new cluster to the newest rules that all members support. A new cluster has no
-    /// release to roll back to, so the usual delay would only give its first clients the old
-    /// behaviour. This precedes the history id, so that no member serves earlier.
+    /// Upgrades to the oldest rules under which this instance serves, once a quorum supports them.
+    ///
+    /// The instance proposes the entry itself, instead of asking the leader for an upgrade. A
+    /// leader of 0.7.0 would wait for every member, so one dead learner could halt a rolling
+    /// upgrade at its first instance.
+    async fn raise_to_oldest_served(&self) -> Result<(), ClusterError> {
+        while self.blocked_upgrade_reason().is_some() {
+            self.ticker.next().await;
+        }
+        let (from, rules) = (self.view().read(Registry::rules), OLDEST_SERVED);
+        if from < rules {
+            let written = self.write_with_retry(Command::Raise { rules }).await?;
+            self.wait_applied(written.index).await?;
+            log::info!("the cluster has upgraded from rules version {} to {}", from.0, rules.0);
+        }
+        Ok(())
+    }
+
+    /// Upgrades to the newest rules that all members support, without the usual delay. That delay
+    /// allows a rollback. But a new cluster has no release to roll back to, and the release that
+    /// wrote data of unserved rules cannot read the upgraded log. In a new cluster this precedes
+    /// the history id, so that no member serves earlier.
     async fn start_at_newest_rules(&self) -> Result<(), ClusterError> {
         for _ in 0..UPGRADE_ATTEMPTS {
             let in_force = self.view().read(Registry::rules);
@@ -77,7 +104,7 @@ impl Cluster {
             }
             self.upgrades.mark_overdue(in_force);
             if let Err(error) = self.change(Change::Upgrade).await {
-                log::debug!(%error, "cannot upgrade the rules of the new cluster");
+                log::debug!(%error, "cannot upgrade to the newest rules");
                 tokio::time::sleep(UPGRADE_RETRY_DELAY).await;
             }
             self.catch_up().await?;
@@ -122,4 +149,14 @@ impl Cluster {
         }
         Ok(())
     }
+}
+
+/// Returns a new key for signing members' certificates.
+fn random_issuer() -> IssuerSeed {
+    let mut seed = [0; 32];
+    for half in seed.chunks_mut(16) {
+        let random = runtime::random().expect("the kernel's random numbers do not run out");
+        half.copy_from_slice(&random.to_be_bytes());
+    }
+    IssuerSeed::new(seed)
 }

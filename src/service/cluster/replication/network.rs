@@ -453,7 +453,6 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let sender = SnapshotSender {
             transport: &*self.network.transport,
-            peers: &self.network.peers,
             transfers: &self.network.transfers,
             target: self.target,
             member: &self.member,

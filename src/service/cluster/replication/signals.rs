@@ -94,8 +94,7 @@ fn count_congested(metrics: &Metrics) {
     metrics.v2_signals.with_label_values(&["congested"]).inc();
 }
 
-/// Takes the signals of this instance's clients to the instances of their recipients. That needs
-/// rules version 6, because older members could not decode them.
+/// Takes the signals of this instance's clients to the instances of their recipients.
 #[derive(Debug)]
 pub(crate) struct SignalRouter {
     raft: Raft<TypeConfig, StateMachine>,

@@ -9,14 +9,12 @@ use tokio::time::timeout;
 use crate::{
     base::{ids::InstanceId, log},
     cluster::{
-        handshake::peers::Peers,
         rpc::{
             CallError, snapshot,
             transport::{Lane, Transport},
         },
         state::transfers::{SnapshotProgress, Transfers},
     },
-    registry::Rules,
     storage::{
         SnapshotFile,
         raft_types::{Member, TypeConfig, Vote},
@@ -30,7 +28,6 @@ const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_se
 /// One attempt to send a snapshot.
 pub(super) struct SnapshotSender<'a> {
     pub(super) transport: &'a dyn Transport,
-    pub(super) peers: &'a Peers,
     pub(super) transfers: &'a Transfers,
     pub(super) target: InstanceId,
     pub(super) member: &'a Member,
@@ -45,14 +42,12 @@ impl SnapshotSender<'_> {
         vote: Vote,
         file: &SnapshotFile,
     ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
-        let Self { transport, peers, transfers, target, member, backoff } = self;
+        let Self { transport, transfers, target, member, backoff } = self;
         let connected = transport.connect(target, member, Lane::Snapshot).await;
         let stream = connected.map_err(|error| CallError::Unreachable(error.to_string()))?;
-        // The release that introduced rules version 13 also introduced receipts.
-        let resumes = peers.newest_rules(target) >= Some(Rules::V13);
         let progress = |stored, failure| SnapshotProgress { stored, bytes: file.bytes(), failure };
         let on_stored = |stored| transfers.record_snapshot(target, progress(stored, None));
-        let sent = snapshot::transfer(stream, vote, file, resumes, on_stored).await;
+        let sent = snapshot::send(stream, vote, file, on_stored).await;
         match &sent {
             Ok(_) => transfers.end_snapshot(target),
             Err(CallError::Failed(why)) => {

@@ -39,7 +39,7 @@ fn hello(lane: Lane, known: Known) -> Vec<u8> {
     let from = NodeName { cluster: ClusterId(5), node: InstanceId(2) };
     let at = "192.0.2.1:8081".parse().expect("an address");
     let addrs = ClientAddrs { chains: vec![(at, ChainName::default())], reflectors: vec![at] };
-    Hello { lane, from, to: InstanceId(1), facts }.encode_with(&addrs)
+    Hello { lane, from, to: InstanceId(1), facts }.encode(&addrs)
 }
 
 #[test]
@@ -59,11 +59,11 @@ fn hello_of_a_stranger() {
         let read = Hello::read(&mut arriving).now_or_never().expect("all bytes are there");
         let mut arriving = Arriving::new(input, chance);
         drop(receive(&mut arriving).now_or_never().expect("all bytes are there"));
-        let Ok((version, hello)) = read else { return false };
+        let Ok((version, hello, addrs)) = read else { return false };
         assert!(version >= VERSION);
-        let again = hello.encode();
+        let again = hello.encode(&addrs);
         let again = Hello::read(&mut again.as_slice()).now_or_never().expect("it is there");
-        assert_eq!(again, Ok((VERSION, hello)));
+        assert_eq!(again.map(|(version, hello, _)| (version, hello)), Ok((VERSION, hello)));
         true
     });
 }

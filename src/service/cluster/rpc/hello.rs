@@ -41,14 +41,18 @@ pub const VERSION: u16 = 2;
 /// The lowest version that is still understood.
 const VERSION_MIN: u16 = 2;
 
+/// The oldest rules version under which an instance serves clients, and so the least that a peer
+/// must support. Logs of older versions are only replayed and replicated.
+pub(in crate::cluster) const OLDEST_SERVED: Rules = Rules::V13;
+
 /// The size of the header: magic, version, refusal and length.
 const HEAD_BYTES: usize = 13;
 
 /// The size limit of a body. A hello without listeners has about 120 bytes.
 const BODY_BYTES_MAX: usize = 1024;
 
-/// The most bytes of a body that client listeners may take. Older releases enforce `BODY_BYTES_MAX`
-/// too, so a longer list could make them refuse the connection.
+/// The most bytes of a body that client listeners may take. A longer list could make the body
+/// exceed `BODY_BYTES_MAX`, and the peer refuse the connection.
 const CLIENT_ADDRS_BYTES_MAX: usize = 640;
 
 /// Why a peer's connection is refused.
@@ -77,7 +81,7 @@ pub enum PeerRefusal {
     /// The TLS handshake failed: the peer's certificate is missing, from another CA, or not valid
     /// at this time.
     Tls,
-    /// The two sides have no handshake version in common.
+    /// The peer's handshake version, or the newest rules version that it supports, is too old.
     Version,
 }
 
@@ -134,7 +138,7 @@ impl PeerRefusal {
             Self::Target => "it expects another instance at this address",
             Self::Timeout => "it did not complete the handshake in time",
             Self::Tls => "it has no certificate that is valid here",
-            Self::Version => "it uses another protocol version",
+            Self::Version => "it runs a release that is too old: upgrade EMNetChain there",
         }
     }
 
@@ -242,13 +246,8 @@ impl Hello {
         }
     }
 
-    /// Encodes the hello as the first message of a connection.
-    pub fn encode(&self) -> Vec<u8> {
-        encode(VERSION, None, &self.body())
-    }
-
-    /// Encodes the hello with the sender's client listeners.
-    pub(crate) fn encode_with(&self, addrs: &ClientAddrs) -> Vec<u8> {
+    /// Encodes the hello as the first message of a connection, with the sender's client listeners.
+    pub(crate) fn encode(&self, addrs: &ClientAddrs) -> Vec<u8> {
         encode(VERSION, None, &(self.body(), truncated(addrs)))
     }
 
@@ -278,20 +277,15 @@ impl Hello {
         Some((Self { lane, from, to: InstanceId(body.to), facts: body.facts }, client_addrs(rest)))
     }
 
-    /// Reads a hello from a new connection, and returns it with the sender's highest version.
+    /// Reads a hello from a new connection. Returns the sender's highest version, the hello, and
+    /// the addresses at which the sender listens for clients.
     ///
     /// # Errors
     /// [`PeerRefusal::Preamble`] if reading fails or the bytes are not a hello,
     /// [`PeerRefusal::Version`] if its version is too old.
-    pub async fn read(input: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Self), PeerRefusal> {
-        Self::read_with_addrs(input).await.map(|(version, (hello, _))| (version, hello))
-    }
-
-    /// Reads a hello from a new connection, and returns the sender's highest version, the hello,
-    /// and the addresses at which the sender listens for clients. Fails as [`Self::read`] does.
-    pub(crate) async fn read_with_addrs(
+    pub(crate) async fn read(
         input: &mut (impl AsyncRead + Unpin),
-    ) -> Result<(u16, (Self, ClientAddrs)), PeerRefusal> {
+    ) -> Result<(u16, Self, ClientAddrs), PeerRefusal> {
         // Check the version before reading the rest of the header. Version 1 has the same layout
         // only up to that field, and may send fewer bytes than this version expects.
         let mut begin = [0; 10];
@@ -305,7 +299,8 @@ impl Hello {
             return Err(PeerRefusal::Version);
         }
         let (_, body) = read_rest(input).await.map_err(|_| PeerRefusal::Preamble)?;
-        Ok((version, Self::decode(&body).ok_or(PeerRefusal::Preamble)?))
+        let (hello, addrs) = Self::decode(&body).ok_or(PeerRefusal::Preamble)?;
+        Ok((version, hello, addrs))
     }
 }
 
@@ -349,26 +344,17 @@ fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
     addrs
 }
 
-/// Decodes the listeners that follow the facts. An older instance sends none.
+/// Decodes the listeners that follow the facts. The dialler's final verdict has none.
 fn client_addrs(rest: &[u8]) -> ClientAddrs {
     postcard::from_bytes(rest).unwrap_or_default()
 }
 
 /// Reads the listener's response to our hello, or the dialler's final verdict on our response: an
-/// optional refusal, and the peer's facts.
+/// optional refusal, the peer's facts, and the addresses at which it listens for clients.
 ///
 /// # Errors
 /// If the connection fails, or carries an invalid message.
-pub async fn receive(
-    input: &mut (impl AsyncRead + Unpin),
-) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>)> {
-    receive_with_addrs(input).await.map(|(refusal, facts, _)| (refusal, facts))
-}
-
-/// Reads the listener's response to our hello, and returns its refusal if any, its facts, and the
-/// addresses at which it listens for clients. [`receive`] also uses this to read the dialler's
-/// final verdict, which has no addresses.
-pub(crate) async fn receive_with_addrs(
+pub(crate) async fn receive(
     input: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>, ClientAddrs)> {
     let refused = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why);
@@ -449,7 +435,7 @@ mod tests {
 
     fn read(bytes: &[u8]) -> Result<(u16, Hello), PeerRefusal> {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(async { Hello::read(&mut &*bytes).await })
+        runtime.block_on(Hello::read(&mut &*bytes)).map(|(version, hello, _)| (version, hello))
     }
 
     proptest! {
@@ -461,9 +447,9 @@ mod tests {
             let hello = Hello {
                 lane, from: name(cluster, from), to: InstanceId(to), facts: facts(store),
             };
-            prop_assert_eq!(read(&hello.encode()), Ok((VERSION, hello)));
+            prop_assert_eq!(read(&hello.encode(&ClientAddrs::default())), Ok((VERSION, hello)));
             // A later version may append fields, which this version ignores.
-            let mut longer = hello.encode();
+            let mut longer = hello.encode(&ClientAddrs::default());
             let later = &later[..later.len().min(100)];
             longer.extend(later);
             let length = (longer.len() - HEAD_BYTES) as u16;
@@ -484,15 +470,21 @@ mod tests {
 
     #[tokio::test]
     async fn client_listeners_are_optional_and_never_make_a_hello_too_long() {
-        let read = async |bytes: Vec<u8>| Hello::read_with_addrs(&mut &*bytes).await.unwrap().1;
+        let read = async |bytes: Vec<u8>| {
+            let (_, hello, addrs) = Hello::read(&mut &*bytes).await.unwrap();
+            (hello, addrs)
+        };
         let hello = hello(5, 2, 1);
-        assert_eq!(read(hello.encode()).await, (hello, ClientAddrs::default()));
+        assert_eq!(
+            read(hello.encode(&ClientAddrs::default())).await,
+            (hello, ClientAddrs::default())
+        );
         let address = "[2001:db8::1]:60000".parse().unwrap();
         let chain = (address, crate::base::ids::ChainName::parse(&"x".repeat(64)).unwrap());
         let addrs =
             |n| ClientAddrs { chains: vec![chain.clone(); n], reflectors: vec![address; n] };
-        assert_eq!(read(hello.encode_with(&addrs(2))).await, (hello, addrs(2)));
-        assert_eq!(read(hello.encode_with(&addrs(50))).await, (hello, addrs(6)));
+        assert_eq!(read(hello.encode(&addrs(2))).await, (hello, addrs(2)));
+        assert_eq!(read(hello.encode(&addrs(50))).await, (hello, addrs(6)));
     }
 
     #[test]
@@ -529,7 +521,7 @@ mod tests {
             let mut bytes = Vec::new();
             send(&mut bytes, version, refusal, Some(&facts(8))).await.unwrap();
             let heard = receive(&mut bytes.as_slice()).await;
-            let heard = heard.map(|(refusal, _)| refusal).map_err(|error| error.to_string());
+            let heard = heard.map(|(refusal, ..)| refusal).map_err(|error| error.to_string());
             assert_eq!(heard, expected.map_err(str::to_owned));
         }
         let mut bytes = Vec::new();

@@ -6,8 +6,7 @@
 //! line. So the recipient reports it.
 //!
 //! A receipt's id has the highest bit set, and the other bits hold a number. Its body is an empty
-//! [`Response::Failed`]. Releases before 0.7.0 decode that body, and ignore it as the response to
-//! an unknown request.
+//! [`Response::Failed`].
 
 use std::time::{Duration, Instant};
 

@@ -2,9 +2,9 @@
 //! response after installation. At most one frame is in memory. The sender cancels by closing the
 //! connection.
 //!
-//! If the request's id is not 0, it identifies the file, and the recipient sends
-//! receipts (see `receipt`). The first receipt says how much of the file the recipient has kept
-//! from an interrupted attempt, and the sender continues from there.
+//! The request's id identifies the file, and the recipient sends receipts (see `receipt`). The
+//! first receipt says how much of the file the recipient has kept from an interrupted attempt, and
+//! the sender continues from there.
 
 use std::{pin::pin, time::Duration};
 
@@ -33,52 +33,36 @@ use crate::{
 /// How long the sender waits for the recipient to verify and install a snapshot that has arrived.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Sends a whole snapshot over a connection of its own, as a recipient of any release understands
-/// it, and waits until it is installed. Dropping the future cancels it.
+/// Sends the bytes of a snapshot that the recipient lacks, over a connection of its own, and waits
+/// until it is installed. `on_stored` is called with the bytes that the recipient has. Dropping the
+/// future cancels the transfer.
 ///
 /// # Errors
 /// If the snapshot did not arrive, or was not installed.
-pub async fn send(
+pub(in crate::cluster) async fn send(
     stream: Box<dyn Stream>,
     vote: Vote,
     snapshot: &SnapshotFile,
-) -> Result<SnapshotResponse<TypeConfig>, CallError> {
-    transfer(stream, vote, snapshot, false, |_| {}).await
-}
-
-/// As [`send`]. With `resumes`, the recipient must support receipts: only the bytes that it lacks
-/// are sent, and `on_stored` is called with the bytes that it has.
-pub(in crate::cluster) async fn transfer(
-    stream: Box<dyn Stream>,
-    vote: Vote,
-    snapshot: &SnapshotFile,
-    resumes: bool,
     on_stored: impl Fn(u64),
 ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
     let (input, mut output) = tokio::io::split(stream);
     let (mut frames, bytes) = (RpcFrameReader::new(input), snapshot.bytes());
-    let entries = snapshot.meta().last_log_id.map_or(0, |last| last.index + 1);
-    let id = if resumes { entries } else { 0 };
+    let id = snapshot.meta().last_log_id.map_or(0, |last| last.index + 1);
     let mut request =
         frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).map_err(unreadable)?;
     write_out(&mut output, &mut request).await.map_err(|_| CallError::Lost)?;
-    let mut stored = None;
-    if id != 0 {
-        let first = timeout(IDLE_TIMEOUT, frames.next()).await;
-        let first = first.map_err(|_| CallError::Late(IDLE_TIMEOUT))?;
-        let first = first.ok().flatten().ok_or(CallError::Lost)?;
-        let Some(kept) = receipt::decode(&first) else { return response(&first) };
-        stored = Some(kept);
-        on_stored(kept);
-    }
-    let chunks = stream::try_unfold((output, stored.unwrap_or(0)), async |(mut output, at)| {
+    let first = timeout(IDLE_TIMEOUT, frames.next()).await;
+    let first = first.map_err(|_| CallError::Late(IDLE_TIMEOUT))?;
+    let first = first.ok().flatten().ok_or(CallError::Lost)?;
+    let Some(mut stored) = receipt::decode(&first) else { return response(&first) };
+    on_stored(stored);
+    let chunks = stream::try_unfold((output, stored), async |(mut output, at)| {
         let written = write_chunk(&mut output, snapshot, at).await?;
         Ok((written > 0).then_some(((), (output, at + written))))
     });
     let (mut chunks, mut is_written) = (pin!(chunks), false);
     loop {
-        // Without receipts, the sender cannot tell when its socket buffer has drained.
-        let has_arrived = is_written && stored.is_none_or(|stored| stored >= bytes);
+        let has_arrived = is_written && stored >= bytes;
         let patience = if has_arrived { INSTALL_TIMEOUT } else { IDLE_TIMEOUT };
         tokio::select! {
             // Read first, because a refusal explains why a write fails.
@@ -86,7 +70,7 @@ pub(in crate::cluster) async fn transfer(
             frame = frames.next() => {
                 let frame = frame.ok().flatten().ok_or(CallError::Lost)?;
                 let Some(number) = receipt::decode(&frame) else { return response(&frame) };
-                stored = Some(number);
+                stored = number;
                 on_stored(number);
             }
             chunk = chunks.next(), if !is_written => match chunk {

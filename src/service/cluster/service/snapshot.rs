@@ -51,7 +51,7 @@ pub(super) struct SnapshotReceiver {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Offer {
     sender: InstanceId,
-    /// The id of the request; 0 if the sender can neither resume nor read receipts.
+    /// The id of the request, which the sender derives from the last entry of the snapshot.
     id: u64,
     bytes: u64,
 }
@@ -146,7 +146,7 @@ impl SnapshotReceiver {
 
     async fn store_and_install(&self, attempt: &mut Attempt) -> Result<Response, RpcFrameError> {
         let (offer, mut kept) = (attempt.offer, self.kept.lock().await);
-        let mut draft = match kept.take().filter(|(old, _)| *old == offer && offer.id != 0) {
+        let mut draft = match kept.take().filter(|(old, _)| *old == offer) {
             Some((_, Kept::Installed(vote, response))) if vote == attempt.vote => {
                 return Ok(Response::Snapshot(response));
             }
@@ -156,7 +156,7 @@ impl SnapshotReceiver {
         let whole = match self.fill(&mut draft, attempt).await {
             Ok(whole) => whole,
             Err(Unfilled::Connection(error)) => {
-                *kept = draft.filter(|_| offer.id != 0).map(|draft| (offer, Kept::Draft(draft)));
+                *kept = draft.map(|draft| (offer, Kept::Draft(draft)));
                 return Err(error);
             }
             Err(Unfilled::File(error)) => {
@@ -177,7 +177,7 @@ impl SnapshotReceiver {
         draft: &mut Option<SnapshotDraft>,
         attempt: &mut Attempt,
     ) -> Result<SnapshotDraft, Unfilled> {
-        let (Offer { sender, id, bytes }, mut reported_at) = (attempt.offer, None);
+        let (Offer { sender, bytes, .. }, mut reported_at) = (attempt.offer, None);
         if draft.is_none() {
             *draft = Some(self.begin(sender, bytes).await.map_err(Unfilled::File)?);
         }
@@ -187,10 +187,8 @@ impl SnapshotReceiver {
                 reported_at = Some(now);
                 let progress = SnapshotProgress { stored, bytes, failure: None };
                 self.transfers.record_snapshot(self.me, progress);
-                if id != 0 {
-                    let sent = write_out(&mut attempt.output, &mut receipt::encode(stored)).await;
-                    sent.map_err(|error| Unfilled::Connection(error.into()))?;
-                }
+                let sent = write_out(&mut attempt.output, &mut receipt::encode(stored)).await;
+                sent.map_err(|error| Unfilled::Connection(error.into()))?;
             }
             if let Some(whole) = draft.take_if(|_| stored == bytes) {
                 return Ok(whole);

@@ -119,9 +119,8 @@ pub(in crate::cluster) struct KnownPeer {
     pub(in crate::cluster) id: InstanceId,
     /// Whether this instance's connection for calls to the member is open.
     pub(in crate::cluster) has_calls: bool,
-    /// The id of the member's process, if its release answers probes. A member of an earlier
-    /// release counts as connected while the connection for calls is open.
-    pub(in crate::cluster) probed_run: Option<u64>,
+    /// The id of the member's process; `None` before its first handshake.
+    pub(in crate::cluster) run: Option<u64>,
 }
 
 /// The results of probes, and the reports.
@@ -162,8 +161,8 @@ impl PathState {
         ProbeSize::Small.is_fresh(Some(*at), now).then_some(report)
     }
 
-    /// Returns whether there are no probe results to judge by, because the peer's release answers
-    /// no probes or its process has only just been seen.
+    /// Returns whether there are no probe results to judge by, because the peer's process has not
+    /// been seen yet, or only just.
     fn is_untested(&self, now: Instant) -> bool {
         self.run.is_none_or(|(_, since)| now - since < FIRST_PROBES_TIME)
     }
@@ -251,8 +250,8 @@ impl Connectivity {
         self.with_path(id, |path| path.has_failed_call = !is_answered);
     }
 
-    /// Returns whether a peer has lately answered a small probe. Also returns true if its release
-    /// answers no probes, or its process has only just been seen.
+    /// Returns whether a peer has lately answered a small probe. Also returns true if its process
+    /// has not been seen yet, or only just.
     pub(in crate::cluster) fn is_responsive(&self, id: InstanceId) -> bool {
         let now = clock::now();
         self.with_path(id, |path| {
@@ -311,10 +310,10 @@ impl Connectivity {
             running.extend(theirs.reaches.iter().chain([id]));
         }
         let (mut served, mut steady) = (vec![(report.sync_time, me)], 1);
-        for KnownPeer { id, has_calls, probed_run } in peers.iter().copied() {
+        for KnownPeer { id, has_calls, run } in peers.iter().copied() {
             let path = paths.entry(id).or_default();
-            if path.run.map(|(run, _)| run) != probed_run {
-                path.run = probed_run.map(|run| (run, now));
+            if path.run.map(|(run, _)| run) != run {
+                path.run = run.map(|run| (run, now));
             }
             let failure = path.failure(has_calls, now);
             report.reaches.extend(failure.is_none().then_some(id));
@@ -389,7 +388,7 @@ mod tests {
                     it.record_report(id, PeerReport { reaches, sync_time, ..Default::default() });
                 }
             }
-            let peers = PEERS.map(|id| KnownPeer { id, has_calls: true, probed_run: Some(7) });
+            let peers = PEERS.map(|id| KnownPeer { id, has_calls: true, run: Some(7) });
             it.assess(ME, &peers, |ids| ids.len() >= 2, PeerReport::default());
         }
         it.own_report()

@@ -161,7 +161,7 @@ fn is_connection_error(error: &io::Error) -> bool {
 /// peer's next attempt brings another.
 async fn peek_hello(stream: &mut BufReader<Box<dyn Stream>>) -> Option<Hello> {
     let mut received = stream.fill_buf().await.ok()?;
-    Hello::read(&mut received).await.ok().map(|(_version, hello)| hello)
+    Hello::read(&mut received).await.ok().map(|(_, hello, _)| hello)
 }
 
 impl AcceptChecks {

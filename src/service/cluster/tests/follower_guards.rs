@@ -83,7 +83,7 @@ impl IsolatedFollower {
     async fn send(&self, file: &SnapshotFile) {
         let member = Member::at(address(3));
         let stream = self.transport.connect(InstanceId(3), &member, Lane::Snapshot).await.unwrap();
-        assert_eq!(snapshot::send(stream, self.vote, file).await.unwrap().vote, self.vote);
+        assert_eq!(snapshot::send(stream, self.vote, file, |_| {}).await.unwrap().vote, self.vote);
     }
 }
 

@@ -48,6 +48,8 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     let strange = PeerFacts { history: Some(HistoryId(1)), ..said };
     for (facts, expected) in [
         (PeerFacts { history: None, ..said }, Ok(())),
+        (PeerFacts { rules: Rules::V13, ..said }, Ok(())),
+        (PeerFacts { rules: Rules::V12, ..said }, Err(PeerRefusal::Version)),
         (strange, Err(PeerRefusal::History)),
         (PeerFacts { store: other, ..said }, Err(PeerRefusal::Store)),
         // Lower progress means a rollback only after a restart. Facts from the same process may
@@ -247,7 +249,8 @@ async fn a_late_or_invalid_handshake_is_refused() {
     // response.
     let facts = two[1].handshaker.facts_for(InstanceId(1));
     let from = NodeName { cluster: CLUSTER, node: InstanceId(2) };
-    let mut old = Hello { lane: Lane::Calls, from, to: InstanceId(1), facts }.encode();
+    let mut old =
+        Hello { lane: Lane::Calls, from, to: InstanceId(1), facts }.encode(&Default::default());
     old[8] = 1;
     for (bytes, refusal, answered) in
         [(old, PeerRefusal::Version, 13), (vec![7; 64], PeerRefusal::Preamble, 0)]

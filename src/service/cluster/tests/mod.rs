@@ -15,6 +15,7 @@ mod incarnations;
 mod latency;
 mod leadership;
 mod moves;
+mod old_rules;
 mod outcomes;
 mod regions;
 mod snapshots;
@@ -144,6 +145,8 @@ struct Wired {
     unresolved: BTreeSet<String>,
     /// Whether new connections for entries fail, while votes and heartbeats get through.
     blocks_entries: bool,
+    /// Whether new connections for probes hang.
+    blocks_probes: bool,
     /// A connection breaks when its sender is dropped.
     open: Vec<(Way, oneshot::Sender<()>)>,
     /// The round trip to each instance that is far from the others.
@@ -224,6 +227,9 @@ impl Transport for Wire {
             if wires.0.lock().unwrap().unresolved.contains(&address) {
                 return Err(io::Error::new(io::ErrorKind::NotFound, "its name cannot be resolved"));
             }
+            if lane == Lane::Probe && wires.0.lock().unwrap().blocks_probes {
+                std::future::pending::<()>().await;
+            }
             let (listening, is_cut) = wires.find(from, &address);
             if is_cut || (lane == Lane::Append && wires.0.lock().unwrap().blocks_entries) {
                 seconds(0.4).await;
@@ -256,6 +262,8 @@ struct Given {
     disk: SimDisk,
     rules: RulesOptions,
     bounds: LogBounds,
+    /// Whether the instance only votes and replicates, and so leaves the rules as they are.
+    only_replicates: bool,
 }
 
 impl Given {
@@ -269,6 +277,7 @@ impl Given {
             disk: SimDisk::new(id),
             rules: RulesOptions::default(),
             bounds: LogBounds::default(),
+            only_replicates: false,
         }
     }
 
@@ -417,8 +426,13 @@ async fn live(
     // The tests write through the router. The sender only keeps the main loop running.
     let (_commands, queue) = mpsc::channel(1);
     let sessions = RecordedSessions(lives);
-    let main_loop = MainLoop::new(cluster.clone(), sessions, given.founding, policy(), said);
-    let living = async { Box::pin(main_loop.run(queue)).await.map_err(text) };
+    let living = async {
+        if given.only_replicates {
+            return Box::pin(cluster.bootstrap(given.founding, &said)).await.map_err(text);
+        }
+        let main_loop = MainLoop::new(cluster.clone(), sessions, given.founding, policy(), said);
+        Box::pin(main_loop.run(queue)).await.map_err(text)
+    };
     let keep = Box::pin(cluster.clone().run());
     let keeping = async { keep.await.map_err(|error| error.to_string()) };
     let failing = async { Err::<(), _>(fault.wait().await.to_string()) };
@@ -478,12 +492,12 @@ async fn found(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
     found_with(wires, ids, |given| given).await
 }
 
-/// Bootstraps a cluster and waits until it serves, as [`found`] does. Its instances exchange no
-/// status reports, as in releases before rules version 12, so the leader does not hand the
-/// leadership to a better connected voter.
+/// Bootstraps a cluster and waits until it serves, as [`found`] does. Its probes cannot connect, so
+/// its instances exchange no status reports, and the leader does not hand the leadership to a
+/// better connected voter.
 async fn found_without_reports(wires: &Wires, ids: &[u64]) -> Vec<Instance> {
-    let rules = RulesOptions { newest: Rules::V11, ..RulesOptions::default() };
-    found_with(wires, ids, |given| Given { rules, ..given }).await
+    wires.0.lock().unwrap().blocks_probes = true;
+    found(wires, ids).await
 }
 
 async fn found_with(wires: &Wires, ids: &[u64], change: impl Fn(Given) -> Given) -> Vec<Instance> {

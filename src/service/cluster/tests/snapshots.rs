@@ -8,7 +8,9 @@ use crate::{
     base::limits::SNAPSHOT_BYTES_MAX,
     cluster::{
         handshake::verified::VerifiedTransport,
-        rpc::{CallError, Response, RpcFrameReader, RpcRequest, frame, snapshot},
+        rpc::{
+            CallError, Response, RpcFrame, RpcFrameReader, RpcRequest, frame, receipt, snapshot,
+        },
     },
     storage::{SnapshotFile, raft_types::Vote},
 };
@@ -47,7 +49,7 @@ async fn a_snapshot_is_sent_in_32_kib_frames_and_its_response_is_returned() {
         (None, Err(CallError::Lost)),
     ] {
         let (near, far) = tokio::io::duplex(64 * KIB);
-        let sending = snapshot::send(Box::new(near), vote, &file);
+        let sending = snapshot::send(Box::new(near), vote, &file, |_| {});
         let taking = async {
             let (input, mut output) = tokio::io::split(far);
             let mut frames = RpcFrameReader::new(input);
@@ -58,6 +60,7 @@ async fn a_snapshot_is_sent_in_32_kib_frames_and_its_response_is_returned() {
                 panic!("it is announced")
             };
             assert_eq!((said, length), (vote, file.bytes()));
+            output.write_all(&receipt::encode(0)).await.unwrap();
             let mut taken = Vec::new();
             while taken.len() < bytes.len() {
                 let chunk = frames.next().await.unwrap().unwrap().body;
@@ -74,6 +77,16 @@ async fn a_snapshot_is_sent_in_32_kib_frames_and_its_response_is_returned() {
     }
 }
 
+/// Returns the next frame that is not a receipt; `None` if the connection ends first.
+async fn next_response(frames: &mut RpcFrameReader<Box<dyn Stream>>) -> Option<RpcFrame> {
+    loop {
+        let frame = frames.next().await.ok()??;
+        if receipt::decode(&frame).is_none() {
+            return Some(frame);
+        }
+    }
+}
+
 /// The receiver refuses invalid sizes, invalid contents and forged requests.
 #[tokio::test(start_paused = true)]
 async fn an_invalid_snapshot_transfer_is_refused_early() {
@@ -85,7 +98,8 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     let open = || greeted.connect(two[0].id, &two[0].members()[&two[0].id], Lane::Snapshot);
     let refused = |reason| two[0].metrics.raft_refused.with_label_values(&[reason]).get();
     let vote = Vote::new_committed(99, 2);
-    let announce = |bytes| frame::encode(0, &RpcRequest::Snapshot { vote, bytes }).unwrap();
+    // Each transfer has its own id, so that none resumes an earlier one.
+    let announce = |id, bytes| frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).unwrap();
     let chunk = |length| {
         let fill = |body: &mut [u8]| {
             body.fill(9);
@@ -96,7 +110,7 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     let mib = 1024 * KIB;
     // Each row has the announced size, the sizes of the chunks, and the reason for an immediate
     // refusal; `None` if the receiver waits for more.
-    for (bytes, chunks, reason) in [
+    for (id, (bytes, chunks, reason)) in (1..).zip([
         (SNAPSHOT_BYTES_MAX, vec![], None),
         (SNAPSHOT_BYTES_MAX + 1, vec![], Some("frame")),
         (3 * mib as u64, vec![mib, 1, mib], None),
@@ -104,15 +118,16 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
         (3 * mib as u64, vec![10, 0], Some("frame")),
         (100, vec![40, 59], None),
         (100, vec![40, 61], Some("frame")),
-    ] {
+    ]) {
         let (mut stream, before) = (open().await.unwrap(), refused("frame"));
-        let mut said = announce(bytes);
+        let mut said = announce(id, bytes);
         chunks.iter().for_each(|length| said.extend(chunk(*length)));
         stream.write_all(&said).await.unwrap();
         let mut frames = RpcFrameReader::new(stream);
         let begun = clock::now();
-        let answer = tokio::time::timeout(PATIENCE, frames.next()).await.expect("it ends");
-        assert!(!matches!(answer, Ok(Some(_))), "it is not answered: {answer:?}");
+        let answer =
+            tokio::time::timeout(PATIENCE, next_response(&mut frames)).await.expect("it ends");
+        assert!(answer.is_none(), "it is not answered: {answer:?}");
         let took = (clock::now() - begun).as_secs();
         // The receiver waits three seconds for missing bytes.
         assert_eq!(took, if reason.is_some() { 0 } else { 3 }, "{bytes} {chunks:?}");
@@ -122,11 +137,11 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     // A complete file that is not a snapshot gets an error response, and then the connection
     // closes.
     let mut stream = open().await.unwrap();
-    let said = [announce(100), chunk(60), chunk(40)].concat();
+    let said = [announce(99, 100), chunk(60), chunk(40)].concat();
     stream.write_all(&said).await.unwrap();
     let mut frames = RpcFrameReader::new(stream);
-    let answer = frames.next().await.unwrap().unwrap();
-    assert_eq!(answer.id, 0);
+    let answer = next_response(&mut frames).await.unwrap();
+    assert_eq!(answer.id, 99);
     assert!(matches!(frame::decode(&answer.body), Ok(Response::Failed(_))));
     assert!(frames.next().await.unwrap().is_none());
     // A snapshot in another instance's name is refused, and so is a request of another type.
@@ -152,7 +167,7 @@ async fn a_snapshot_is_taken_from_a_leader_of_its_term_or_a_later_one() {
     let send = async |term: u64| {
         let member = two[1].member(2).unwrap();
         let stream = greeted.connect(two[1].id, &member, Lane::Snapshot).await.unwrap();
-        snapshot::send(stream, Vote::new_committed(term, 1), &file).await
+        snapshot::send(stream, Vote::new_committed(term, 1), &file, |_| {}).await
     };
     let earlier = send(term - 1).await.unwrap_err().to_string();
     assert_says(&earlier, &["the snapshot is of a later term than its sender"]);

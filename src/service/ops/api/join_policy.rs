@@ -22,13 +22,13 @@ pub struct JoinPolicyRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legacy: Option<bool>,
     /// Whether only clients that encrypt their links may join, which excludes legacy clients.
-    /// Current clients stay. Needs server 0.4.0. For a new policy the default is false.
+    /// Current clients stay. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_encryption: Option<bool>,
     /// Whether the chain is in strict mode: only clients with keys may join, and they refuse every
     /// unsigned message, and every addressed message that is not encrypted to its recipient. This
     /// excludes legacy clients and clients that do not encrypt. Current clients stay as they are
-    /// until they reconnect. Needs server 0.4.0. For a new policy the default is false.
+    /// until they reconnect. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict: Option<bool>,
 }

@@ -27,7 +27,7 @@ use crate::{
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
     registry::{
         Command, Expulsion, JoinPolicy, OperationOutcome, OperationRefusal, OperationVerdict,
-        OperatorAction, OperatorCommand, PolicyFields, Registry, Rules,
+        OperatorAction, OperatorCommand, PolicyFields,
     },
     server::hash_of,
 };
@@ -51,12 +51,12 @@ pub(super) fn routes() -> Vec<ApiRoute> {
             ),
         ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
             .summary("Remove all clients from a chain")
-            .description("Its join policy stays, and its state is deleted. Needs server 0.4.0."),
+            .description("Its join policy stays, and its state is deleted."),
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
             .summary("Remove a member from a chain")
             .description(
                 "Every node of the chain is notified. If the member was already removed, the \
-                 response is 409, and the ban does not take effect. Needs server 0.4.0.",
+                 response is 409, and the ban does not take effect.",
             ),
     ];
     routes.map(with_change_errors).into()
@@ -129,61 +129,14 @@ impl HttpSources {
         chain: &ChainName,
         action: &OperatorAction,
     ) -> Result<OperationVerdict, ApiError> {
-        let upgraded = || self.replica.as_ref().filter(|it| it.read(Registry::rules) >= Rules::V12);
-        if upgraded().is_none() {
-            self.catch_up().await?;
-        }
-        // Catching up may have brought the upgrade.
-        let Some(replica) = upgraded() else { return self.decide_on_replica(chain, action).await };
         let id = runtime::random().map_err(unavailable)? as u64;
         let operation = OperatorCommand::new(chain.clone(), id, action.clone());
-        self.replicate(Command::Operate(Box::new(operation))).await?;
-        replica.operation_verdict(id).ok_or_else(|| {
+        let command = Command::Operate(Box::new(operation));
+        self.backend.order(command).await.map_err(|error| command_failure(&error))?;
+        self.backend.operation_verdict(id).ok_or_else(|| {
             let why = "this instance had fallen too far behind to see the result";
             command_failure(&ChangeError::Unknown(why.to_owned()))
         })
-    }
-
-    /// Decides an operation on the replica, which must have caught up, and replicates the resulting
-    /// command. Rules before version 12 allow nothing better. A concurrent change can still reach
-    /// the log between the decision and the command.
-    async fn decide_on_replica(
-        &self,
-        chain: &ChainName,
-        action: &OperatorAction,
-    ) -> Result<OperationVerdict, ApiError> {
-        let decision = self.read(|look| {
-            check_rules(action, look.registry.rules()).map(|()| look.registry.decide(chain, action))
-        });
-        match decision? {
-            Ok((command, outcome)) => self.replicate(command).await.map(|()| Ok(outcome)),
-            Err(refusal) => Ok(Err(refusal)),
-        }
-    }
-
-    async fn replicate(&self, command: Command) -> Result<(), ApiError> {
-        self.backend.order(command).await.map_err(|error| command_failure(&error))
-    }
-}
-
-/// Checks that the rules in force have every feature that an action uses.
-fn check_rules(action: &OperatorAction, in_force: Rules) -> Result<(), JoinPolicyError> {
-    let require = |feature, rules: Rules| {
-        if in_force < rules { Err(JoinPolicyError::OldRules(feature, rules.0)) } else { Ok(()) }
-    };
-    match action {
-        OperatorAction::CreatePolicy(fields) | OperatorAction::ChangePolicy(fields) => {
-            if fields.requires_encryption == Some(true) {
-                require("requiring encryption", Rules::V4)?;
-            }
-            if fields.is_strict == Some(true) {
-                require("a strict room", Rules::V7)?;
-            }
-            Ok(())
-        }
-        OperatorAction::DeletePolicy => Ok(()),
-        OperatorAction::DropClients => require("dropping a room", Rules::V3),
-        OperatorAction::RemoveMember(_) => require("removing a member", Rules::V7),
     }
 }
 
@@ -220,8 +173,6 @@ enum JoinPolicyError {
     NotMade(String),
     #[error("{}", not_a_room(.0))]
     Pool(ChainName),
-    #[error("{0} needs rules version {1}; run `EMNetChain cluster upgrade` first")]
-    OldRules(&'static str, u32),
     #[error(
         "the token must have {} to {} visible ASCII characters, without }}",
         TOKEN_BYTES.start(), TOKEN_BYTES.end()

@@ -33,7 +33,7 @@ use crate::{
     },
     registry::{
         BackEndAction, BackEndCommand, BanTarget, Command, Expulsion, Grants, MemberFacts,
-        Registry, RoomError, Rules, Serial, StateBytes,
+        RoomError, Serial, StateBytes,
     },
     server::is_user,
     storage::RegistryView,
@@ -80,7 +80,6 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     ];
     let orders = orders.map(|route| {
         route
-            .description("Needs server 0.4.0.")
             .error(504, "The outcome is unknown; read the room, and retry if necessary.")
             .error(507, "The room or the service is full; nothing changed.")
     });
@@ -88,7 +87,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 }
 
 pub(super) fn with_room_errors(route: ApiRoute) -> ApiRoute {
-    route.error(501, "The cluster's rules version is too old, or this feature is disabled.").error(
+    route.error(501, "This feature is disabled.").error(
         503,
         "This instance cannot serve the request now; nothing changed. Try another instance.",
     )
@@ -316,34 +315,18 @@ impl RoomManager {
 }
 
 impl HttpSources {
-    /// Returns the replica, if this instance serves under these rules or later ones.
-    async fn replica_at(&self, rules: Rules) -> Result<&RegistryView, ApiError> {
+    /// Returns the replica, if this instance is ready.
+    fn ready_replica(&self) -> Result<&RegistryView, ApiError> {
         if let Some(why) = self.trouble() {
             return Err(unavailable(why));
         }
-        let view = self.replica.as_ref().ok_or_else(|| unavailable("this server has no rooms"))?;
-        let is_in_force = || view.read(Registry::rules) >= rules;
-        if !is_in_force() {
-            // The replica may only have missed the upgrade.
-            self.catch_up().await?;
-        }
-        if !is_in_force() {
-            let why =
-                format!("this needs rules version {}; run `EMNetChain cluster upgrade`", rules.0);
-            return Err((StatusCode::NOT_IMPLEMENTED, why));
-        }
-        Ok(view)
+        self.replica.as_ref().ok_or_else(|| unavailable("this server has no rooms"))
     }
 
-    /// Waits until the replica has everything that any instance has acknowledged or shown.
-    pub(super) async fn catch_up(&self) -> Result<(), ApiError> {
-        self.backend.order(Command::Tick).await.map_err(unavailable)
-    }
-
-    /// Returns the replica, after [`Self::catch_up`].
+    /// Returns the replica, once it has everything that any instance has acknowledged or shown.
     pub(super) async fn caught_up(&self) -> Result<&RegistryView, ApiError> {
-        let view = self.replica_at(Rules::V5).await?;
-        self.catch_up().await?;
+        let view = self.ready_replica()?;
+        self.backend.order(Command::Tick).await.map_err(unavailable)?;
         Ok(view)
     }
 
@@ -352,8 +335,7 @@ impl HttpSources {
     }
 
     async fn order(&self, chain: &ChainName, action: BackEndAction) -> Result<u64, ApiError> {
-        let (view, id) =
-            (self.replica_at(Rules::V8).await?, runtime::random().map_err(unavailable)? as u64);
+        let (view, id) = (self.ready_replica()?, runtime::random().map_err(unavailable)? as u64);
         let command = Command::Order(Box::new(BackEndCommand::new(chain.clone(), id, action)));
         self.backend.order(command).await.map_err(|error| command_failure(&error))?;
         // A snapshot may have taken the place of its entry.

@@ -115,7 +115,8 @@ impl ReadinessMonitor {
         let progress = self.progress.borrow().clone();
         let trouble =
             if progress.is_empty() { self.cluster.unready_reason() } else { Some(progress) };
-        if let Some(why) = trouble.or_else(|| self.cluster.replication_lag()) {
+        let trouble = trouble.or_else(|| self.cluster.replication_lag());
+        if let Some(why) = trouble.or_else(|| self.cluster.blocked_upgrade_reason()) {
             self.led_since = None;
             return why;
         }

@@ -17,7 +17,8 @@ pub(super) use format::{Contents, SnapshotFrames, has_format};
 pub(super) use header::Header;
 pub(super) use inbox::{SENT_AGAIN, wait_for};
 pub use inbox::{SnapshotDraft, SnapshotInbox};
-pub(crate) use prepared::{BackupFault, PreparedSnapshot};
+pub use prepared::BackupFault;
+pub(crate) use prepared::PreparedSnapshot;
 
 use std::{
     io::{self, BufReader, BufWriter, Write as _},

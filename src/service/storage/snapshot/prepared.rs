@@ -39,7 +39,7 @@ static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
 /// Why a backup's file was not written.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupFault {
+pub enum BackupFault {
     /// The file would leave too little space.
     #[error("only {free} bytes of disk space are free, too few for a backup")]
     NoSpace {

@@ -225,7 +225,7 @@ impl Leading<'_> {
     }
 
     /// Returns why a voter should not lead, according to the status report that it sends with its
-    /// probes. Returns `None` if there is no recent report, as from a voter of an earlier release.
+    /// probes. Returns `None` if there is no recent report.
     fn objection(&self, to: InstanceId, must_serve_as_many: bool) -> Option<String> {
         let connectivity = self.peers.connectivity();
         let (report, own) = (connectivity.reports().remove(&to)?, connectivity.own_report());
@@ -267,7 +267,7 @@ impl Leading<'_> {
             fit.push(id);
         }
         let reports = self.peers.connectivity().reports();
-        // A voter of an earlier release is taken to serve as many instances as this leader.
+        // A voter without a recent report is taken to serve as many instances as this leader.
         let usual = self.peers.connectivity().own_report().serves;
         let serves = |id| std::cmp::Reverse(reports.get(&id).map_or(usual, |it| it.serves));
         let ranked = fit.into_iter().filter_map(|id| Some((serves(id), lag(raft, id.0)?, id)));

@@ -44,7 +44,7 @@ fn facts() -> PeerFacts {
 /// Returns a hello, and a verdict that accepts any answer.
 fn hello(from: NodeName, to: u64) -> Vec<u8> {
     let hello = Hello { lane: Lane::Calls, from, to: InstanceId(to), facts: facts() };
-    [hello.encode(), verdict()].concat()
+    [hello.encode(&Default::default()), verdict()].concat()
 }
 
 fn verdict() -> Vec<u8> {

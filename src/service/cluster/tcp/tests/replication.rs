@@ -141,7 +141,7 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
     };
     let vote = Vote::new_committed(1, 2);
     let offer = |id, bytes| frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).unwrap();
-    let announce = |bytes| offer(0, bytes);
+    let announce = |bytes| offer(9, bytes);
     let chunk = || {
         let fill = |body: &mut [u8]| {
             body.fill(9);
@@ -151,15 +151,7 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
     };
 
     let connect = || transport.connect(node.id, &Member::default(), Lane::Snapshot);
-    let mut stream = connect().await.unwrap();
-    stream.write_all(&announce(5000)).await.unwrap();
-    stream.write_all(&chunk()).await.unwrap();
-    stream.flush().await.unwrap();
-    until("a draft", || drafts() == 1).await;
-    drop(stream);
-    until("no draft", || drafts() == 0).await;
-
-    // A sender that can resume finds its draft again, until another snapshot is offered.
+    // A sender finds its draft again, until another snapshot is offered.
     for (id, kept) in [(7, 0), (7, 1000), (8, 0)] {
         let (input, mut output) = tokio::io::split(connect().await.unwrap());
         output.write_all(&[offer(id, 5000), chunk()].concat()).await.unwrap();
@@ -176,7 +168,12 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
     stream.write_all(&[chunk(), chunk()].concat()).await.unwrap();
     stream.flush().await.unwrap();
     let mut frames = RpcFrameReader::new(stream);
-    let answer = within("an answer", frames.next()).await.unwrap().unwrap();
+    let answer = loop {
+        let frame = within("an answer", frames.next()).await.unwrap().unwrap();
+        if crate::cluster::rpc::receipt::decode(&frame).is_none() {
+            break frame;
+        }
+    };
     let answer: Response = frame::decode(&answer.body).unwrap();
     assert!(matches!(answer, Response::Failed(_)), "{answer:?}");
     until("no draft", || drafts() == 0).await;

@@ -219,8 +219,7 @@ async fn requests_and_responses_conform_to_their_schemas() {
         ("/api/v1/chain/create", r#"{"name":"red"}"#, "409"),
         ("/api/v1/chain/change", r#"{"name":"red","legacy":true}"#, "200"),
         ("/api/v1/chain/change", r#"{"name":"red","require_encryption":false}"#, "200"),
-        // The fake registry has the first rules version.
-        ("/api/v1/chain/change", r#"{"name":"red","require_encryption":true}"#, "409"),
+        ("/api/v1/chain/change", r#"{"name":"red","require_encryption":true}"#, "200"),
         ("/api/v1/chain/delete", r#"{"name":"green"}"#, "409"),
         ("/api/v1/cluster/add", r#"{"id":4,"address":"h:1"}"#, "503"),
         ("/api/v1/cluster/remove", r#"{"id":4}"#, "409"),

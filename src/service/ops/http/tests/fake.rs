@@ -1,8 +1,11 @@
 //! A fake [`Backend`] with a small registry, which counts the changes requested of it.
 
-use std::sync::{
-    Mutex,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -19,31 +22,28 @@ use crate::{
         Backend, BackupFile, NoBackup,
         api::{Chains, Digest, Member, Status},
     },
-    registry::{Command, Proposal, RegistryAndLog},
+    registry::{Command, OperationVerdict, Proposal, RegistryAndLog, Rules},
 };
 
 pub(super) struct Fake {
     story: Mutex<Story>,
     changes: AtomicUsize,
-    /// Commands that are committed, but are applied here only together with the next command.
-    missed: Mutex<Vec<Command>>,
+    verdicts: Mutex<BTreeMap<u64, OperationVerdict>>,
     /// A drain does not finish while a test holds this for writing.
     pub(super) drain_lock: RwLock<()>,
 }
 
 impl Fake {
     pub(super) fn new() -> Self {
+        let mut story = story();
+        let (at, commands) = (story.registry.now(), vec![Command::Raise { rules: Rules::NEWEST }]);
+        story.registry.apply(&Proposal { at, batch: None, commands });
         Self {
-            story: Mutex::new(story()),
+            story: Mutex::new(story),
             changes: AtomicUsize::new(0),
-            missed: Mutex::default(),
+            verdicts: Mutex::default(),
             drain_lock: RwLock::new(()),
         }
-    }
-
-    /// Commits a command at another instance, so that this replica is behind.
-    pub(super) fn miss(&self, command: Command) {
-        self.missed.lock().unwrap().push(command);
     }
 
     /// Returns how often it was changed since this was last asked.
@@ -110,9 +110,14 @@ impl Backend for Fake {
         self.changes.fetch_add(1, Ordering::Relaxed);
         let mut story = self.story.lock().unwrap();
         let at = story.registry.now();
-        let commands = self.missed.lock().unwrap().drain(..).chain([command]).collect();
-        story.registry.apply(&Proposal { at, batch: None, commands });
+        let outcome =
+            story.registry.apply_all(&Proposal { at, batch: None, commands: vec![command] });
+        self.verdicts.lock().unwrap().extend(outcome.operation_verdicts);
         std::future::ready(Ok(())).boxed()
+    }
+
+    fn operation_verdict(&self, id: u64) -> Option<OperationVerdict> {
+        self.verdicts.lock().unwrap().remove(&id)
     }
 
     fn drain(&self) -> BoxFuture<'_, String> {

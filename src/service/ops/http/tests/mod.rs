@@ -6,7 +6,6 @@ mod description;
 mod fake;
 mod fuzz;
 mod load;
-mod stale_replica;
 mod views;
 
 use hyper::server::conn::http1;
