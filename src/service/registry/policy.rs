@@ -125,8 +125,6 @@ changes! {
     ends_handshakes: V8,
     /// Marks the clients that are web pages.
     marks_pages: V8,
-    /// Does not blame a member for a probe that its instance could not pass on.
-    excuses_unresponsive_instances: V8,
     /// Stores which run of a program a removal has hit.
     remembers_removed_runs: V8,
     /// Takes a link whose path was reported as one that has worked.
