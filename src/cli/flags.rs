@@ -60,22 +60,19 @@ pub(super) fn client() -> Vec<Arg> {
 pub(super) fn backup() -> Vec<Arg> {
     let mut own = client();
     own.push(described("data_dir", "Read this stopped instance's directory instead"));
-    with_legacy_flags(own)
+    own
 }
 
 pub(super) fn restore() -> Vec<Arg> {
-    with_legacy_flags(vec![
+    vec![
         described("data_dir", "New or empty directory [default: ./emnetchain-data]"),
         described("node_id", "Node id of the restored instance [default: 1]"),
         config_file(),
-    ])
+    ]
 }
 
 pub(super) fn check() -> Vec<Arg> {
-    with_legacy_flags(vec![
-        described("data_dir", "Directory to verify [default: ./emnetchain-data]"),
-        config_file(),
-    ])
+    vec![described("data_dir", "Directory to verify [default: ./emnetchain-data]"), config_file()]
 }
 
 pub(super) fn import() -> Vec<Arg> {
@@ -97,17 +94,6 @@ pub(super) fn certs() -> Vec<Arg> {
             .long_help(help::CERTS_CLUSTER_ID),
         config_file(),
     ]
-}
-
-/// Adds all other settings as hidden flags, which are ignored. In 0.2.0 the offline commands
-/// accepted every setting, and scripts pass them the flags of the server.
-fn with_legacy_flags(mut own: Vec<Arg>) -> Vec<Arg> {
-    for key in Config::KEYS {
-        if own.iter().all(|arg| arg.get_id() != key.name) {
-            own.push(flag(key).hide(true));
-        }
-    }
-    own
 }
 
 fn config_file() -> Arg {

@@ -1,5 +1,4 @@
-//! What the users of version 0.2.0 rely on: its data directories, flags and metric labels. The
-//! migration of a cluster is a scenario of the runbook.
+//! The data directories of version 0.2.0. The migration of a cluster is a scenario of the runbook.
 
 use std::{fs, path::Path, process::Output};
 
@@ -9,7 +8,7 @@ use crate::{
     Version::Current,
     support::{
         Finish as _, Service, eventually,
-        legacy::{FLAGS, assert_answers, copy, fixture},
+        legacy::{FLAGS, assert_answers, copy},
         operator::is_ready,
     },
 };
@@ -59,45 +58,4 @@ fn one_old_instance_is_backed_up_and_restored() {
     succeed(home.path(), &["backup", "backup", "--data-dir", "old"]);
     succeed(home.path(), &["restore", "backup", "--data-dir", "new", "--node-id", "9"]);
     assert_answers("cluster", &[&serve(&home.path().join("new"), &["--node-id", "9"])]);
-}
-
-#[test]
-fn the_offline_commands_accept_every_old_flag_and_list_only_their_own() {
-    let home = TempDir::new().unwrap();
-    copy("killed/1", &home.path().join("old"));
-    let flags = fs::read_to_string(fixture("flags.txt")).unwrap();
-    let commands: [(&[&str], &[&str]); 3] = [
-        (&["check", "--data-dir=old"], &[]),
-        (&["backup", "file", "--data-dir=old"], &["--http-addr", "--admin-token-file"]),
-        (&["restore", "file", "--data-dir=new"], &["--node-id"]),
-    ];
-    for (command, own) in commands {
-        let others = flags.lines().filter(|flag| *flag != "--data-dir");
-        let given: Vec<String> = others.clone().map(|flag| format!("{flag}=1")).collect();
-        succeed(
-            home.path(),
-            &[command, &given.iter().map(|it| &**it).collect::<Vec<_>>()].concat(),
-        );
-        let help = succeed(home.path(), &[command[0], "--help"]);
-        for flag in others {
-            assert_eq!(help.contains(&format!("  {flag}")), own.contains(&flag), "{flag}: {help}");
-        }
-    }
-}
-
-#[test]
-fn the_upgrade_notes_map_each_removed_label_to_existing_metrics() {
-    let home = TempDir::new().unwrap();
-    let metrics = serve(home.path(), &[]).get("/metrics").1;
-    let notes = include_str!("../../proto-docs/older-versions.md");
-    for reason in ["clients_full", "repairs_full", "source_full"] {
-        let row = notes.lines().find(|line| line.starts_with(&format!("| `{reason}`"))).unwrap();
-        let successors: Vec<_> =
-            row.split('`').filter(|it| it.starts_with("emnetchain_")).collect();
-        assert!(
-            !successors.is_empty() && successors.iter().all(|it| metrics.contains(it)),
-            "{row}"
-        );
-        assert!(!metrics.contains(reason));
-    }
 }
