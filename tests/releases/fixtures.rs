@@ -1,4 +1,4 @@
-//! The binary opens what each release stored. `src/service/storage/tests/fixtures.rs` and
+//! The binary opens and serves what each release stored. `src/service/storage/tests/fixtures.rs` and
 //! `tests/service/backup.rs` check the contents record by record; `legacy.rs` has the data
 //! directories of 0.2.0.
 
@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use crate::{
     Version::{self, Current, Released},
     support::{
-        Client, Finish as _, Service, operator::read_status, process::Terminal, reconnect, repaired,
+        Client, Finish as _, Member, Service, copy_dir, eventually, operator::read_status,
+        process::Terminal, reconnect, repaired, told,
     },
 };
 
@@ -20,7 +21,7 @@ use crate::{
 const RELEASES: [&str; 7] =
     ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417", "f93c3b4c"];
 
-fn fixture(name: &str) -> PathBuf {
+pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
@@ -30,14 +31,20 @@ fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Restores a backup, serves it, and returns its number of clients.
-fn restored_clients(version: Version, backup: &Path) -> f64 {
+/// Restores a backup into a new folder, and serves it with these flags.
+fn restore(version: Version, backup: &Path, flags: &[&str]) -> (Service, TempDir) {
     let dir = TempDir::new().unwrap();
     let data = dir.path().join("data");
     let node = ["--node-id", "9"];
     succeed(version.command().arg("restore").arg(backup).arg("--data-dir").arg(&data).args(node));
-    let service = version.serve(&data, node.map(str::to_owned).into());
+    let service =
+        version.serve(&data, node.iter().chain(flags).map(|it| (*it).to_owned()).collect());
     service.wait_ready();
+    (service, dir)
+}
+
+fn restored_clients(version: Version, backup: &Path) -> f64 {
+    let (service, _dir) = restore(version, backup, &[]);
     service.metric("emnetchain_clients")
 }
 
@@ -49,6 +56,56 @@ fn the_backups_of_all_releases_are_restored() {
         let clients = restored_clients(Current, &backup);
         assert!(clients > 0.0, "{backup:?}");
         assert_eq!(clients, restored_clients(Released, &backup), "{backup:?}");
+    }
+}
+
+/// The stored clients never return, and newcomers to their room wait this long for them.
+const SHORT_GRACE: [&str; 2] = ["--resume-grace", "1s"];
+
+/// Asserts that two plain JSON clients are linked in the default room, and that a node's message
+/// reaches another node.
+fn assert_serves(service: &Service) {
+    let (first, second) = (Member(700), Member(701));
+    let mut waiting = Client::say(service.chain(), first.connect());
+    let explain = format!("/api/v1/chain?at={}", first.head());
+    eventually("it has joined", || (service.get(&explain).0 == 200).then_some(()));
+    let mut newcomer = Client::say(service.chain(), second.connect());
+    assert_eq!(newcomer.object(), told("tail", &first.head()));
+    assert!(waiting.rest().ends_with(&told("head", &second.tail())));
+
+    let url = format!("emnet://{}/fresh", service.chain());
+    let [ada, bob] =
+        ["ada", "bob"].map(|name| Terminal::named(name, &mut Current.chat(&url, name)));
+    for node in [&ada, &bob] {
+        node.expect("link: direct, encrypted");
+    }
+    ada.type_line("hello");
+    bob.expect("ada: hello");
+}
+
+#[test]
+fn the_backups_of_all_releases_serve_under_the_newest_rules() {
+    for release in ["v0.2.0"].into_iter().chain(RELEASES) {
+        let (service, _dir) =
+            restore(Current, &fixture(release).join("chain.backup"), &SHORT_GRACE);
+        assert_eq!(read_status(&service, "/status")["rules"], Current.rules(), "{release}");
+        assert_serves(&service);
+    }
+}
+
+/// Only the data of the baseline keeps its rules, so that an operator may still roll back.
+#[test]
+fn the_data_directories_of_all_releases_serve() {
+    let directories = RELEASES.map(|release| format!("{release}/data"));
+    for stored in ["v0.2.0/terminated/1".to_owned()].into_iter().chain(directories) {
+        let dir = TempDir::new().unwrap();
+        let data = dir.path().join("data");
+        copy_dir(&fixture(&stored), &data);
+        let service = Current.serve(&data, SHORT_GRACE.map(str::to_owned).into());
+        service.wait_ready();
+        let version = if stored.starts_with("f93c3b4c") { Released } else { Current };
+        assert_eq!(read_status(&service, "/status")["rules"], version.rules(), "{stored}");
+        assert_serves(&service);
     }
 }
 
@@ -73,12 +130,11 @@ fn the_released_data_directories_pass_the_check_and_give_the_same_backup() {
 
 /// `tests/fixtures/make` describes the fixture's contents.
 #[test]
-fn the_data_directory_of_3048b80_is_served_under_its_own_rules() {
+fn the_data_directory_of_3048b80_keeps_its_rooms_and_links() {
     let dir = copy_of("3048b80");
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
     let status = read_status(&service, "/status");
-    assert_eq!(status["rules"], 5, "an operator may still roll back");
     for (figure, count) in [("count", 3), ("clients", 8), ("links", 4), ("cut_off", 1)] {
         assert_eq!(status["chains"][figure], count, "{figure}");
     }
@@ -96,17 +152,17 @@ fn connect(service: &Service, secret: u8) -> Client {
 
 #[test]
 fn the_data_directory_of_7979b5a4_keeps_a_grace_a_replaced_node_and_a_receipt() {
-    assert_keeps_a_grace_a_replaced_node_and_a_receipt("7979b5a4", 11);
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("7979b5a4");
 }
 
 #[test]
 fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() {
-    assert_keeps_a_grace_a_replaced_node_and_a_receipt("e9024417", 12);
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("e9024417");
 }
 
 #[test]
 fn the_data_directory_of_f93c3b4c_keeps_a_grace_a_replaced_node_and_a_receipt() {
-    assert_keeps_a_grace_a_replaced_node_and_a_receipt("f93c3b4c", 13);
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("f93c3b4c");
 }
 
 /// The fixture has a full game of two seats, and a game with a free seat.
@@ -135,11 +191,10 @@ fn the_data_directory_of_e9024417_keeps_a_changed_policy_and_a_finished_repair()
     assert_eq!(retry, repaired("127.0.0.1:1327"));
 }
 
-fn assert_keeps_a_grace_a_replaced_node_and_a_receipt(release: &str, rules: u32) {
+fn assert_keeps_a_grace_a_replaced_node_and_a_receipt(release: &str) {
     let dir = copy_of(release);
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
-    assert_eq!(read_status(&service, "/status")["rules"], rules, "an operator may still roll back");
     service.expect_metric("emnetchain_members_away", 1.0);
     service.expect_metric("emnetchain_replaced_nodes", 1.0);
     let mut host = connect(&service, 1);

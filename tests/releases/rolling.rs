@@ -1,18 +1,23 @@
 //! A cluster of the released binary is upgraded one instance at a time while clients join, and then
 //! raised to the newest rules.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 
 use crate::{
     Version::{self, Current, Released},
+    fixtures::fixture,
     rooms,
     support::{
-        Client, Finish as _,
+        Client, Finish as _, Member, Service,
         backend::keys_file,
         cluster::Cluster,
-        eventually,
+        copy_dir, eventually, free_address,
         identity::TestKeys,
         load::{Load, assert_nothing_is_lost, compare},
+        operator::{done, read_status},
+        told,
     },
 };
 
@@ -109,4 +114,53 @@ fn a_released_cluster_is_upgraded_under_load() {
     rooms::assert_kept(cluster.at(1), &host);
     let (joined, kept) = load.end();
     assert_nothing_is_lost(&cluster, joined, &kept);
+}
+
+/// Grows the data of 0.6.0 into a cluster of the released binary, which stays at rules version 12
+/// for an hour. Returns the arguments and the process of each voter. A learner never starts.
+fn released_cluster_at_rules_12(dir: &Path) -> Vec<(Vec<String>, Service)> {
+    copy_dir(&fixture("e9024417/data"), &dir.join("1"));
+    let mut voters: Vec<(Vec<String>, Service)> = Vec::new();
+    for id in ["1", "2", "3"] {
+        let raft = free_address().to_string();
+        let mut arguments = Vec::from(["--node-id", id, "--raft-addr", &raft].map(str::to_owned));
+        if let Some((_, first)) = voters.first() {
+            let cluster = read_status(first, "/status")["cluster"].as_str().unwrap().to_owned();
+            arguments.extend(["--cluster-id".to_owned(), cluster]);
+            done(first, &["add", &format!("{id}={raft}")]);
+        }
+        let service = Released.serve(&dir.join(id), arguments.clone());
+        service.wait_ready();
+        if let Some((_, first)) = voters.first() {
+            done(first, &["promote", id]);
+        }
+        voters.push((arguments, service));
+    }
+    done(&voters[0].1, &["add", &format!("4={}", free_address())]);
+    voters
+}
+
+/// The released leader refuses an upgrade while a member is down, and is upgraded last.
+#[test]
+#[ignore = "needs the git history"]
+fn a_released_cluster_at_rules_12_is_upgraded_although_a_learner_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut voters = released_cluster_at_rules_12(dir.path());
+    let status = read_status(&voters[0].1, "/status");
+    assert_eq!((&status["rules"], &status["leader"]), (&json!(12), &json!(1)));
+    let mut tip = None;
+    for id in [3, 2, 1] {
+        let (arguments, service) = &mut voters[usize::from(id) - 1];
+        assert_eq!(service.stop().code(), Some(0));
+        *service = Current.serve(&dir.path().join(id.to_string()), arguments.clone());
+        service.wait_ready();
+        assert_eq!(read_status(service, "/status")["rules"], Released.rules());
+        // The client keeps waiting at its instance, which is not restarted again.
+        let member = Member(700 + id);
+        let mut client = Client::say(service.chain(), member.connect());
+        let neighbour = client.object();
+        if let Some((before, _waiting)) = tip.replace((member, client)) {
+            assert_eq!(neighbour, told("tail", &before.head()));
+        }
+    }
 }
