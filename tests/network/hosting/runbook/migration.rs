@@ -1,4 +1,4 @@
-//! The migration of a cluster of version 0.2.0, by the commands of `proto-docs/older-versions.md`.
+//! The migration of a cluster of version 0.2.0, by the commands of `deploy/old-data.md`.
 
 use std::fs;
 
@@ -52,7 +52,7 @@ fn install_old_cluster(hosted: &mut Hosted) {
 fn a_cluster_of_0_2_0_is_migrated() {
     let mut hosted = Hosted::with(0, &legacy::FLAGS);
     install_old_cluster(&mut hosted);
-    let notes = page("proto-docs/older-versions.md");
+    let notes = page("deploy/old-data.md");
     let [check, export, import] = section_of(&notes, "Migrate from 0.2.0");
     for id in INSTANCES {
         let said = hosted.follow(id, &check);
