@@ -148,7 +148,7 @@ fn a_released_cluster_at_rules_12_is_upgraded_although_a_learner_is_down() {
     let mut voters = released_cluster_at_rules_12(dir.path());
     let status = read_status(&voters[0].1, "/status");
     assert_eq!((&status["rules"], &status["leader"]), (&json!(12), &json!(1)));
-    let mut tip = None;
+    let mut tip: Option<(Member, Client)> = None;
     for id in [3, 2, 1] {
         let (arguments, service) = &mut voters[usize::from(id) - 1];
         assert_eq!(service.stop().code(), Some(0));
@@ -158,9 +158,13 @@ fn a_released_cluster_at_rules_12_is_upgraded_although_a_learner_is_down() {
         // The client keeps waiting at its instance, which is not restarted again.
         let member = Member(700 + id);
         let mut client = Client::say(service.chain(), member.connect());
-        let neighbour = client.object();
-        if let Some((before, _waiting)) = tip.replace((member, client)) {
-            assert_eq!(neighbour, told("tail", &before.head()));
+        if let Some((before, _waiting)) = &tip {
+            assert_eq!(client.object(), told("tail", &before.head()));
+        } else {
+            // The stored clients have not returned, so the first client may get no answer.
+            let path = format!("/api/v1/chain?at={}", member.head());
+            eventually("it has joined", || (service.get(&path).0 == 200).then_some(()));
         }
+        tip = Some((member, client));
     }
 }
