@@ -23,6 +23,7 @@ mod relay;
 #[cfg(feature = "extra-tests")]
 mod service_bench;
 mod transfer;
+mod two_chains;
 mod views;
 
 use emnetchain_test_support as support;
