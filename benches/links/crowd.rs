@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain::client::{Chain, LinkPath, MemberId, NodeEvent, NodeSender, Part};
+use emnetchain::client::{LinkPath, MemberId, Node, NodeEvent, NodeSender, Part};
 use emnetchain_common::base::clock;
 use tokio::{runtime::Runtime, sync::oneshot};
 
@@ -58,8 +58,7 @@ fn runtime() -> Runtime {
 /// Starts a node. The returned function waits until it has joined.
 fn start(net: &Net, site: u8, url: &str, log: Sender<Arrival>) -> impl FnOnce() -> Peer + use<> {
     let ((freeze, frozen), (end, ended)) = (oneshot::channel(), mpsc::channel());
-    // Earlier releases, against which this also builds, lack `Node::builder`.
-    let (builder, (joined, has_joined)) = (Chain::builder(url), mpsc::channel());
+    let (builder, (joined, has_joined)) = (Node::builder(url), mpsc::channel());
     let run = move || {
         let runtime = runtime();
         let mut node = runtime.block_on(builder.join()).unwrap();

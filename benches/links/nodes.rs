@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use emnetchain::client::{Chain, Congestion, LinkPath, Neighbour, Node, NodeEvent, Part};
+use emnetchain::client::{Congestion, LinkPath, Neighbour, Node, NodeEvent, Part};
 use emnetchain_common::base::clock;
 use tokio::time::sleep;
 
@@ -41,15 +41,13 @@ impl NodePlan<'_> {
         measure(timing, hosts, send, async |meter| self.receive(load, meter).await)
     }
 
-    /// Joins with `Chain::join`'s unlimited `unreliable_rate`. Awaits a direct, encrypted link.
+    /// Joins with an unlimited `unreliable_rate`, and awaits a direct link.
     async fn join(self) -> Node {
-        // Earlier releases, against which this also builds, lack `Node::builder`.
-        let builder = Chain::builder(self.url).congestion(self.congestion);
+        let builder = Node::builder(self.url).congestion(self.congestion);
         let node = builder.unreliable_rate(u64::MAX).join().await.unwrap();
         loop {
             for part in [Part::Tail, Part::Head] {
-                if node.link(part).is_some_and(|it| it.is_encrypted && it.path == LinkPath::Direct)
-                {
+                if node.link(part).is_some_and(|it| it.path == LinkPath::Direct) {
                     return node;
                 }
             }

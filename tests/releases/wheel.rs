@@ -14,19 +14,15 @@ fn example(file: &str, arguments: &[&str]) -> Terminal {
 
 #[test]
 #[ignore = "needs python3, maturin, the git history"]
-fn the_released_examples_talk_with_a_released_node() {
+fn the_released_greeter_talks_with_a_released_node() {
     let (service, _dir) = Current.serve_alone();
-    for (file, more) in [("greet.py", &[][..]), ("hello.py", &[]), ("chat.py", &["bob"])] {
-        let url = format!("emnet://{}/{}", service.chain(), file.trim_end_matches(".py"));
-        let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
-        ada.expect("knows this node");
-        let program = example(file, &[&[&url[..]], more].concat());
-        // Only `chat.py` reads this line. The other examples send their greetings unprompted.
-        program.type_line("hello, all");
-        ada.expect(if file == "greet.py" { "hello, you" } else { "hello, all" });
-        ada.type_line("welcome");
-        program.expect("ada: welcome");
-    }
+    let url = format!("emnet://{}", service.chain());
+    let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
+    ada.expect("knows this node");
+    let greeter = example("greet.py", &[&url]);
+    ada.expect("hello, you");
+    ada.type_line("welcome");
+    greeter.expect("ada: welcome");
 }
 
 #[test]

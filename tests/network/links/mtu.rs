@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use emnetchain::client::{Chain, Event, Part};
+use emnetchain::client::{Node, NodeEvent, Part};
+use emnetchain_common::base::limits::UNRELIABLE_BYTES_MAX;
 use tokio::{runtime, sync::Barrier, time};
 
 use super::{
@@ -19,33 +20,32 @@ use crate::{
     },
 };
 
-const MESSAGE_BYTES: usize = 1200;
-
 /// At 60 Hz this takes longer than a link needs to change from the relay to a direct path.
 const MESSAGES: usize = 120;
 
 fn message(number: u8) -> Vec<u8> {
-    (0..=u8::MAX).cycle().skip(number.into()).take(MESSAGE_BYTES).collect()
+    (0..=u8::MAX).cycle().skip(number.into()).take(UNRELIABLE_BYTES_MAX).collect()
 }
 
 /// Sends until both nodes have received enough, and returns the number of messages sent.
 async fn exchange(url: &str, both_done: &Barrier) -> usize {
-    let mut chain = Chain::join(url).await.unwrap();
+    let mut node = Node::builder(url).unreliable_rate(u64::MAX).join().await.unwrap();
     let mut ticker = time::interval(Duration::from_secs(1) / 60);
     let mut done = std::pin::pin!(both_done.wait());
     let (mut sent, mut received) = (0, 0);
     loop {
         tokio::select! {
             _ = &mut done, if received >= MESSAGES => return sent,
-            event = chain.next() => {
-                if let Event::Message { bytes, .. } = event.expect("the node runs") {
+            event = node.next() => {
+                if let NodeEvent::Message { bytes, .. } = event.expect("the node runs") {
                     assert_eq!(bytes, message(bytes[0]));
                     received += 1;
                 }
             }
             _ = ticker.tick() => {
-                for part in [Part::Tail, Part::Head] {
-                    sent += usize::from(chain.send(part, message(sent as u8)).await.is_ok());
+                if node.link(Part::Tail).or(node.link(Part::Head)).is_some() {
+                    node.broadcast_unreliable(message(sent as u8)).unwrap();
+                    sent += 1;
                 }
             }
         }
@@ -54,7 +54,7 @@ async fn exchange(url: &str, both_done: &Barrier) -> usize {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
-fn unreliable_messages_of_1200_bytes_pass_a_path_mtu_of_1280() {
+fn the_largest_unreliable_messages_pass_a_path_mtu_of_1280() {
     let mut hosted = start_service(&[]);
     let direct = [[Home, Home], [Ipv6Only, DualStack]];
     let relayed = [[Symmetric, Symmetric], [Ipv6Only, Home], [NoUdp, Home]];

@@ -2,7 +2,7 @@
 
 use std::{io::Read as _, time::Duration};
 
-use emnetchain::client::{Chain, CloseMode, Event, FlushError, NodeOptions, SendFailed};
+use emnetchain::client::{self, CloseMode, DeliveryError, SendError};
 
 use super::*;
 use crate::support::PATIENCE;
@@ -76,14 +76,17 @@ fn a_node_without_a_service_fails_and_counts_undelivered_lines() {
 
 #[tokio::test]
 async fn flush_after_close_counts_every_unsent_message() {
-    let mut chain = Chain::join(&free_address().to_string()).await.unwrap();
+    let mut node = client::Node::builder(&free_address().to_string()).join().await.unwrap();
     for _ in 0..140 {
-        chain.broadcast("hi").await.unwrap();
+        node.broadcast("hi").await.unwrap();
     }
-    chain.close(CloseMode::Leave, Duration::ZERO);
-    let flushed = chain.flush().await;
-    assert!(matches!(flushed, Err(FlushError::Undelivered { tail: 140, .. })), "{flushed:?}");
-    assert_eq!(chain.broadcast("late").await, Err(SendFailed::Ended));
+    node.close(CloseMode::Leave, Duration::ZERO);
+    let flushed = node.flush().await;
+    assert!(
+        matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 140, .. })),
+        "{flushed:?}"
+    );
+    assert_eq!(node.broadcast("late").await, Err(SendError::Ended));
 }
 
 #[tokio::test]
@@ -91,19 +94,15 @@ async fn detach_keeps_the_identity_and_leave_forgets_it() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(&dir.path().join("data"), &[]);
     let _neighbour = first_node(&service);
-    let options = NodeOptions { secret_file: Some(dir.path().join("s")), ..Default::default() };
     let join = async || {
-        let mut chain = Chain::join_with(&service.chain().to_string(), &options).await.unwrap();
-        while chain.status().id.is_none() {
-            let event = tokio::time::timeout(PATIENCE, chain.next()).await.unwrap();
-            assert!(matches!(event, Some(Event::Status(_))), "{event:?}");
-        }
-        (chain.status().id, chain)
+        let builder = client::Node::builder(&service.chain().to_string());
+        let node = builder.secret_file(dir.path().join("s")).join().await.unwrap();
+        (tokio::time::timeout(PATIENCE, node.joined()).await.unwrap().unwrap(), node)
     };
-    let (first, chain) = join().await;
-    chain.detach().await;
-    let (second, chain) = join().await;
-    chain.leave().await;
+    let (first, node) = join().await;
+    node.detach().await.unwrap();
+    let (second, node) = join().await;
+    node.leave().await.unwrap();
     assert_eq!(first, second);
     assert_ne!(first, join().await.0);
 }

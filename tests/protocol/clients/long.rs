@@ -37,21 +37,18 @@ async fn have_visitors(url: &str, count: usize) {
 #[tokio::test]
 #[ignore = "needs faketime"]
 async fn a_newcomer_gets_the_broadcast_of_a_member_whose_clock_has_lost_12_s() {
-    let rooms = [false, true].map(async |is_strict| {
-        let stage = Stage::new();
-        let mut slow = Command::new(PROGRAM);
-        slow_clock(&mut slow);
-        let mut resident = start_resident(slow, &stage.url);
-        let maps = std::fs::read_to_string(format!("/proc/{}/maps", resident.child.id())).unwrap();
-        assert!(maps.contains("libfaketime"));
-        sleep(Duration::from_secs(240)).await;
+    let stage = Stage::new();
+    let mut slow = Command::new(PROGRAM);
+    slow_clock(&mut slow);
+    let mut resident = start_resident(slow, &stage.url);
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", resident.child.id())).unwrap();
+    assert!(maps.contains("libfaketime"));
+    sleep(Duration::from_secs(240)).await;
 
-        let mut newcomer = stage.join_with(|it| it.strict(is_strict)).await;
-        wait_for_link(&newcomer, Part::Tail).await;
-        resident.types("hello");
-        assert_eq!(receive(&mut newcomer).await.1, b"resident: hello");
-    });
-    join_all(rooms).await;
+    let mut newcomer = stage.join().await;
+    wait_for_link(&newcomer, Part::Tail).await;
+    resident.types("hello");
+    assert_eq!(receive(&mut newcomer).await.1, b"resident: hello");
 }
 
 #[tokio::test]

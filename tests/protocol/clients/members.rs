@@ -1,7 +1,7 @@
 //! A room's members and host as Rust nodes see them, while nodes and instances fail.
 
 use emnetchain::client::{
-    BlockingNode, Chain, DepartureReason, Host, MemberId, MembersError, NodeEvent,
+    self, BlockingNode, DepartureReason, Host, MemberId, MembersError, NodeEvent,
 };
 
 use super::*;
@@ -18,7 +18,8 @@ struct Watcher {
 
 impl Watcher {
     fn join(url: &str, name: &str) -> Self {
-        let node = Chain::builder(url).name(name).watch_members(true).join_blocking().unwrap();
+        let node =
+            client::Node::builder(url).name(name).watch_members(true).join_blocking().unwrap();
         Self { node, members: Vec::new(), hosts: Vec::new(), departures: 0, failures: Vec::new() }
     }
 
@@ -100,7 +101,8 @@ fn a_frozen_host_with_a_grace_is_away_and_stays_the_host() {
 
 #[test]
 fn a_grace_of_over_30_seconds_is_refused() {
-    let builder = Chain::builder("emnet://127.0.0.1:1").grace(std::time::Duration::from_secs(31));
+    let builder =
+        client::Node::builder("emnet://127.0.0.1:1").grace(std::time::Duration::from_secs(31));
     let error = builder.join_blocking().unwrap_err().to_string();
     assert!(error.contains("too long for a grace, which is at most 30 s"), "{error}");
 }
@@ -113,7 +115,7 @@ fn all_nodes_agree_on_the_host_after_a_kill_and_a_leave() {
     let mut b = Watcher::member(&url(2), "b");
     let mut c = Watcher::member(&url(3), "c");
     // Node `d` does not watch the member list. Its first query waits until it has joined.
-    let d = Chain::builder(&url(1)).name("d").data("blue").join_blocking().unwrap();
+    let d = client::Node::builder(&url(1)).name("d").data("blue").join_blocking().unwrap();
     let own = d.members().unwrap().pop().unwrap();
     assert_eq!((Some(own.id), &own.name[..], &own.data[..]), (d.id(), "d", "blue"));
     let first = d.host().unwrap();
@@ -207,7 +209,7 @@ fn a_disabled_member_list_fails_both_queries_and_watches() {
     let url = service.chain().to_string();
     let mut watcher = Watcher::join(&url, "a");
     watcher.until(|it| it.failures == [MembersError::Disabled]);
-    let other = Chain::builder(&url).join_blocking().unwrap();
+    let other = client::Node::builder(&url).join_blocking().unwrap();
     for node in [&watcher.node, &other] {
         assert_eq!(node.members(), Err(MembersError::Disabled));
         assert_eq!(node.host(), Err(MembersError::Disabled));
@@ -216,23 +218,12 @@ fn a_disabled_member_list_fails_both_queries_and_watches() {
 }
 
 #[test]
-fn the_legacy_protocol_has_no_members() {
-    let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &[]);
-    let url = format!("emnet+seed://{}?dis={}", service.chain(), service.repair());
-    let mut legacy = Watcher::join(&url, "legacy");
-    legacy.until(|it| it.failures == [MembersError::Unsupported]);
-    assert_eq!(legacy.node.host(), Err(MembersError::Unsupported));
-    eventually("it has joined", || (service.metric("emnetchain_clients") == 1.0).then_some(()));
-    Watcher::member(&service.chain().to_string(), "a").sees(&["a"]);
-}
-
-#[test]
 fn every_member_is_listed_with_its_key_which_a_secret_file_keeps() {
     let (data, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let service = Service::start(data.path(), &[]);
     let url = format!("emnet://{}", service.chain());
-    let join = || Chain::builder(&url).secret_file(dir.path().join("a")).join_blocking().unwrap();
+    let join =
+        || client::Node::builder(&url).secret_file(dir.path().join("a")).join_blocking().unwrap();
     let keys = |node: &BlockingNode| -> Vec<_> {
         node.members().unwrap().iter().map(|member| member.key.expect("it has one")).collect()
     };
@@ -240,7 +231,7 @@ fn every_member_is_listed_with_its_key_which_a_secret_file_keeps() {
     let own = keys(&a)[0];
     let permissions = dir.path().join("a.keys").metadata().unwrap().permissions();
     assert_eq!(std::os::unix::fs::PermissionsExt::mode(&permissions) & 0o777, 0o600);
-    let b = Chain::builder(&url).join_blocking().unwrap();
+    let b = client::Node::builder(&url).join_blocking().unwrap();
     let both = keys(&b);
     assert!(both.len() == 2 && both[0] == own && both[1] != own, "{both:?}");
     a.leave().unwrap();

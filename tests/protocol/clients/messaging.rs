@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use emnetchain::client::{
-    self, Chain, ChainBuilder, DeliveryError, Event, MemberId, NodeEvent, Part, SendError,
-};
+use emnetchain::client::{self, ChainBuilder, DeliveryError, MemberId, NodeEvent, Part, SendError};
 use emnetchain_common::base::limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use futures_util::StreamExt;
 use tokio::time::{sleep, timeout};
@@ -53,7 +51,7 @@ impl Stage {
         &self,
         options: impl Fn(ChainBuilder) -> ChainBuilder,
     ) -> client::Node {
-        let node = options(Chain::builder(&self.url)).join().await.unwrap();
+        let node = options(client::Node::builder(&self.url)).join().await.unwrap();
         timeout(PATIENCE, node.joined()).await.unwrap().unwrap();
         node
     }
@@ -104,7 +102,7 @@ pub(super) async fn receive(node: &mut client::Node) -> (Option<MemberId>, Vec<u
 async fn messages_of_two_tasks_are_delivered_before_leave_returns() {
     let stage = Stage::new();
     let [mut first, _middle] = stage.chain().await;
-    let node = Chain::builder(&stage.url).join().await.unwrap();
+    let node = client::Node::builder(&stage.url).join().await.unwrap();
     let tasks = [0, 1].map(|task| {
         let sender = node.sender();
         tokio::spawn(async move {
@@ -307,54 +305,6 @@ async fn a_message_for_a_paused_node_reaches_only_that_node() {
 }
 
 #[tokio::test]
-async fn a_chain_handle_forwards_all_messages_and_reports_the_messages_it_missed() {
-    let stage = Stage::new();
-    let mut first = stage.join().await;
-    let mut older = Chain::join(&stage.url).await.unwrap();
-    wait_for_link(&first, Part::Head).await;
-    let mut last = stage.join().await;
-    wait_for_link(&last, Part::Tail).await;
-
-    // The `Chain` handle does not read its events, which must not stall the other nodes.
-    for number in 0..2000_u16 {
-        first.broadcast(number.to_be_bytes()).await.unwrap();
-    }
-    assert_eq!(first.flush().await, Ok(()));
-    for number in 0..2000_u16 {
-        assert_eq!(receive(&mut last).await.1, number.to_be_bytes());
-    }
-    assert!(matches!(older.next().await, Some(Event::Missed { .. })));
-
-    first.broadcast([0; 5000]).await.unwrap();
-    assert_eq!(receive(&mut last).await.1.len(), 5000);
-    assert!(matches!(first.flush().await, Err(DeliveryError::Lost { messages: 1, .. })));
-    while older.next().await != Some(Event::Missed { count: 1 }) {}
-    older.broadcast("hop by hop").await.unwrap();
-    assert_eq!(receive(&mut first).await, (None, b"hop by hop".to_vec()));
-}
-
-#[tokio::test]
-async fn flush_returns_unconfirmed_when_a_plain_json_node_forwards_the_message() {
-    let stage = Stage::new();
-    let first = stage.join().await;
-    let older = Chain::join(&format!("emnet+seed://{}", stage.url)).await.unwrap();
-    wait_for_link(&first, Part::Head).await;
-    let mut last = stage.join().await;
-    wait_for_link(&last, Part::Tail).await;
-    first.broadcast("before").await.unwrap();
-    assert_eq!(first.flush().await, Err(DeliveryError::Unconfirmed));
-    assert_eq!(receive(&mut last).await, (None, b"before".to_vec()));
-
-    // Once the plain JSON node has left, catching up must not deliver "before" a second time.
-    older.leave().await;
-    while !last.link(Part::Tail).is_some_and(|link| link.is_encrypted) {
-        timeout(PATIENCE, last.next()).await.unwrap();
-    }
-    first.broadcast("after").await.unwrap();
-    assert_eq!(receive(&mut last).await, (first.id(), b"after".to_vec()));
-}
-
-#[tokio::test]
 async fn a_program_that_does_not_read_keeps_the_newest_unreliable_messages() {
     let stage = Stage::new();
     let [sender, mut reader] = stage.chain().await;
@@ -379,7 +329,7 @@ async fn a_program_that_does_not_read_keeps_the_newest_unreliable_messages() {
 fn json_output_marks_received_messages_as_reliable_or_not() {
     let stage = Stage::new();
     let json = Node::command(&stage.url, &["--json"]);
-    let sender = Chain::builder(&stage.url).join_blocking().unwrap();
+    let sender = client::Node::builder(&stage.url).join_blocking().unwrap();
     assert!(sender.linked(PATIENCE));
     sender.broadcast("certain").unwrap();
     assert!(json.hears("certain").contains(r#""reliable":true"#));
@@ -390,7 +340,8 @@ fn json_output_marks_received_messages_as_reliable_or_not() {
 #[test]
 fn blocking_nodes_need_no_async_runtime() {
     let stage = Stage::new();
-    let [mut a, mut b] = [(); 2].map(|()| Chain::builder(&stage.url).join_blocking().unwrap());
+    let [mut a, mut b] =
+        [(); 2].map(|()| client::Node::builder(&stage.url).join_blocking().unwrap());
     assert!(a.linked(PATIENCE) && b.linked(PATIENCE));
     a.sender().try_broadcast("move").unwrap();
     let (from, bytes) = eventually("it is polled", || {

@@ -1,5 +1,5 @@
-//! Runs `EMNetChain node`, the Rust and Python clients and the manual's example programs as
-//! neighbours in one chain, against a real service.
+//! Runs `EMNetChain node`, the Rust client and the manual's Rust example as neighbours in one
+//! chain, against a real service.
 
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
@@ -39,22 +39,10 @@ use crate::support::{
     cluster::Cluster,
     eventually, free_address,
     operator::run,
-    privileged::require,
     process::{ChildGuard, signal},
     proofs::{make_certificate, write_token},
-    python::{PAGES, python},
+    python::PAGES,
 };
-
-/// The Rust program with hop-by-hop delivery.
-#[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
-mod hello {
-    include!("../../../proto-docs/clients/examples/hello.rs");
-
-    pub(super) fn run() -> ! {
-        let result = main().inspect_err(|error| eprintln!("{error}"));
-        std::process::exit(result.is_err().into())
-    }
-}
 
 /// The Rust program of `proto-docs/build/rust.md`.
 #[allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
@@ -66,58 +54,6 @@ mod greet {
         std::process::exit(result.is_err().into())
     }
 }
-
-/// Runs a Python program whose nodes use the last two arguments as their token and CA certificate.
-const WITH_PROOFS: &str = "
-import emnetchain, functools, runpy, sys
-_, program, *sys.argv[1:], token, ca = sys.argv
-emnetchain.join = functools.partial(emnetchain.join, token=token, ca=ca or None)
-runpy.run_path(program, run_name='__main__')";
-
-/// The client library that runs some of the nodes in a scenario.
-#[derive(Clone, Copy)]
-enum Language {
-    Python,
-    Rust,
-}
-
-impl Language {
-    fn chat(self, url: &str, name: &str) -> Node {
-        match self {
-            Self::Python => Node::python(url, "chat.py", name),
-            Self::Rust => Node::chat_with_links(url, name),
-        }
-    }
-}
-
-/// Makes a Rust and a Python test of each scenario, so that each has its own result.
-macro_rules! in_both_languages {
-    ($($scenario:ident),* $(,)?) => {$(
-        mod $scenario {
-            #[test]
-            fn rust() {
-                super::$scenario(super::Language::Rust);
-            }
-
-            #[test]
-            #[ignore = "needs python3"]
-            fn python() {
-                super::require(&["python3"]);
-                super::$scenario(super::Language::Python);
-            }
-        }
-    )*};
-}
-
-in_both_languages!(
-    a_chat_goes_on_while_nodes_and_the_service_are_killed,
-    nodes_of_both_protocols_are_one_chain,
-    a_node_goes_to_another_instance_and_is_itself_after_its_own_restart,
-    a_wrong_port_is_told_with_the_right_one,
-    dropping_a_chain_ends_its_nodes_with_the_reason,
-    nodes_prove_themselves_and_so_does_the_service,
-    a_service_that_proves_nothing_is_told_with_the_way_out
-);
 
 /// A node's process. The test writes to its standard input and collects its output lines.
 struct Node {
@@ -149,22 +85,6 @@ impl Node {
     /// `EMNetChain node --stdin`, which prints its links only with `--details`.
     fn chat_with_links(url: &str, name: &str) -> Self {
         Self::command(url, &["--stdin", "--details", "--name", name])
-    }
-
-    /// Starts a Python example program from the manual.
-    fn python(url: &str, program: &str, name: &str) -> Self {
-        let mut command = python();
-        command.args(["-X", "dev", "-W", "error"]).arg(format!("{PAGES}/examples/{program}"));
-        command.arg(url).args(Some(name).filter(|name| !name.is_empty()));
-        Self::start(command)
-    }
-
-    /// Starts the manual's Python chat with a shared token and a CA certificate to trust.
-    fn proven(url: &str, name: &str, [token, ca]: [&str; 2]) -> Self {
-        let mut command = python();
-        command.args(["-X", "dev", "-W", "error", "-c", WITH_PROOFS]);
-        command.arg(format!("{PAGES}/examples/chat.py")).args([url, name, token, ca]);
-        Self::start(command)
     }
 
     fn types(&mut self, line: &str) {
@@ -215,35 +135,25 @@ fn instance(dir: &Path, [chain, dis]: [&str; 2]) -> Service {
         .unwrap_or_else(|(status, log)| panic!("it ended with {status}:\n{log}"))
 }
 
-fn dropping_a_chain_ends_its_nodes_with_the_reason(language: Language) {
+#[test]
+fn dropping_a_chain_ends_its_nodes_with_the_reason() {
     let dir = TempDir::new().unwrap();
     let service = instance(dir.path(), ["127.0.0.1:0"; 2]);
     let url = format!("emnet://{}/blue", service.chain());
-    let mut command;
-    let (welcome, code) = match language {
-        Language::Python => {
-            command = python();
-            command.arg(format!("{PAGES}/examples/chat.py")).arg(&url);
-            ("id='n", 1)
-        }
-        Language::Rust => {
-            command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
-            command.args(["node", &url]);
-            ("knows this node", 69)
-        }
-    };
-    command.stderr(Stdio::piped());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["node", &url]).stderr(Stdio::piped());
     let mut node = Node::start(command);
-    node.hears(welcome);
+    node.hears("knows this node");
     let (dropped, output) = run(&service, &["chain", "drop", "blue"]);
     assert_eq!(dropped, 0, "{output}");
     let status = eventually("it exits", || node.child.try_wait().unwrap());
     let stderr = std::io::read_to_string(node.child.stderr.take().unwrap()).unwrap();
     assert!(stderr.contains("CHAIN_DROPPED") && stderr.contains("operator"), "{stderr}");
-    assert_eq!(status.code(), Some(code));
+    assert_eq!(status.code(), Some(69));
 }
 
-fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
+#[test]
+fn a_chat_goes_on_while_nodes_and_the_service_are_killed() {
     let dir = TempDir::new().unwrap();
     let [chain, dis] = [free_address(), free_address()].map(|address| address.to_string());
     let mut service = instance(dir.path(), [&chain, &dis]);
@@ -251,11 +161,11 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
 
     let mut ada = Node::chat_with_links(&url, "ada");
     eventually("ada has joined", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
-    let bob = language.chat(&url, "bob");
+    let bob = Node::chat_with_links(&url, "bob");
     bob.hears("tail");
     let mut eve = Node::chat_with_links(&url, "eve");
     eve.hears("tail");
-    let mut dan = language.chat(&url, "dan");
+    let mut dan = Node::chat_with_links(&url, "dan");
     dan.hears("tail");
 
     ada.types("all here?");
@@ -276,35 +186,6 @@ fn a_chat_goes_on_while_nodes_and_the_service_are_killed(language: Language) {
     dan.types("welcome, fay");
     all_hear([&ada, &bob, &fay], "dan: welcome, fay");
     drop(service);
-}
-
-/// Nodes with an `emnet+seed` URL use the plain JSON protocol, and the other nodes use protocol 2.
-fn nodes_of_both_protocols_are_one_chain(language: Language) {
-    let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &[]);
-    let servers = format!("{}?dis={}", service.chain(), service.repair());
-    let [url, legacy] = ["emnet", "emnet+seed"].map(|scheme| format!("{scheme}://{servers}"));
-    let mut ada = Node::chat_with_links(&url, "ada");
-    ada.hears("knows this node as n");
-    let bob = language.chat(&legacy, "bob");
-    ada.hears("* head linked with 127.0.0.1:");
-    let mut eve = Node::chat_with_links(&legacy, "eve");
-    eve.hears("tail");
-    let mut dan = language.chat(&url, "dan");
-    dan.hears("tail");
-    let mut fay = Node::chat_with_links(&url, "fay");
-    fay.hears("* tail linked with dan (127.0.0.1:");
-    dan.hears("fay");
-
-    ada.types("all here?");
-    all_hear([&bob, &eve, &dan, &fay], "ada: all here?");
-    // Kill one node of each protocol. Each has a plain JSON neighbour and a protocol 2 neighbour.
-    eve.kill();
-    fay.types("eve is gone");
-    all_hear([&ada, &bob, &dan], "fay: eve is gone");
-    dan.kill();
-    ada.types("dan is gone");
-    all_hear([&bob, &fay], "ada: dan is gone");
 }
 
 #[test]
@@ -328,19 +209,17 @@ fn a_chat_says_who_joins_and_leaves_instead_of_its_links() {
 }
 
 #[test]
-fn a_chat_prints_its_links_to_neighbours_that_are_not_in_a_member_list() {
-    for (member_list, scheme) in [("on", "emnet+seed"), ("off", "emnet")] {
-        let dir = TempDir::new().unwrap();
-        let service = Service::start(dir.path(), &["--member-list", member_list]);
-        let servers = format!("{}?dis={}", service.chain(), service.repair());
-        let ada = Node::command(&servers, &["--stdin"]);
-        ada.hears(if member_list == "on" { "you joined" } else { "list" });
-        let mut bob = Node::command(&format!("{scheme}://{servers}"), &[]);
-        ada.hears("* head linked with");
-        bob.hears("* tail linked with");
-        bob.leave();
-        ada.hears("* head lost its neighbour");
-    }
+fn a_chat_prints_its_links_if_the_member_list_is_off() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &["--member-list", "off"]);
+    let url = service.chain().to_string();
+    let ada = Node::command(&url, &["--stdin"]);
+    ada.hears("list");
+    let mut bob = Node::command(&url, &[]);
+    ada.hears("* head linked with");
+    bob.hears("* tail linked with");
+    bob.leave();
+    ada.hears("* head lost its neighbour");
 }
 
 #[test]
@@ -360,27 +239,24 @@ fn a_chat_in_json_has_member_events_only_on_request() {
 fn neighbours_relink_without_a_timeout_when_a_node_leaves() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let servers = format!("{}?dis={}", service.chain(), service.repair());
-    let [url, legacy] = ["emnet", "emnet+seed"].map(|scheme| format!("{scheme}://{servers}"));
-    // The leaving node has one neighbour of each protocol.
-    for leaving in [&url, &legacy] {
-        let first = Node::command(&url, &["--name", "first"]);
-        first.hears("knows this node");
-        let mut middle = Node::command(leaving, &["--name", "middle"]);
-        middle.hears("tail linked");
-        let mut last = Node::chat_with_links(&legacy, "last");
-        last.hears("tail linked");
-        middle.leave();
-        last.types("still here");
-        first.hears("last: still here");
-        for node in [&first, &last] {
-            let lines = node.lines.lock().unwrap().join("\n");
-            assert!(!lines.contains("does not answer"), "{lines}");
-        }
+    let url = service.chain().to_string();
+    let first = Node::command(&url, &["--name", "first"]);
+    first.hears("knows this node");
+    let mut middle = Node::command(&url, &["--name", "middle"]);
+    middle.hears("tail linked");
+    let mut last = Node::chat_with_links(&url, "last");
+    last.hears("tail linked");
+    middle.leave();
+    last.types("still here");
+    first.hears("last: still here");
+    for node in [&first, &last] {
+        let lines = node.lines.lock().unwrap().join("\n");
+        assert!(!lines.contains("does not answer"), "{lines}");
     }
 }
 
-fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language: Language) {
+#[test]
+fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart() {
     let dir = TempDir::new().unwrap();
     let chains = [(); 3].map(|()| free_address().to_string());
     let mut cluster = Cluster::new(&["--client-servers", &chains.join(",")]);
@@ -402,7 +278,7 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language:
     let mut bob = start_bob(&urls[0]);
     let id = id_of(&bob);
     ada.hears("head linked with bob");
-    let mut dan = language.chat(&urls[0], "dan");
+    let mut dan = Node::chat_with_links(&urls[0], "dan");
     dan.hears("tail");
 
     // The tip (dan) learns of the newcomer only if its session has moved to another instance.
@@ -420,14 +296,15 @@ fn a_node_goes_to_another_instance_and_is_itself_after_its_own_restart(language:
     all_hear([&ada, &bob, &eve], "dan: welcome back");
 }
 
-fn a_wrong_port_is_told_with_the_right_one(language: Language) {
+#[test]
+fn a_wrong_port_is_told_with_the_right_one() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     for (port, why) in [
         (free_address(), "see that the service runs there: the URL names the port of -chain-addr"),
         (service.address("HTTP"), "is no chain server: the URL names the port of -chain-addr"),
     ] {
-        language.chat(&port.to_string(), "bob").hears(why);
+        Node::chat_with_links(&port.to_string(), "bob").hears(why);
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let output = command.args(["node", &service.repair().to_string()]).finish();
@@ -443,7 +320,8 @@ fn secure_service(dir: &Path) -> (Service, [String; 2]) {
     (Service::start(&dir.join("data"), &flags), [certificate, key])
 }
 
-fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
+#[test]
+fn nodes_prove_themselves_and_so_does_the_service() {
     let dir = TempDir::new().unwrap();
     let (service, [certificate, _]) = secure_service(dir.path());
     let token = dir.path().join("token").display().to_string();
@@ -461,12 +339,7 @@ fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
 
     let mut ada = Node::command(&url, &[&proofs[..], &["--stdin", "--name", "ada"]].concat());
     ada.hears("knows this node");
-    let bob = match language {
-        Language::Python => Node::proven(&url, "bob", ["open-sesame", &certificate]),
-        Language::Rust => {
-            Node::command(&url, &[&proofs[..], &["--stdin", "--name", "bob"]].concat())
-        }
-    };
+    let bob = Node::command(&url, &[&proofs[..], &["--stdin", "--name", "bob"]].concat());
     ada.hears("bob joined");
     ada.types("open");
     bob.hears("ada: open");
@@ -477,12 +350,10 @@ fn nodes_prove_themselves_and_so_does_the_service(language: Language) {
     let output = command.args(["node", &url, "--ca", &certificate]).finish();
     let told = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code() == Some(69) && told.contains("ask its operator"), "{told}");
-    if matches!(language, Language::Python) {
-        Node::proven(&url, "eve", ["open-says-me", &certificate]).hears("BAD_TOKEN");
-    }
 }
 
-fn a_service_that_proves_nothing_is_told_with_the_way_out(language: Language) {
+#[test]
+fn a_service_that_proves_nothing_is_told_with_the_way_out() {
     let dir = TempDir::new().unwrap();
     let (service, [certificate, key]) = secure_service(dir.path());
     let bare = Service::start(&dir.path().join("bare"), &[]);
@@ -497,10 +368,7 @@ fn a_service_that_proves_nothing_is_told_with_the_way_out(language: Language) {
         (at("localhost", &bare), &certificate, "does not answer in TLS"),
         (http, &certificate, "see that the URL names the port of -chain-addr"),
     ] {
-        match language {
-            Language::Python => Node::proven(&url, "bob", ["", ca]).hears(why),
-            Language::Rust => Node::command(&url, &["--ca", ca]).hears(why),
-        };
+        Node::command(&url, &["--ca", ca]).hears(why);
     }
     for (url, ca, why) in [
         ("emnets://localhost", &key, "there is no certificate in it"),
@@ -560,62 +428,30 @@ fn the_manual_quotes_the_greet_examples_in_full() {
     }
 }
 
-fn hello_rs(url: &str) -> Command {
-    example(url, "hello_rs_greets_and_fails_when_refused")
-}
-
-/// Returns a command that reruns `test`, which runs a Rust example if its first argument is a URL.
-fn example(url: &str, test: &str) -> Command {
+/// Returns a command that reruns the next test, which runs `greet.rs` if it is given a URL.
+fn greet_rs(url: &str) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     let (_crate, module) = module_path!().split_once("::").unwrap();
-    let test = format!("{module}::{test}");
+    let test = format!("{module}::greet_rs_names_the_sender_and_fails_when_refused");
     // The test harness treats the URL as a name filter that matches no test.
     command.args([url, &test, "--exact", "--nocapture"]);
     command
 }
 
-fn greet_hello_rs(service: &Service, start_other: impl FnOnce(&str) -> Node) {
-    let url = format!("emnet://{}", service.chain());
-    let rust = Node::start(hello_rs(&url));
-    eventually("it has joined", || (service.metric("emnetchain_clients") > 0.0).then_some(()));
-    let mut other = start_other(&url);
-    all_hear([&rust, &other], "hello, all");
-    rust.hears("head: linked with");
-    other.kill();
-    rust.hears("head: it does not answer");
-}
-
 #[test]
-fn greet_rs_names_the_sender() {
+fn greet_rs_names_the_sender_and_fails_when_refused() {
     if std::env::args().nth(1).is_some_and(|first| first.starts_with("emnet://")) {
         greet::run();
     }
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let url = format!("emnet://{}", service.chain());
-    let nodes = [(); 2].map(|()| Node::start(example(&url, "greet_rs_names_the_sender")));
+    let nodes = [(); 2].map(|()| Node::start(greet_rs(&url)));
     assert!(nodes.iter().all(|node| node.hears(r#": "hello, you""#).starts_with('n')));
-}
 
-#[test]
-fn hello_rs_greets_and_fails_when_refused() {
-    if std::env::args().nth(1).is_some_and(|first| first.starts_with("emnet://")) {
-        hello::run();
-    }
-    let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &[]);
-    greet_hello_rs(&service, |url| Node::start(hello_rs(url)));
-    let refused = hello_rs(&format!("emnet://{}", service.repair())).finish();
+    let refused = greet_rs(&format!("emnet://{}", service.repair())).finish();
     let stderr = String::from_utf8(refused.stderr).unwrap();
     assert!(!refused.status.success() && stderr.contains("BAD_MESSAGE"), "{stderr}");
-}
-
-#[test]
-#[ignore = "needs python3"]
-fn hello_py_greets_hello_rs() {
-    require(&["python3"]);
-    let dir = TempDir::new().unwrap();
-    greet_hello_rs(&Service::start(dir.path(), &[]), |url| Node::python(url, "hello.py", ""));
 }
 
 #[test]

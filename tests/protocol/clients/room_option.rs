@@ -19,7 +19,6 @@ async fn the_room_option_is_validated_and_names_the_same_chain_as_a_url() {
         assert!(error(&url, room).await.contains("not a room's name"), "{room}");
     }
     assert!(error(&named, "notes").await.contains("so does the option"));
-    assert!(error(&format!("emnet+seed://{url}"), "notes").await.contains("plain JSON"));
 
     let mut nodes = Vec::new();
     for (builder, members) in [

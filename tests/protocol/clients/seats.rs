@@ -94,7 +94,7 @@ async fn a_token_for_a_pool_covers_its_rooms_and_nobody_is_matched_into_a_ban() 
     let dir = TempDir::new().unwrap();
     let stage = guarded(&dir);
     let token = |chain: &str, user: &str| sign(json!({"chain": chain, "sub": user}));
-    let player = |user| move |it| duel(it).strict(true).access_token(token("duel~2~", user));
+    let player = |user| move |it| duel(it).access_token(token("duel~2~", user));
     let (ada, mut eve) =
         (stage.join_with(player("ada")).await, stage.join_with(player("eve")).await);
     let room = room_of(&ada);
@@ -111,8 +111,7 @@ async fn a_token_for_a_pool_covers_its_rooms_and_nobody_is_matched_into_a_ban() 
         let refusal = refusal_of(builder.access_token(token(chain, "bob"))).await;
         assert_eq!(refusal.code, "BAD_ACCESS_TOKEN");
     }
-    let friend =
-        |it: ChainBuilder| it.room(&room).strict(true).access_token(token("duel~2~", "bob"));
+    let friend = |it: ChainBuilder| it.room(&room).access_token(token("duel~2~", "bob"));
     let mut bob = stage.join_with(friend).await;
     ada.send_to(bob.id().unwrap(), "sealed").await.unwrap();
     assert_eq!(receive(&mut bob).await.1, b"sealed");

@@ -1,8 +1,8 @@
-//! Keys, verified senders, paths to members and strict mode, on real sockets.
+//! Keys, verified senders and paths to members, on real sockets.
 
 use std::time::Duration;
 
-use emnetchain::client::{self, DeliveryError, MemberId, MemberKey, MemberPath, NodeEvent, Part};
+use emnetchain::client::{self, MemberId, MemberKey, MemberPath, NodeEvent, Part};
 use emnetchain_common::base::limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use tokio::time::{sleep, timeout};
 
@@ -99,10 +99,9 @@ async fn converse(nodes: &mut [client::Node]) {
     }
 }
 
-async fn every_kind_is_verified<const N: usize>(is_strict: bool, has_direct_links: bool) {
+async fn every_kind_is_verified<const N: usize>(has_direct_links: bool) {
     let stage = Stage::new();
-    let mut nodes: [_; N] =
-        stage.chain_with(|it| it.strict(is_strict).direct_links(has_direct_links)).await;
+    let mut nodes: [_; N] = stage.chain_with(|it| it.direct_links(has_direct_links)).await;
     converse(&mut nodes).await;
     for pair in [[0, N - 1], [N - 1, 0]] {
         let [from, to] = nodes.get_disjoint_mut(pair).unwrap();
@@ -116,23 +115,23 @@ async fn every_kind_is_verified<const N: usize>(is_strict: bool, has_direct_link
 
 #[tokio::test]
 async fn two_nodes_are_verified() {
-    every_kind_is_verified::<2>(false, true).await;
+    every_kind_is_verified::<2>(true).await;
 }
 
 #[tokio::test]
 async fn three_nodes_are_verified() {
-    every_kind_is_verified::<3>(false, true).await;
+    every_kind_is_verified::<3>(true).await;
 }
 
 #[tokio::test]
-async fn three_strict_nodes_are_verified_through_a_forwarder() {
-    every_kind_is_verified::<3>(true, false).await;
+async fn three_nodes_are_verified_through_a_forwarder() {
+    every_kind_is_verified::<3>(false).await;
 }
 
 #[tokio::test]
 async fn a_message_to_oneself_is_verified() {
     let stage = Stage::new();
-    let mut node = stage.join_with(|it| it.strict(true)).await;
+    let mut node = stage.join().await;
     let own = identity(&node);
     node.send_to(own.0.unwrap(), "self").await.unwrap();
     expect(&mut node, own, b"self").await;
@@ -140,8 +139,7 @@ async fn a_message_to_oneself_is_verified() {
 
 async fn the_extreme_sizes_are_verified(has_direct_links: bool) {
     let stage = Stage::new();
-    let [a, _b, mut c] =
-        stage.chain_with(|it| it.strict(true).direct_links(has_direct_links)).await;
+    let [a, _b, mut c] = stage.chain_with(|it| it.direct_links(has_direct_links)).await;
     let mut large = Vec::from_iter(0..251).repeat(RELIABLE_BYTES_MAX / 250);
     large.truncate(RELIABLE_BYTES_MAX);
     for bytes in [&[][..], &large] {
@@ -262,8 +260,7 @@ async fn a_last_broadcast_is_verified_while_the_service_is_down() {
 async fn members_that_have_exchanged_messages_can_continue_while_the_service_is_down() {
     for has_direct_links in [true, false] {
         let mut stage = Stage::new();
-        let mut nodes: [_; 3] =
-            stage.chain_with(|it| it.strict(true).direct_links(has_direct_links)).await;
+        let mut nodes: [_; 3] = stage.chain_with(|it| it.direct_links(has_direct_links)).await;
         converse(&mut nodes).await;
         let path = if has_direct_links { MemberPath::Direct } else { MemberPath::Chain };
         wait_for_path(&nodes[0], &nodes[2], path).await;
@@ -274,50 +271,14 @@ async fn members_that_have_exchanged_messages_can_continue_while_the_service_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs python3"]
-async fn the_one_file_client_is_unverified_and_a_strict_node_gets_nothing_from_it() {
-    require(&["python3"]);
-    let stage = Stage::new();
-    let mut strict = stage.join_with(|it| it.strict(true)).await;
-    let mut lenient = stage.join().await;
-    wait_for_link(&strict, Part::Head).await;
-    let mut old = Node::python(&stage.url, "chat.py", "old");
-    wait_for_link(&lenient, Part::Head).await;
-    old.types("unsigned");
-    assert_eq!(next_message(&mut lenient).await, ((None, None), b"old: unsigned".to_vec()));
-
-    lenient.broadcast("signed").await.unwrap();
-    old.hears("signed");
-    let heard = async {
-        loop {
-            if let NodeEvent::Message { key, bytes, .. } = strict.next().await.unwrap() {
-                return (key, bytes);
-            }
-        }
-    };
-    assert_eq!(timeout(PATIENCE, heard).await, Ok((Some(lenient.key()), b"signed".to_vec())));
-
-    let members = strict.members().await.unwrap();
-    assert_eq!(members[2].key, None);
-    strict.send_to(members[2].id, "secret").await.unwrap();
-    assert!(matches!(strict.flush().await, Err(DeliveryError::Lost { messages: 1, .. })));
-    strict.broadcast("after").await.unwrap();
-    old.hears("after");
-    assert!(!old.lines.lock().unwrap().iter().any(|line| line.contains("secret")));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs python3"]
-async fn a_strict_chain_refuses_the_one_file_client_and_admits_nodes_with_keys() {
-    require(&["python3"]);
+async fn the_strict_option_and_a_strict_join_policy_are_accepted() {
     let stage = Stage::new();
     let (code, said) = run(&stage.service, &["chain", "create", "default", "--strict", "yes"]);
     assert_eq!(code, 0, "{said}");
-    let mut nodes: [_; 2] = stage.chain().await;
-    let mut old = Node::python(&stage.url, "chat.py", "old");
-    assert!(!eventually("it is refused", || old.child.try_wait().unwrap()).success());
-    converse(&mut nodes).await;
-    assert_eq!(nodes[0].members().await.unwrap().len(), 2);
+    let without = stage.join().await;
+    let with = stage.join_with(|it| it.strict(true).require_encryption(true)).await;
+    wait_for_link(&with, Part::Tail).await;
+    converse(&mut [without, with]).await;
 }
 
 #[test]

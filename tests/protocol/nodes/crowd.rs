@@ -1,13 +1,6 @@
-//! Starts and controls all nodes of the test. They form one chain, and half of them run in Python.
+//! Starts and controls all nodes of the test. They form one chain.
 
-use std::{
-    collections::BTreeMap,
-    io::{BufRead as _, BufReader, Write as _},
-    process::{ChildStdin, Stdio},
-    sync::Arc,
-    thread,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use emnetchain_common::base::clock;
 
@@ -15,91 +8,40 @@ use super::{
     ledger::{Book, Ledger},
     own::{Own, Place},
 };
-use crate::support::{eventually, process::ChildGuard, python::python};
+use crate::support::eventually;
 
-/// How many nodes join at once, and how many Python nodes share a process. A Python node that will
-/// be killed gets a separate process.
+/// How many nodes join at once.
 const TOGETHER: usize = 10;
-
-const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/protocol/nodes/nodes.py");
-
-/// A Python process that runs one or more nodes.
-#[derive(Debug)]
-struct Process {
-    _child: ChildGuard,
-    orders: ChildStdin,
-}
-
-impl Process {
-    fn start(url: &str, numbers: &[usize], ledger: &Arc<Ledger>) -> Self {
-        let mut command = python();
-        command.args([PROGRAM, url]).args(numbers.iter().map(ToString::to_string));
-        let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = piped.spawn().expect("python3 can be started");
-        let (orders, told) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
-        let ledger = Arc::clone(ledger);
-        thread::spawn(move || {
-            BufReader::new(told).lines().map_while(Result::ok).for_each(|line| ledger.hear(&line));
-        });
-        Self { _child: ChildGuard(child), orders }
-    }
-}
 
 /// The running nodes, by number. The first and the last node are never killed.
 #[derive(Debug)]
 pub(crate) struct Crowd {
     ledger: Arc<Ledger>,
     own: BTreeMap<usize, Own>,
-    /// The Python processes, by the number of their first node.
-    processes: BTreeMap<usize, Process>,
-    /// The nodes that the test will kill. Each has its own thread or process.
-    victims: Vec<usize>,
-    living: usize,
     tokens: usize,
 }
 
 impl Crowd {
-    /// Builds a chain of `count` nodes, `victims` of which will be killed (half of them in Python).
-    pub(crate) fn join(urls: &[String], count: usize, victims: usize) -> Self {
-        let ledger = Arc::new(Ledger::default());
-        let (own, processes) = (BTreeMap::new(), BTreeMap::new());
-        let mut crowd = Self { ledger, own, processes, victims: Vec::new(), living: 0, tokens: 0 };
-        let url = |number: usize| urls[number % urls.len()].clone();
-        crowd.add_own(url(0), 0, Place::First);
-        crowd.wait_until_whole();
-        let last = count - 1;
-        let mut pythons: Vec<usize> = (1..last).filter(|number| number % 2 == 1).collect();
-        let others: Vec<usize> = (1..last).filter(|it| !pythons.contains(it)).collect();
-        for numbers in others.chunks(TOGETHER) {
-            for number in numbers {
-                crowd.add_own(url(*number), *number, Place::Middle);
+    /// Builds a chain of `count` nodes.
+    pub(crate) fn join(urls: &[String], count: usize) -> Self {
+        let mut crowd = Self { ledger: Arc::default(), own: BTreeMap::new(), tokens: 0 };
+        let mut add = |numbers: &[usize], place| {
+            for &number in numbers {
+                let (url, ledger) = (urls[number % urls.len()].clone(), Arc::clone(&crowd.ledger));
+                crowd.own.insert(number, Own::start(url, number, place, ledger));
             }
             crowd.wait_until_whole();
-        }
-        // Take the victims from the highest numbers, because the lowest numbers broadcast.
-        let alone = pythons.split_off(pythons.len().saturating_sub(victims / 2));
-        for numbers in alone.chunks(1).chain(pythons.chunks(TOGETHER)) {
-            let process = Process::start(&url(numbers[0]), numbers, &crowd.ledger);
-            crowd.processes.insert(numbers[0], process);
-            crowd.living += numbers.len();
-            crowd.wait_until_whole();
-        }
-        let others = crowd.own.keys().rev().copied().take(victims - alone.len());
-        crowd.victims = others.chain(alone).collect();
-        crowd.add_own(url(last), last, Place::Last);
-        crowd.wait_until_whole();
+        };
+        add(&[0], Place::First);
+        Vec::from_iter(1..count - 1).chunks(TOGETHER).for_each(|it| add(it, Place::Middle));
+        add(&[count - 1], Place::Last);
         crowd
-    }
-
-    fn add_own(&mut self, url: String, number: usize, place: Place) {
-        self.own.insert(number, Own::start(url, number, place, Arc::clone(&self.ledger)));
-        self.living += 1;
     }
 
     /// Waits until the running nodes form one chain.
     pub(crate) fn wait_until_whole(&self) {
-        let sides = 2 * (self.living - 1);
-        eventually(&format!("{} nodes are one chain", self.living), || {
+        let sides = 2 * (self.own.len() - 1);
+        eventually(&format!("{} nodes are one chain", self.own.len()), || {
             let book = self.book();
             (book.up.len() == sides && (sides > 0 || book.served.contains(&0))).then_some(())
         });
@@ -110,11 +52,8 @@ impl Crowd {
     }
 
     /// Sends a command to every node.
-    pub(crate) fn tell(&mut self, order: &str) {
+    pub(crate) fn tell(&self, order: &str) {
         self.own.values().for_each(|node| node.tell(order));
-        for process in self.processes.values_mut() {
-            writeln!(process.orders, "{order}").expect("it lives");
-        }
     }
 
     /// Sends a message to the last node and back, and returns the round-trip time.
@@ -127,13 +66,13 @@ impl Crowd {
     }
 
     /// Stops the traffic, waits until every message is delivered, and returns the number sent.
-    pub(crate) fn wait_for_messages(&mut self) -> u64 {
+    pub(crate) fn wait_for_messages(&self) -> u64 {
         self.tell("hush");
         eventually("all messages have arrived", || {
             self.book().sums.clear();
             self.tell("sum");
             eventually("all tell their sums", || {
-                (self.book().sums.len() == self.living).then_some(())
+                (self.book().sums.len() == self.own.len()).then_some(())
             });
             let sums = self.book().sums.clone();
             let [to_one, to_all, by_one, _] =
@@ -145,14 +84,12 @@ impl Crowd {
 
     /// Ends a node as `kill -9` does.
     pub(crate) fn kill(&mut self, number: usize) {
-        if self.own.remove(&number).is_none() {
-            drop(self.processes.remove(&number).expect("it has a process of its own"));
-        }
-        self.living -= 1;
+        self.own.remove(&number).expect("it runs");
         self.book().up.retain(|(up, _)| *up != number);
     }
 
-    pub(crate) fn victims(&self) -> Vec<usize> {
-        self.victims.clone()
+    /// Returns nodes to kill. They have the highest numbers, because the lowest numbers broadcast.
+    pub(crate) fn victims(&self, count: usize) -> Vec<usize> {
+        self.own.keys().rev().skip(1).take(count).copied().collect()
     }
 }

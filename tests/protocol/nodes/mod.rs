@@ -1,6 +1,6 @@
-//! Runs a chain of Rust and Python nodes while instances are killed, restarted and all down, and
-//! then while nodes are killed. No link between two running nodes may break, no application may see
-//! an error, and each message must arrive once and in order.
+//! Runs a chain of nodes while instances are killed, restarted and all down, and then while nodes
+//! are killed. No link between two running nodes may break, no application may see an error, and
+//! each message must arrive once and in order.
 //!
 //! `EMNETCHAIN_NODES=200 cargo test --test protocol nodes:: -- --ignored --nocapture` runs 200
 //! nodes for 15 minutes and prints measurements. Use an idle machine, because a node that gets no
@@ -20,7 +20,7 @@ use emnetchain_common::base::clock;
 
 use crowd::Crowd;
 
-use crate::support::{self, TestRng, cluster::Cluster, eventually, free_address};
+use crate::support::{TestRng, cluster::Cluster, eventually, free_address};
 
 /// The interval between two kills of an instance.
 const INSTANCE_EVERY: Duration = Duration::from_secs(2);
@@ -114,15 +114,15 @@ impl Site {
 
 /// Kills the victims one by one. Returns, for each kill, the time until the victim's neighbours
 /// were linked, and the round-trip time of a token.
-fn kill_nodes(crowd: &mut Crowd, every: Duration, chance: &mut TestRng) -> [Vec<Duration>; 2] {
+fn kill_nodes(crowd: &mut Crowd, plan: &Plan, chance: &mut TestRng) -> [Vec<Duration>; 2] {
     let [mut closed, mut round] = [Vec::new(), Vec::new()];
-    for victim in chance.shuffled(&crowd.victims()) {
+    for victim in chance.shuffled(&crowd.victims(plan.victims)) {
         let began = clock::now();
         crowd.kill(victim);
         round.push(crowd.pass_token());
         crowd.wait_until_whole();
         closed.push(crowd.book().linked_at.expect("it has links") - began);
-        thread::sleep((began + every).saturating_duration_since(clock::now()));
+        thread::sleep((began + plan.victim_every).saturating_duration_since(clock::now()));
     }
     [closed, round]
 }
@@ -134,15 +134,14 @@ fn percentiles(mut times: Vec<Duration>) -> String {
 }
 
 #[test]
-#[ignore = "needs python3"]
+#[ignore = "slow"]
 fn links_survive_service_outages_and_are_repaired_around_killed_nodes() {
-    support::privileged::require(&["python3"]);
     let plan = Plan::of_this_run();
     let mut chance = TestRng::new();
     let mut site = Site::start();
     let doors = site.chains.clone().map(|chain| site.name.clone().unwrap_or(chain));
     let urls = doors.map(|door| format!("emnet://{door}/blue"));
-    let mut crowd = Crowd::join(&urls, plan.nodes, plan.victims);
+    let mut crowd = Crowd::join(&urls, plan.nodes);
     crowd.tell("talk");
 
     let mut before = 0;
@@ -173,7 +172,7 @@ fn links_survive_service_outages_and_are_repaired_around_killed_nodes() {
     }
 
     crowd.tell("talk");
-    let [closed, round] = kill_nodes(&mut crowd, plan.victim_every, &mut chance);
+    let [closed, round] = kill_nodes(&mut crowd, &plan, &mut chance);
     let book = crowd.book();
     eprintln!(
         "{} nodes killed: their neighbours are linked after {}; a token goes round after {}, and \

@@ -1,8 +1,8 @@
-//! Rust nodes that run inside the test process. `nodes.py` has the same logic in Python.
+//! The nodes, which run inside the test process.
 
 use std::{collections::BTreeMap, sync::Arc, thread, time::Duration};
 
-use emnetchain::client::{Chain, Event, Part, SendFailed};
+use emnetchain::client::{self, NodeEvent, NodeSender, Part, SendError};
 use tokio::sync::{mpsc, oneshot};
 
 use super::ledger::Ledger;
@@ -65,16 +65,16 @@ struct Node {
 
 impl Node {
     async fn live(mut self, url: &str, mut orders: mpsc::UnboundedReceiver<String>) {
-        let mut chain = match Chain::join(url).await {
-            Ok(chain) => chain,
+        let mut node = match client::Node::builder(url).join().await {
+            Ok(node) => node,
             Err(error) => return self.report("error", error),
         };
         let mut beat = tokio::time::interval(BEAT);
         let mut talks = false;
         loop {
             let done = tokio::select! {
-                event = chain.next() => match event {
-                    Some(event) => self.take(&chain, event).await,
+                event = node.next() => match event {
+                    Some(event) => self.take(&node, event).await,
                     None => return self.report("error", "it has ended"),
                 },
                 Some(order) = orders.recv() => match order.as_str() {
@@ -87,9 +87,9 @@ impl Node {
                         talks = order == "talk";
                         Ok(())
                     }
-                    token => chain.send_reliable(Part::Head, token).await,
+                    token => node.send_to_neighbour(Part::Head, token).await,
                 },
-                _ = beat.tick(), if talks => self.talk(&chain).await,
+                _ = beat.tick(), if talks => self.talk(&node).await,
             };
             done.unwrap_or_else(|error| self.report("error", error));
         }
@@ -99,36 +99,41 @@ impl Node {
         self.ledger.hear(&format!("{what} {} {more}", self.number));
     }
 
-    async fn talk(&mut self, chain: &Chain) -> Result<(), SendFailed> {
+    async fn talk(&mut self, node: &NodeSender) -> Result<(), SendError> {
         let number = self.number;
         if self.place != Place::Last {
             self.counts[0] += 1;
-            chain.send_reliable(Part::Head, format!("S {number} {}", self.counts[0])).await?;
+            node.send_to_neighbour(Part::Head, format!("S {number} {}", self.counts[0])).await?;
         }
         if number <= SPEAKERS {
             self.counts[1] += 1;
-            chain.broadcast(format!("B {number} {}", self.counts[1])).await?;
+            node.broadcast(format!("B {number} {}", self.counts[1])).await?;
         }
         Ok(())
     }
 
-    async fn take(&mut self, chain: &Chain, event: Event) -> Result<(), SendFailed> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any other event is an error")]
+    async fn take(&mut self, node: &NodeSender, event: NodeEvent) -> Result<(), SendError> {
         match event {
-            Event::Up { part, .. } => self.report("up", part),
-            Event::Down { part, why } => self.report("down", format!("{part} {why}")),
-            Event::Status(status) => {
+            NodeEvent::Up { part, .. } => self.report("up", part),
+            NodeEvent::Down { part, why } => self.report("down", format!("{part} {why}")),
+            NodeEvent::Status(status) => {
                 let trouble = status.trouble.map(|trouble| trouble.to_string());
                 self.report("service", trouble.unwrap_or("-".to_owned()));
             }
-            Event::Message { part, bytes } if bytes.starts_with(b"T") => match self.place {
-                Place::First => self.report("home", String::from_utf8_lossy(&bytes)),
-                Place::Middle => chain.send_reliable(part.opposite(), bytes).await?,
-                Place::Last => chain.send_reliable(part, bytes).await?,
-            },
-            Event::Message { bytes, .. } | Event::Broadcast { bytes, .. } => {
+            NodeEvent::Message { part: Some(part), bytes, .. } if bytes.starts_with(b"T") => {
+                match self.place {
+                    Place::First => self.report("home", String::from_utf8_lossy(&bytes)),
+                    Place::Middle => node.send_to_neighbour(part.opposite(), bytes).await?,
+                    Place::Last => node.send_to_neighbour(part, bytes).await?,
+                }
+            }
+            NodeEvent::Message { bytes, .. } => {
                 self.count(&String::from_utf8_lossy(&bytes));
             }
-            Event::Missed { .. } | Event::Refused(_) => self.report("error", format!("{event:?}")),
+            NodeEvent::Link { .. } => {}
+            NodeEvent::Gap { .. } => self.report("gap", format!("{event:?}")),
+            _ => self.report("error", format!("{event:?}")),
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::{fs::File, io::Read as _, path::PathBuf};
 
 use emnetchain_client::{
-    client::{ChainBuilder, CloseMode, IpNetwork, MemberId, Node, NodeOptions, Part, Scheme},
+    client::{ChainBuilder, CloseMode, IpNetwork, MemberId, Node, Part},
     limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES},
 };
 use pyo3::{
@@ -18,11 +18,8 @@ const CHECKED_BYTES_MAX: u64 = 64 * 1024;
 /// Where and how a node joins.
 #[pyclass(frozen, module = "emnetchain._native")]
 pub(crate) struct Options {
-    pub(crate) url: String,
-    pub(crate) node: NodeOptions,
-    /// False for the legacy protocol, which has none of the options.
-    are_sent: bool,
     builder: ChainBuilder,
+    secret_file: Option<PathBuf>,
 }
 
 #[pymethods]
@@ -34,7 +31,7 @@ impl Options {
     ))]
     #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
     fn parse(
-        url: String,
+        url: &str,
         name: String,
         data: String,
         token: String,
@@ -45,25 +42,23 @@ impl Options {
         seats: Option<u16>,
         quick_match: bool,
     ) -> PyResult<Self> {
-        let builder = room.into_iter().fold(Node::builder(&url), ChainBuilder::room);
+        let builder = room.into_iter().fold(Node::builder(url), ChainBuilder::room);
         let builder = seats.into_iter().fold(builder, ChainBuilder::seats).quick_match(quick_match);
-        let scheme = emnetchain_client::check_url(&builder)
+        emnetchain_client::check_url(&builder)
             .map_err(|it| PyValueError::new_err(it.to_string()))?;
-        let are_sent = scheme != Scheme::Legacy;
-        if are_sent {
-            check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;
-            check_size("data", &data, PROFILE_DATA_BYTES_MAX)?;
-            check_size("token", trim(&token), *TOKEN_BYTES.end())?;
-        }
+        check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;
+        check_size("data", &data, PROFILE_DATA_BYTES_MAX)?;
+        check_size("token", trim(&token), *TOKEN_BYTES.end())?;
         // An unset environment variable often arrives as an empty path.
         let [secret_file, ca] =
             [secret_file, ca].map(|path| path.filter(|path| !path.as_os_str().is_empty()));
         let excluded = exclude_networks.iter().map(|text| text.parse::<IpNetwork>());
         let excluded = excluded.collect::<Result<Vec<_>, _>>();
         let excluded = excluded.map_err(|error| PyValueError::new_err(error.to_string()))?;
-        let node = NodeOptions { name, data, token, ca, secret_file };
         let builder = excluded.into_iter().fold(builder, ChainBuilder::exclude_network);
-        Ok(Self { url, builder: builder.options(node.clone()), node, are_sent })
+        let builder = ca.into_iter().fold(builder, ChainBuilder::ca);
+        let builder = secret_file.iter().fold(builder, ChainBuilder::secret_file);
+        Ok(Self { builder: builder.name(name).data(data).token(token), secret_file })
     }
 }
 
@@ -75,13 +70,13 @@ impl Options {
     /// Returns how a node ends unless its program has chosen. Leaving would discard the identity
     /// that a secret file is meant to keep.
     pub(crate) fn abandon_mode(&self) -> CloseMode {
-        if self.node.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave }
+        if self.secret_file.is_some() { CloseMode::Detach } else { CloseMode::Leave }
     }
 
     /// Rejects a secret that the service would refuse. The join reports a file that is unreadable.
     pub(crate) fn check_secret(&self) -> PyResult<()> {
         // A pipe can be read only once.
-        let path = self.node.secret_file.as_ref().filter(|path| self.are_sent && path.is_file());
+        let path = self.secret_file.as_ref().filter(|path| path.is_file());
         let Some(path) = path else { return Ok(()) };
         let mut text = String::new();
         let read =

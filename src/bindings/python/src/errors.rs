@@ -3,7 +3,7 @@
 use std::{error::Error as _, sync::Arc};
 
 use emnetchain_client::client::{
-    DeliveryError, FlushError, JoinFailed, MembersError, Part, RoomError, Status, Trouble,
+    DeliveryError, JoinFailed, MembersError, RoomError, Status, Trouble,
 };
 use emnetchain_guest::with_last_panic;
 use pyo3::{
@@ -18,9 +18,7 @@ mod class {
     import_exception!(emnetchain._errors, Crashed);
     import_exception!(emnetchain._errors, DeliveryError);
     import_exception!(emnetchain._errors, MembersError);
-    import_exception!(emnetchain._errors, NoNeighbour);
     import_exception!(emnetchain._errors, RoomError);
-    import_exception!(emnetchain._errors, Undelivered);
     import_exception!(socket, gaierror);
 }
 
@@ -52,10 +50,6 @@ pub(crate) fn crash_in(status: Status) -> Option<Arc<Trouble>> {
 
 pub(crate) fn crashed() -> PyErr {
     class::Crashed::new_err(with_last_panic("the node has crashed"))
-}
-
-pub(crate) fn no_neighbour(part: Part) -> PyErr {
-    class::NoNeighbour::new_err(format!("there is no neighbour at the {part}"))
 }
 
 pub(crate) fn join_failed(error: JoinFailed) -> PyErr {
@@ -97,18 +91,6 @@ pub(crate) fn members_reason(error: MembersError) -> &'static str {
             "unavailable"
         }
     }
-}
-
-pub(crate) fn undelivered(error: FlushError, trouble: Option<&Trouble>) -> PyErr {
-    let FlushError::Undelivered { tail, head, .. } = error else {
-        return class::Undelivered::new_err((with_last_panic(&error.to_string()),));
-    };
-    // A broadcast counts on both sides.
-    let count = tail.max(head);
-    let subject = if count == 1 { "message was" } else { "messages were" };
-    let text =
-        format!("{count} {subject} not delivered: not acknowledged by a neighbour (limit: 15 s)");
-    class::Undelivered::new_err((explain(&text, trouble), count))
 }
 
 pub(crate) fn delivery(error: DeliveryError, trouble: Option<&Trouble>) -> PyErr {

@@ -1,8 +1,8 @@
 //! Turns the client's events into the data classes of `emnetchain._events`.
 
 use emnetchain_client::client::{
-    DepartureReason, Event, Host, LinkInfo, LinkStats, Member, MemberId, Neighbour, NodeEvent,
-    Part, PeerInfo, RoomState, Status, Trouble,
+    DepartureReason, Host, LinkInfo, LinkStats, Member, MemberId, Neighbour, NodeEvent, Part,
+    PeerInfo, RoomState, Status, Trouble,
 };
 use pyo3::{
     call::PyCallArgs,
@@ -53,7 +53,6 @@ macro_rules! convert {
     };
 }
 
-convert!(Event, chain_event);
 convert!(ExplainedEvent, node_event);
 convert!(Status, status);
 convert!((Part, LinkInfo), link);
@@ -62,20 +61,6 @@ convert!(PeerInfo, peer);
 convert!(Member, member);
 convert!(Host, host);
 convert!(RoomState, state);
-
-fn chain_event<'py>(py: Python<'py>, event: &Event) -> Object<'py> {
-    match event {
-        Event::Up { part, peer: info } => new!(py, Up(side(*part), peer(py, info)?)),
-        Event::Down { part, why } => new!(py, Down(side(*part), why.to_string())),
-        Event::Message { part, bytes } => new!(py, Message(side(*part), PyBytes::new(py, bytes))),
-        Event::Broadcast { part, bytes } => {
-            new!(py, Broadcast(side(*part), PyBytes::new(py, bytes)))
-        }
-        Event::Refused(trouble) => refused(py, trouble),
-        Event::Status(now) => status(py, now),
-        Event::Missed { count } => new!(py, Missed(count)),
-    }
-}
 
 fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py> {
     let text = |id: &Option<MemberId>| id.map(|id| id.to_string());

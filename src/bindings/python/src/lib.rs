@@ -9,7 +9,6 @@
 //! not cover constructors, properties, special methods or free functions.
 
 mod arguments;
-mod chain;
 mod engine;
 mod errors;
 mod events;
@@ -29,15 +28,10 @@ mod _native {
     #[pymodule_export]
     const SEATS_MAX: u16 = limits::SEATS_MAX;
     #[pymodule_export]
-    const MESSAGE_BYTES_MAX: usize = limits::LINK_MESSAGE_BYTES_MAX;
-    #[pymodule_export]
     const RELIABLE_BYTES_MAX: usize = limits::RELIABLE_BYTES_MAX;
     #[pymodule_export]
     const UNRELIABLE_BYTES_MAX: usize = limits::UNRELIABLE_BYTES_MAX;
 
     #[pymodule_export]
-    use crate::{
-        arguments::Options, chain::ChainHandle, node::NodeHandle, operation::Operation,
-        wakeup::Wakeup,
-    };
+    use crate::{arguments::Options, node::NodeHandle, operation::Operation, wakeup::Wakeup};
 }

@@ -69,13 +69,11 @@ impl NodeHandle {
     #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
     fn join(
         options: &Options,
-        require_encryption: bool,
         unreliable_rate: u64,
         watch_members: bool,
         watch_delivery: bool,
         receive: bool,
         event_queue_bytes: Option<usize>,
-        strict: bool,
         direct_links: bool,
         access_token: &str,
         watch_room: bool,
@@ -86,12 +84,10 @@ impl NodeHandle {
         let abandon_mode = options.abandon_mode();
         let builder = options
             .builder()
-            .require_encryption(require_encryption)
             .unreliable_rate(unreliable_rate)
             .watch_members(watch_members)
             .watch_delivery(watch_delivery)
             .receive(receive)
-            .strict(strict)
             .direct_links(direct_links)
             .access_token(access_token)
             .watch_room(watch_room)

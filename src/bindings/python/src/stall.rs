@@ -27,7 +27,6 @@ impl Awaited {
             (Self::Room, _) => "the send buffer is full, because a member is slow or cut off",
             (Self::Answer, _) => "the service has not answered yet; a change may still take effect",
             (Self::Confirmation, _) => "the messages are not confirmed yet",
-            (Self::Link, Some(peer)) if peer.id.is_empty() => "the neighbour has not answered yet",
             (Self::Link, Some(peer)) => &format!("the neighbour {} has not answered yet", peer.id),
             (Self::Link, None) if is_accepted => "the service has introduced no other node",
             (Self::Members, _) if is_accepted => "the service has not listed the members yet",
@@ -35,7 +34,7 @@ impl Awaited {
                 "the service has not accepted this node"
             }
             (Self::Id | Self::Link | Self::Members, _) => {
-                "the service has not accepted this node yet, or has only the legacy protocol"
+                "the service has not accepted this node yet"
             }
         };
         explain(text, status.trouble.as_deref())

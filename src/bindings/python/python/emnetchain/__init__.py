@@ -12,23 +12,19 @@
 
     asyncio.run(main())
 
-`BlockingNode` has the same calls without asyncio. `join` is the earlier API, which exists for
-programs that were written for the one-file client, `emnetchain.py`.
+`BlockingNode` has the same calls without asyncio.
 
 Each node runs the Rust client on its own thread, which does not need the GIL. So its links stay up
 while Python is busy. Messages are signed, and only its recipient can read a message that is sent
-with `send_to`. Older nodes lack this protection; the option `strict` refuses their messages.
+with `send_to`.
 """
 
 from . import _gate  # noqa: F401 (it must be the first to import the native module)
-from ._chain import Chain, join
-from ._errors import Crashed, DeliveryError, MembersError, NoNeighbour, RoomError, Undelivered
+from ._errors import Crashed, DeliveryError, MembersError, RoomError
 from ._events import (
     Away,
     Back,
-    Broadcast,
     Down,
-    Event,
     Gap,
     Grants,
     Host,
@@ -37,8 +33,6 @@ from ._events import (
     Link,
     LinkStats,
     Member,
-    Message,
-    Missed,
     NodeEvent,
     Peer,
     Received,
@@ -50,7 +44,7 @@ from ._events import (
     Updated,
     WatchFailed,
 )
-from ._native import MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX
+from ._native import RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX
 from ._node import BlockingNode, Node
 from ._text import plain
 
@@ -58,10 +52,9 @@ HEAD = "head"
 TAIL = "tail"
 
 __all__ = [
-    "HEAD", "MESSAGE_BYTES_MAX", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
-    "Away", "Back", "BlockingNode", "Broadcast", "Chain", "Crashed", "DeliveryError", "Down",
-    "Event", "Gap", "Grants", "Host", "Joined", "Left", "Link", "LinkStats", "Member",
-    "MembersError", "Message", "Missed", "NoNeighbour", "Node", "NodeEvent", "Peer", "Received",
-    "Refused", "RoomError", "State", "Status", "Undelivered", "Unreached", "Up", "Updated",
-    "WatchFailed", "join", "plain",
+    "HEAD", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
+    "Away", "Back", "BlockingNode", "Crashed", "DeliveryError", "Down", "Gap", "Grants", "Host",
+    "Joined", "Left", "Link", "LinkStats", "Member", "MembersError", "Node", "NodeEvent", "Peer",
+    "Received", "Refused", "RoomError", "State", "Status", "Unreached", "Up", "Updated",
+    "WatchFailed", "plain",
 ]  # fmt: skip

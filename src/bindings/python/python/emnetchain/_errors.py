@@ -7,27 +7,14 @@ class Crashed(ConnectionError):
     """A bug in the library has ended the node. The text has the cause; please report it."""
 
 
-class NoNeighbour(ConnectionError):
-    """An unreliable send found no neighbour on that side. Wait for `Up`, or send reliably."""
-
-
-class Undelivered(ConnectionError):
-    """A flush found that `count` messages were dropped without being acknowledged."""
-
-    def __init__(self, text: str, count: int = 0) -> None:
-        super().__init__(text)
-        self.count = count
-
-
-class DeliveryError(Undelivered):
+class DeliveryError(ConnectionError):
     """A `Node` cannot confirm that `count` messages were delivered. `reason` is one of:
 
     - "lost": a recipient has missed them.
     - "not_received": their recipient has left, or never was in the chain.
     - "alone": there was no other node.
     - "unconfirmed": the outcome is unknown, and they may still arrive. Their recipient is absent,
-      or the chain has stayed broken. If `count` is 0, no loss is known, but the chain has an older
-      client that confirms nothing.
+      or the chain has stayed broken.
     - "aborted": the node has crashed, or its thread has failed, so the outcome is unknown.
 
     `is_expected` marks errors that are normal when a program ends, such as when all players say
@@ -35,7 +22,6 @@ class DeliveryError(Undelivered):
     It is true in these cases:
 
     - The node was alone.
-    - The reason is "unconfirmed" with a `count` of 0.
     - Each recipient concerned is gone, and either the program had read its `Left`, or it left so
       recently that the program could not have known.
     """
@@ -43,8 +29,8 @@ class DeliveryError(Undelivered):
     def __init__(
         self, text: str, count: int = 0, reason: str = "lost", is_expected: bool = False
     ) -> None:
-        super().__init__(text, count)
-        self.reason, self.is_expected = reason, is_expected
+        super().__init__(text)
+        self.count, self.reason, self.is_expected = count, reason, is_expected
 
 
 class MembersError(ConnectionError):

@@ -12,7 +12,7 @@ _PLACEHOLDERS = ipaddress.ip_network("100::/64")
 
 @dataclass(frozen=True)
 class Peer:
-    """A neighbour, as it describes itself. For a legacy client, only the address is known."""
+    """A neighbour, as it describes itself."""
 
     address: tuple[str, int]
     #: The id stays the same if the neighbour changes its address, or restarts with its secret.
@@ -71,19 +71,18 @@ class Refused:
 class Received:
     """A message that was addressed to this `Node`, or broadcast to all members."""
 
-    #: The sender's id, or None if an older client sent or forwarded the broadcast. If `key` is
-    #: None, the sender may be forged.
+    #: The sender's id.
     sender: str | None
     data: bytes
     is_broadcast: bool
-    #: The sender's key, if the message is verified. Comparisons and `repr` ignore it.
+    #: The key that signed the message. Comparisons and `repr` ignore it.
     key: str | None = field(default=None, compare=False, repr=False)
     #: False if it was sent with `reliable=False`. Comparisons and `repr` ignore it.
     is_reliable: bool = field(default=True, compare=False, repr=False)
 
     @property
     def is_verified(self) -> bool:
-        """Whether the message is from `sender`, and unaltered. In strict mode it always is."""
+        """Whether the message is from `sender`, and unaltered. Every delivered one is."""
         return self.key is not None
 
 
@@ -91,8 +90,7 @@ class Received:
 class Gap:
     """This `Node` has missed reliable messages, because it was cut off or did not read."""
 
-    #: The sender's id. It is None if the node has missed messages of older clients, or events that
-    #: are not messages.
+    #: The sender's id. It is None if the node has missed events that are not messages.
     sender: str | None
     #: An upper bound on the number missed. It may count messages for other members too.
     messages: int
@@ -116,6 +114,7 @@ class Link:
     part: str
     #: "direct" or "relayed".
     path: str
+    #: Always true.
     is_encrypted: bool
 
 
@@ -147,14 +146,13 @@ class Grants:
 
 @dataclass(frozen=True)
 class Member:
-    """A node that the service counts as present in the chain. Legacy clients are not members."""
+    """A node that the service counts as present in the chain."""
 
     id: str
     #: The name that the member chose. It is neither unique nor verified.
     name: str
     data: str
-    #: Its public key, or None for an older client. Comparisons and `repr` ignore this field and all
-    #: the following fields.
+    #: Its public key. Comparisons and `repr` ignore this field and all the following fields.
     key: str | None = field(default=None, compare=False, repr=False)
     #: The user that its access token names, as the service has verified it.
     user: str | None = field(default=None, compare=False, repr=False)
@@ -182,8 +180,8 @@ class Left:
     Its last messages may still follow, and it may join again with the same id.
 
     `why` is "left", "silent" (crashed, asleep or offline), "removed" (by the host, an operator or
-    the service) or "restarted". It is None if the service is too old, or if this node was
-    disconnected when the member left. Comparisons ignore it.
+    the service) or "restarted". It is None if this node was disconnected when the member left.
+    Comparisons ignore it.
     """
 
     id: str
@@ -254,32 +252,6 @@ class WatchFailed:
     reason: str
     text: str
 
-
-@dataclass(frozen=True)
-class Message:
-    """A neighbour sent this to a `Chain`; reply with `send(event.part, ...)`."""
-
-    part: str
-    data: bytes
-
-
-@dataclass(frozen=True)
-class Broadcast:
-    """A `Chain` has received a broadcast, and has forwarded it already."""
-
-    part: str
-    data: bytes
-
-
-@dataclass(frozen=True)
-class Missed:
-    """The reader of a `Chain` was too slow, and this many events were dropped."""
-
-    count: int
-
-
-#: What a `Chain` yields.
-Event = Union[Up, Down, Message, Broadcast, Status, Refused, Missed]
 
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
 NodeEvent = Union[

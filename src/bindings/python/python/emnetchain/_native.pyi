@@ -2,13 +2,12 @@ import os
 from collections.abc import Sequence
 from typing import Generic, TypeVar, final
 
-from ._events import Event, Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
+from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 
 _T_co = TypeVar("_T_co", covariant=True)
 _Data = bytes | bytearray | memoryview  # noqa: PYI026 (Python 3.9 lacks TypeAlias)
 
 GRACE_MAX: int
-MESSAGE_BYTES_MAX: int
 RELIABLE_BYTES_MAX: int
 SEATS_MAX: int
 UNRELIABLE_BYTES_MAX: int
@@ -43,31 +42,15 @@ class Operation(Generic[_T_co]):
     def cancel(self) -> None: ...
 
 @final
-class ChainHandle:
-    @staticmethod
-    def join(options: Options) -> Operation[ChainHandle]: ...
-    def try_next(self) -> Event | None: ...
-    def next(self) -> Operation[Event | None]: ...
-    def send(self, part: str | None, data: _Data, reliable: bool) -> Operation[object] | None: ...
-    def flush(self) -> Operation[object]: ...
-    def neighbour(self, part: str) -> Peer | None: ...
-    def is_inherited(self) -> bool: ...
-    def close(self, detach: bool) -> None: ...
-    def abandon(self) -> None: ...
-    def closed(self) -> Operation[object]: ...
-
-@final
 class NodeHandle:
     @staticmethod
     def join(
         options: Options,
-        require_encryption: bool,
         unreliable_rate: int,
         watch_members: bool,
         watch_delivery: bool,
         receive: bool,
         event_queue_bytes: int | None,
-        strict: bool,
         direct_links: bool,
         access_token: str,
         watch_room: bool,

@@ -12,7 +12,7 @@ from typing import Union
 from ._errors import Crashed, DeliveryError
 from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 from ._exit import note_closed, note_opened
-from ._monitor import LOG, Monitor
+from ._monitor import LOG
 from ._native import GRACE_MAX, SEATS_MAX, NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
 
@@ -56,7 +56,7 @@ class _NodeBase:
           letters, digits, `-`, `.` and `_`, or another node's `room`. Any other text raises
           `ValueError`, so use it for a name that comes from a user.
         - `seats` limits the room to 1 to 256 members. The seats become part of its name, so nodes
-          meet only if they give the same number. It needs server 0.7.0.
+          meet only if they give the same number.
         - `quick_match` joins the oldest open room of this name that has a free seat, or else a new
           room. It needs `seats`.
         - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
@@ -67,9 +67,6 @@ class _NodeBase:
         - `secret_file` keeps the node's id and key across restarts, and is created if missing.
           The node gives up its id only on `leave`, or when `with` ends without an exception. It
           keeps its key even then.
-        - `require_encryption` refuses links to older clients, which cannot encrypt.
-        - `strict` refuses every message whose sender is not verified, and every addressed message
-          that a forwarding member could read.
         - `direct_links=False` links only to the two neighbours, so that no other member learns
           this node's address.
         - `exclude_networks`, such as `["10.77.0.0/24"]`, keeps links from using those networks.
@@ -81,11 +78,12 @@ class _NodeBase:
         - `event_queue_bytes` is how many bytes of events may be unread before senders have to
           wait. The default is 32 MiB. The newest 1 MiB of unreliable messages is kept in addition.
         - `grace` is how many seconds, up to 30, this process may be silent and still keep its
-          membership and the host role. It needs server 0.5.0.
+          membership and the host role.
         - `watch_members` adds the events `Joined`, `Left` and `Host`.
         - `watch_room` implies `watch_members`, and adds the events `State` and `Updated`.
         - `watch_away` implies `watch_members`, and adds the events `Away` and `Back`.
         - `watch_delivery` adds the event `Unreached`.
+        - `strict` and `require_encryption` have no effect: every node works that way.
         """
         if not isinstance(grace, (int, float)):
             raise TypeError(f"grace is a number of seconds, not {grace!r}")
@@ -107,13 +105,11 @@ class _NodeBase:
             url, name, data, token, secret_file, ca, exclude_networks, room, seats, bool(quick_match)
         )
         self._settings = (
-            bool(require_encryption),
             int(unreliable_rate),
             bool(watch_members),
             bool(watch_delivery),
             bool(receive),
             None if event_queue_bytes is None else int(event_queue_bytes),
-            bool(strict),
             bool(direct_links),
             access_token,
             bool(watch_room),
@@ -161,7 +157,7 @@ class _NodeBase:
         return self._joined().neighbour(part)
 
     def link(self, part: str) -> Link | None:
-        """Return the path and encryption of the link on one side, or None if it is down."""
+        """Return the path of the link on one side, or None if it is down."""
         return self._joined().link(part)
 
     def poll(self) -> NodeEvent | None:
@@ -241,7 +237,7 @@ class Node(_NodeBase):
         interpreter exits.
         """
         self._handle = await complete(self._join())
-        note_opened(self._handle, Monitor(self._handle))
+        note_opened(self._handle)
         return self
 
     async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
@@ -306,10 +302,7 @@ class Node(_NodeBase):
             await complete(waiting)
 
     async def send_to_neighbour(self, part: str, data: Data) -> None:
-        """Send up to 1,200 bytes reliably to the neighbour on one side.
-
-        Unlike `send_to`, this also reaches a legacy client, which has no id.
-        """
+        """Send up to 1,200 bytes reliably to the neighbour on one side."""
         if monotonic() > self._slice.ends_at:
             await self._slice.renew()
         if waiting := self._joined().send_to_neighbour(part, data):
@@ -404,7 +397,7 @@ class BlockingNode(_NodeBase):
     def start(self) -> BlockingNode:
         """Start the node without `with`, as in a GUI, and return it. See `Node.start`."""
         self._handle = block_on(self._join())
-        note_opened(self._handle, Monitor(self._handle))
+        note_opened(self._handle)
         return self
 
     def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
