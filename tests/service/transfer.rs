@@ -9,7 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-use emnetchain::client::{BlockingNode, Chain, MemberId, NodeEvent};
+use emnetchain::client::{BlockingNode, MemberId, Node, NodeEvent};
 use ring::digest::{SHA256, digest};
 use tempfile::TempDir;
 
@@ -99,7 +99,7 @@ impl Scene {
 
     /// Joins with a node from which a test sends raw messages of `proto-docs/protocol/transfer.md`.
     fn peer(&self) -> BlockingNode {
-        let node = Chain::builder(&self.url()).join_blocking().unwrap();
+        let node = Node::builder(&self.url()).join_blocking().unwrap();
         assert!(node.linked(PATIENCE));
         node
     }
@@ -562,7 +562,7 @@ fn a_receiver_shows_the_key_of_its_sender_and_can_be_limited_to_it() {
 #[test]
 fn a_receiver_limited_to_one_key_ignores_blocks_from_other_senders() {
     let scene = Scene::new();
-    let trusted = Chain::builder(&scene.url()).join_blocking().unwrap();
+    let trusted = Node::builder(&scene.url()).join_blocking().unwrap();
     let receiver = scene.receiver(&format!("in --from {}", trusted.sender().key()));
     let stranger = scene.peer();
     trusted.broadcast(true_offer(0, "abc", b"abc")).unwrap();

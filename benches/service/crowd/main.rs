@@ -17,7 +17,7 @@ use std::{
 
 use clap::Parser;
 use emnetchain::client::{
-    Node, NodeOptions,
+    ChainBuilder, Node,
     linkless::{LinklessNodes, StreamUpgrade},
 };
 use serde::Deserialize;
@@ -76,8 +76,8 @@ fn main() -> io::Result<()> {
         match serde_json::from_str(&line?)? {
             Order::Join(newcomers) => {
                 for Newcomer { url, name, address, access_token, delay } in newcomers {
-                    let options = NodeOptions { name, ca: ca.clone(), ..NodeOptions::default() };
-                    let builder = Node::builder(&url).options(options).access_token(access_token);
+                    let builder = Node::builder(&url).name(name).access_token(access_token);
+                    let builder = ca.iter().fold(builder, ChainBuilder::ca);
                     let (nodes, counters) = (nodes.clone(), counters.clone());
                     runtime.spawn(async move {
                         sleep(delay).await;
