@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Range,
     thread,
     time::{Duration, Instant},
 };
@@ -14,7 +15,6 @@ use crate::{
     hosted::Hosted,
     is_soak,
     support::{TestRng, eventually, net::Net},
-    terminal::Language,
 };
 
 /// The longest time from a fault until the awake nodes form one chain again.
@@ -122,12 +122,11 @@ fn report(what: &str, mut times: Vec<(Duration, String)>, percent: usize) -> Dur
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn the_chain_heals_and_nodes_return_under_random_pauses_and_outages() {
     let (nodes, seconds) = if is_soak() { (50, SOAK_SECONDS) } else { (16, 15) };
     let (mut hosted, mut chance) = (Hosted::new(ROUND_TRIP_MS), TestRng::new());
-    let language = |index| if index % 5 == 2 { Language::Python } else { Language::Rust };
-    let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes, language);
+    let mut fleet = Fleet::start(&mut hosted, 100..100 + nodes);
     let history = inject(&mut fleet, &hosted.net, Duration::from_secs(seconds), &mut chance);
     thread::sleep(SETTLE_TIME);
     assert_eq!(fleet.wait_for_one_chain().len(), usize::from(nodes));
@@ -161,37 +160,24 @@ fn the_p99_of_110_faults_tolerates_one_slow_fault_but_not_two() {
     assert_eq!([is_kept(1, 99), is_kept(2, 99), is_kept(1, 100)], [true, false, false]);
 }
 
-/// Runs a scenario on a Rust and a Python chain in parallel, and checks the time that it returns.
-fn assert_in_both_languages(
-    (first_site, nodes): (u8, u8),
+/// Runs a scenario on a chain of nodes at these sites, and checks the time that it returns.
+fn assert_links_in_time(
+    sites: Range<u8>,
     idle_max: Duration,
-    scenario: impl Fn(&mut Fleet, &Net) -> Duration + Sync,
+    scenario: impl FnOnce(&mut Fleet, &Net) -> Duration,
 ) {
     let mut hosted = Hosted::new(ROUND_TRIP_MS);
-    let fleets = [0, 1].map(|index| {
-        let (first, language) = (first_site + index * nodes, Language::BOTH[usize::from(index)]);
-        (language, Fleet::start(&mut hosted, first..first + nodes, |_| language))
-    });
-    let (net, scenario) = (&hosted.net, &scenario);
-    thread::scope(|scope| {
-        for (language, mut fleet) in fleets {
-            scope.spawn(move || {
-                let time = scenario(&mut fleet, net);
-                eprintln!("{language:?}: linked after {time:.2?}");
-                assert!(
-                    time <= if checks_speed() { idle_max } else { BUSY_TIME_MAX },
-                    "{language:?}"
-                );
-            });
-        }
-    });
+    let mut fleet = Fleet::start(&mut hosted, sites);
+    let time = scenario(&mut fleet, &hosted.net);
+    eprintln!("linked after {time:.2?}");
+    assert!(time <= if checks_speed() { idle_max } else { BUSY_TIME_MAX });
 }
 
 /// If the second pause triggered a hold-down, the two nodes would stay unlinked for 30 s.
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn a_node_that_pauses_twice_is_linked_again_promptly() {
-    assert_in_both_languages((10, 2), RETURN_TIME_MAX, |fleet, net| {
+    assert_links_in_time(10..12, RETURN_TIME_MAX, |fleet, net| {
         let node = fleet.wait_for_one_chain()[1];
         let times = [25, 0].map(|seconds_to_next| {
             fleet.begin(Fault::Pause, &[node], net);
@@ -208,9 +194,9 @@ fn a_node_that_pauses_twice_is_linked_again_promptly() {
 
 /// Unless the service probes the paused nodes, their sessions split the chain for over a minute.
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn two_adjacent_paused_nodes_are_bypassed() {
-    assert_in_both_languages((20, 4), HEAL_TIME_MAX, |fleet, net| {
+    assert_links_in_time(20..24, HEAL_TIME_MAX, |fleet, net| {
         let [a, b, c, d] = fleet.wait_for_one_chain()[..] else { panic!("there are four") };
         let began = fleet.begin(Fault::Pause, &[b, c], net);
         assert_eq!(fleet.wait_for_one_chain(), [a, d]);

@@ -13,11 +13,9 @@ use crate::{
         eventually,
         net::{Access, Net, SERVICE_NAME},
     },
-    terminal::{Language, Terminal, python},
+    terminal::Terminal,
     timeline::{Change, Timeline, Topology},
 };
-
-const PYTHON_NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/network/node.py");
 
 /// The kinds of NAT that the nodes get in rotation. Any two of them allow a direct link.
 const NATS: [Access; 4] = [Access::Home, Access::OpenWrt, Access::Carrier, Access::Cone];
@@ -46,30 +44,15 @@ pub(crate) struct Fleet {
 
 impl Fleet {
     /// Starts a node at each of these new sites, and waits until all are one chain.
-    pub(crate) fn start(
-        hosted: &mut Hosted,
-        sites: Range<u8>,
-        language: impl Fn(usize) -> Language,
-    ) -> Self {
+    pub(crate) fn start(hosted: &mut Hosted, sites: Range<u8>) -> Self {
         let chain = format!("sites{}-{}", sites.start, sites.end - 1);
         let url = format!("emnet://{SERVICE_NAME}/{chain}");
         let timeline = Timeline::new(sites.len());
         let mut fleet = Self { chain, nodes: Vec::new(), timeline, log: Vec::new() };
         for (index, site) in sites.enumerate() {
             hosted.add_client(site, NATS[index % NATS.len()]);
-            let (host, mut command);
-            host = hosted.net.host(site);
-            match language(index) {
-                Language::Rust => {
-                    command = host.command(program());
-                    command.args(["node", &url, "--json", "--name"]);
-                }
-                Language::Python => {
-                    command = python(host);
-                    command.args([PYTHON_NODE, &url]);
-                }
-            }
-            command.arg(index.to_string());
+            let mut command = hosted.net.host(site).command(program());
+            command.args(["node", &url, "--json", "--name", &index.to_string()]);
             fleet.nodes.push(FleetNode { site, terminal: Terminal::start(command), bytes_read: 0 });
         }
         fleet.wait_for_one_chain();

@@ -20,7 +20,7 @@ use crate::{
         proofs::self_signed,
         slow::{Syncs, make_library},
     },
-    terminal::{Language, Terminal},
+    terminal::{Terminal, chat},
 };
 
 /// The sites and node ids of the instances.
@@ -149,12 +149,6 @@ impl Hosted {
     /// Installs and starts an instance, with these lines added to its configuration.
     pub(crate) fn install(&mut self, id: u8, settings: &str) {
         let commands = on_host(&self.install, id).replace("\nEND", &format!("\n{settings}END"));
-        // An earlier release, which `make performance` may measure, refuses `metrics_chain_names`.
-        let help = std::process::Command::new(&self.built).arg("--help").output().unwrap().stdout;
-        let commands = match String::from_utf8_lossy(&help).contains("--metrics-chain-names") {
-            true => commands,
-            false => commands.replace("metrics_chain_names", "#"),
-        };
         self.follow(id, &commands);
         assert!(self.instances.contains_key(&id), "the page starts it");
     }
@@ -320,8 +314,8 @@ impl Hosted {
     }
 
     /// Starts a chat program at a site.
-    pub(crate) fn chat(&self, site: u8, language: Language, url: &str, name: &str) -> Terminal {
-        Terminal::start(language.chat(self.net.host(site), url, name))
+    pub(crate) fn chat(&self, site: u8, url: &str, name: &str) -> Terminal {
+        Terminal::start(chat(self.net.host(site), url, name))
     }
 
     /// Runs the guide's chat command at a site, with the output of the command `source` as input.

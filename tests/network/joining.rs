@@ -9,7 +9,7 @@ use crate::{
         eventually,
         net::{Access, SERVICE_NAME},
     },
-    terminal::{Language, Terminal},
+    terminal::{LINKED, Terminal, WELCOMED, chat},
 };
 
 const HOME: u8 = 10;
@@ -63,13 +63,11 @@ impl Outage {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn newcomers_join_while_any_one_instance_is_unavailable() {
     use Outage::{Frozen, Killed, Partitioned, RestartedPartitioned, Unplugged};
     let mut hosted = Hosted::new(100);
     hosted.add_client(HOME, Access::Home);
-    // Warm Python's bytecode cache, as an installation does, so that compiling is not measured.
-    hosted.chat(HOME, Language::Python, SERVICE_NAME, "first").succeed();
     let mut slowest = Duration::ZERO;
     for outage in [Killed, Frozen, Unplugged, Partitioned, RestartedPartitioned] {
         for id in INSTANCES {
@@ -77,44 +75,44 @@ fn newcomers_join_while_any_one_instance_is_unavailable() {
                 if hosted.metric(id, "raft_is_leader") > 0.0 { "leader" } else { "follower" };
             outage.begin(&mut hosted, id);
             // Spread the newcomers over 2 s, from the start of the outage until after an election.
-            let newcomers = Language::BOTH.repeat(5).into_iter().map(|language| {
-                let chat = hosted.chat(HOME, language, SERVICE_NAME, "new");
+            let newcomers = (0..10).map(|_| {
+                let chat = hosted.chat(HOME, SERVICE_NAME, "new");
                 thread::sleep(Duration::from_millis(200));
-                (language, chat)
+                chat
             });
             let mut newcomers: Vec<_> = newcomers.collect();
-            let times = newcomers.iter().map(|(language, chat)| chat.expect(language.welcomed()));
+            let times = newcomers.iter().map(|chat| chat.expect(WELCOMED));
             let times: Vec<_> = times.collect();
             eprintln!("{role} {id} {outage:?}: joined after {times:.1?}");
             slowest = times.into_iter().fold(slowest, Duration::max);
-            newcomers.iter().for_each(|(_, chat)| chat.signal("INT"));
-            newcomers.iter_mut().for_each(|(_, chat)| _ = chat.close());
+            newcomers.iter().for_each(|chat| chat.signal("INT"));
+            newcomers.iter_mut().for_each(|chat| _ = chat.close());
             outage.end(&mut hosted, id);
         }
     }
     assert!(!checks_speed() || slowest <= JOIN_TIME_MAX, "the slowest took {slowest:?}");
 }
 
-/// Starts a node of each language at two new sites, and waits until they have exchanged lines.
+/// Starts a node at each of two new sites, and waits until they have exchanged lines.
 fn assert_chat(hosted: &mut Hosted, site: u8, kinds: [Access; 2], url: &str) {
-    let mut chats = [0, 1].map(|index| {
+    let chats = [0, 1].map(|index| {
         hosted.add_client(site + index as u8, kinds[index]);
-        hosted.chat(site + index as u8, Language::BOTH[index], url, "node")
+        hosted.chat(site + index as u8, url, "node")
     });
-    assert_linked(&mut chats);
+    assert_linked(&chats);
 }
 
-/// Waits until a Rust and a Python chat, both named `node`, have exchanged lines.
-pub(crate) fn assert_linked(chats: &mut [Terminal; 2]) {
-    for (language, chat) in Language::BOTH.into_iter().zip(&mut *chats) {
-        chat.expect(language.linked());
+/// Waits until two chats, both named `node`, have exchanged lines.
+pub(crate) fn assert_linked(chats: &[Terminal; 2]) {
+    for chat in chats {
+        chat.expect(LINKED);
         chat.type_line("hello");
     }
     chats.iter().for_each(|chat| _ = chat.expect("node: hello"));
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn one_name_serves_both_address_families() {
     use Access::{Carrier, DualStack, Home, Ipv6Only};
     let mut hosted = Hosted::new(100);
@@ -125,13 +123,13 @@ fn one_name_serves_both_address_families() {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
-    let mut hosted = Hosted::new(0);
+    let mut hosted = Hosted::with(0, &["--relay", "off"]);
     hosted.add_client(11, Access::Home);
     hosted.add_client(12, Access::Symmetric);
-    let ada = hosted.chat(11, Language::Rust, SERVICE_NAME, "ada");
-    let bob = hosted.chat(12, Language::Python, SERVICE_NAME, "bob");
+    let ada = hosted.chat(11, SERVICE_NAME, "ada");
+    let bob = hosted.chat(12, SERVICE_NAME, "bob");
     for (chat, neighbour) in [(ada, 12), (bob, 11)].each_ref() {
         chat.expect("NAT");
         chat.expect(&hosted.net.ip(*neighbour).to_string());
@@ -139,19 +137,19 @@ fn neighbours_that_cannot_link_both_report_the_nat_and_the_peers_address() {
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn nodes_with_tls_fail_over_to_instances_that_the_dns_name_omits() {
     let mut hosted = Hosted::new(100);
     let authority = hosted.enable_tls();
     hosted.net.name(&[1]);
-    let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {
+    let chats = [11, 12].map(|site| {
         hosted.add_client(site, Access::Home);
         let url = format!("emnets://{SERVICE_NAME}");
-        let mut command = language.chat(hosted.net.host(site), &url, "node");
+        let mut command = chat(hosted.net.host(site), &url, "node");
         command.env("SSL_CERT_FILE", &authority);
         Terminal::start(command)
     });
-    assert_linked(&mut chats);
+    assert_linked(&chats);
     hosted.kill(1);
     eventually("both have resumed elsewhere", || {
         let resumes = [2, 3].map(|id| hosted.metric(id, "v2_resumes_total"));

@@ -11,7 +11,7 @@ use crate::{
         python::{PAGES, wheel_python},
         repaired, told,
     },
-    terminal::{Language, Terminal},
+    terminal::{Terminal, WELCOMED},
 };
 
 /// The path of the URL at which the README's chat and program meet.
@@ -96,7 +96,7 @@ fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
     let instances = open(&cluster);
     instances.expect("leader");
     let ada = open(&at_first);
-    ada.expect(Language::Rust.welcomed());
+    ada.expect(WELCOMED);
     instances.type_line(failover.trim_end());
     ada.expect("* bob ");
     ada.type_line("still here");
@@ -105,7 +105,7 @@ fn the_walk_throughs_of_plain_json_and_of_a_local_cluster_work() {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, nc"]
-fn the_readmes_first_command_serves_a_node_and_a_legacy_client() {
+fn the_readmes_first_command_serves_a_node_and_plain_json_clients_in_one_room() {
     require(&["nc"]);
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
     let host = net.add(1, Access::Server);
@@ -114,9 +114,14 @@ fn the_readmes_first_command_serves_a_node_and_a_legacy_client() {
     let service = open(&run);
     service.expect("HTTP Server listening");
     let node = open(&chat.replace(CHAT_ROOM, ""));
-    node.expect(Language::Rust.welcomed());
-    let legacy = connects.lines().next().unwrap();
-    open(legacy).expect(r#"{"msg":"CONNECT","part":"tail","ip":"127.0.0.1:"#);
+    node.expect(WELCOMED);
+    let mut commands = connects.lines();
+    let first = open(commands.next().unwrap());
+    wait_for_clients(host, 2);
+    // The node has joined earlier, but is not the first client's neighbour.
+    open(commands.next().unwrap()).expect(&told("tail", "127.0.0.1:1222"));
+    first.expect(&told("head", "127.0.0.1:1225"));
+    assert!(!first.output().contains(r#""part":"tail""#), "{}", first.output());
 }
 
 fn follow_chat(host: &Host, open: impl Fn(&str) -> Terminal, readme: &str, chat: &str) {
@@ -231,7 +236,7 @@ fn follow_by_hand(host: &Host, open: impl Fn(&str) -> Terminal, blocks: &[String
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn the_readmes_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_taken() {
     let [run, ..] = quick_start();
     let run = run.replace("127.0.0.1", "0.0.0.0");
@@ -241,9 +246,13 @@ fn the_readmes_first_command_serves_nodes_behind_nats_even_if_the_stun_port_is_t
         let _other = host.within(|| std::net::UdpSocket::bind(("0.0.0.0", taken))).unwrap();
         let service = crate::terminal::open_shell(host, dir.path(), &run);
         service.expect("HTTP Server listening");
-        let mut chats = [(11, Language::Rust), (12, Language::Python)].map(|(site, language)| {
-            Terminal::start(language.chat(net.add(site, Access::Home), "host1.test", "node"))
+        let chats = [11, 12].map(|site| {
+            Terminal::start(crate::terminal::chat(
+                net.add(site, Access::Home),
+                "host1.test",
+                "node",
+            ))
         });
-        crate::joining::assert_linked(&mut chats);
+        crate::joining::assert_linked(&chats);
     }
 }

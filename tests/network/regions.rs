@@ -9,7 +9,7 @@ use crate::{
         eventually,
         net::{Access, SERVICE_NAME},
     },
-    terminal::{Language, Terminal},
+    terminal::{LINKED, Terminal, WELCOMED},
 };
 
 /// Asserts that an idle cluster holds no election, and that no instance drops its client.
@@ -17,8 +17,8 @@ fn assert_stable(hosted: &mut Hosted) {
     hosted.add_client(10, Access::Home);
     let _clients = INSTANCES.map(|id| {
         let url = format!("emnet://{}/room{id}", hosted.net.ip(id));
-        let client = hosted.chat(10, Language::Rust, &url, "idle");
-        client.expect(Language::Rust.welcomed());
+        let client = hosted.chat(10, &url, "idle");
+        client.expect(WELCOMED);
         client
     });
     let counters =
@@ -49,9 +49,7 @@ fn an_idle_cluster_is_stable_at_300_ms_and_fails_over() {
     let mut hosted = Hosted::new(300);
     assert_stable(&mut hosted);
     hosted.kill(find(&hosted, true));
-    for language in Language::BOTH {
-        hosted.chat(10, language, SERVICE_NAME, "late").expect(language.welcomed());
-    }
+    hosted.chat(10, SERVICE_NAME, "late").expect(WELCOMED);
 }
 
 #[test]
@@ -75,16 +73,15 @@ fn numbers_from(chat: &Terminal, sender: &str) -> Vec<u32> {
 
 /// The main use case: nodes behind NATs pipe lines to each other while instances fail.
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn nodes_behind_nats_pipe_lines_while_instances_are_killed_in_turn() {
     let mut hosted = Hosted::new(100);
     let all: Vec<u32> = (1..=1000).collect();
-    let homes =
-        [(11, Language::Rust, "ada"), (12, Language::Python, "bob"), (13, Language::Rust, "cy")];
-    let mut chats = homes.map(|(site, language, name)| {
+    let homes = [(11, "ada"), (12, "bob"), (13, "cy")];
+    let mut chats = homes.map(|(site, name)| {
         hosted.add_client(site, Access::Home);
-        let chat = hosted.chat(site, language, SERVICE_NAME, name);
-        chat.expect(if site == 11 { language.welcomed() } else { language.linked() });
+        let chat = hosted.chat(site, SERVICE_NAME, name);
+        chat.expect(if site == 11 { WELCOMED } else { LINKED });
         (name, chat)
     });
     let mut parts = all.chunks(all.len().div_ceil(2 * INSTANCES.len()));
@@ -100,7 +97,7 @@ fn nodes_behind_nats_pipe_lines_while_instances_are_killed_in_turn() {
         // Established links need no service, so also test a new sender that joins, sends and exits.
         let (site, name) = (20 + id, format!("visitor{id}"));
         hosted.add_client(site, Access::Home);
-        let visitor = hosted.chat(site, Language::BOTH[usize::from(id % 2)], SERVICE_NAME, &name);
+        let visitor = hosted.chat(site, SERVICE_NAME, &name);
         all.iter().for_each(|number| visitor.type_line(&number.to_string()));
         visitor.succeed();
         hosted.start(id);

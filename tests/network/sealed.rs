@@ -24,7 +24,7 @@ fn unlinkable_members_exchange_verified_messages_along_the_chain() {
 
     let sites = [(2, Access::Symmetric), (3, Access::Public), (4, Access::Symmetric)];
     let [mut a, middle, mut c] = sites.map(|(site, access)| {
-        let builder = Node::builder(&format!("emnet://{ip}")).strict(true);
+        let builder = Node::builder(&format!("emnet://{ip}"));
         let node = net.add(site, access).within(|| builder.join_blocking()).unwrap();
         eventually("it joins", || node.id());
         node

@@ -1,65 +1,21 @@
-//! The programs that a user types into: the chat of each client, and a shell.
+//! The programs that a user types into: a chat and a shell.
 
-use std::{path::Path, process::Command, sync::OnceLock};
+use std::{path::Path, process::Command};
 
 pub(crate) use crate::support::process::Terminal;
-use crate::{
-    program,
-    support::{net::Host, privileged::require, python::PAGES},
-};
+use crate::{program, support::net::Host};
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Language {
-    Rust,
-    Python,
-}
+/// What a chat prints on a WELCOME.
+pub(crate) const WELCOMED: &str = "knows this node as";
 
-impl Language {
-    pub(crate) const BOTH: [Self; 2] = [Self::Rust, Self::Python];
+/// What a chat prints when a link is up.
+pub(crate) const LINKED: &str = "linked with";
 
-    /// Returns the command of its chat program.
-    pub(crate) fn chat(self, host: &Host, url: &str, name: &str) -> Command {
-        let mut command;
-        match self {
-            Self::Rust => {
-                command = host.command(program());
-                // Without --details, a chat does not print its links.
-                command.args(["node", url, "--stdin", "--details", "--name", name]);
-            }
-            Self::Python => {
-                command = python(host);
-                command.arg(format!("{PAGES}/examples/chat.py")).args([url, name]);
-            }
-        }
-        command
-    }
-
-    /// Returns what its chat prints on a WELCOME.
-    pub(crate) fn welcomed(self) -> &'static str {
-        match self {
-            Self::Rust => "knows this node as",
-            Self::Python => "id='n",
-        }
-    }
-
-    /// Returns what its chat prints when a link is up.
-    pub(crate) fn linked(self) -> &'static str {
-        match self {
-            Self::Rust => "linked with",
-            Self::Python => "Up(",
-        }
-    }
-}
-
-/// Returns a Python that can import `emnetchain.py`.
-pub(crate) fn python(host: &Host) -> Command {
-    // Find the real interpreter and cache bytecode, so that start-up adds little to join times.
-    static INTERPRETER: OnceLock<String> = OnceLock::new();
-    require(&["python3"]);
-    let find = || host.shell("python3 -c 'import sys; print(sys.executable)'");
-    let mut command = host.command(INTERPRETER.get_or_init(find).trim());
-    command.arg("-u").env("PYTHONPATH", PAGES).env_remove("PYTHONDONTWRITEBYTECODE");
-    command.env("PYTHONPYCACHEPREFIX", concat!(env!("CARGO_TARGET_TMPDIR"), "/pycache"));
+/// Returns the command of a chat.
+pub(crate) fn chat(host: &Host, url: &str, name: &str) -> Command {
+    let mut command = host.command(program());
+    // Without --details, a chat does not print its links.
+    command.args(["node", url, "--stdin", "--details", "--name", name]);
     command
 }
 

@@ -9,9 +9,9 @@ mod clients;
 mod compat;
 #[cfg(feature = "extra-tests")]
 mod nodes;
-mod protocol_2;
 #[cfg(feature = "extra-tests")]
-mod python_client;
+mod plain_example;
+mod protocol_2;
 #[cfg(feature = "extra-tests")]
 mod python_wheel;
 mod transcripts;

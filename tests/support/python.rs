@@ -1,4 +1,4 @@
-//! Python programs that use the one-file client or the wheel.
+//! Python programs that use the wheel, and the example of the plain JSON protocol.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,18 +6,15 @@ use std::{
     sync::LazyLock,
 };
 
-/// The directory with the one-file client and the examples from its documentation.
+/// The directory with the clients' pages and examples.
 pub const PAGES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/clients");
 
-/// Returns a command for the Python interpreter, with the one-file client on its path.
-pub fn python() -> Command {
-    let mut command = Command::new("python3");
-    command.env("PYTHONPATH", PAGES).env("PYTHONDONTWRITEBYTECODE", "1");
-    command
-}
+/// The example of the plain JSON protocol, which needs only `python3`.
+pub const PLAIN_EXAMPLE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto-docs/clients/examples/plain.py");
 
 /// Returns the interpreter of an environment that has the wheel, which is built on first use. Run
-/// it with `-I`, so that the one-file client cannot take the wheel's place.
+/// it with `-I`, so that `PYTHONPATH` cannot put another package in the wheel's place.
 pub fn wheel_python() -> &'static Path {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
         super::privileged::require(&["python3", "flock"]);

@@ -4,8 +4,8 @@ Each line of input becomes one entry, and every node prints the committed entrie
 
 The chain's host orders them. An entry is committed once every member, and at least two, has it.
 The rest is Raft, with the service in place of elections: nodes ignore messages of other epochs, and
-a new host first copies the newest log of any member. Nodes run in strict mode and believe only the
-host, so no other member can forge a block or a commit, nor alter one that it forwards.
+a new host first copies the newest log of any member. Messages are signed, and nodes believe only
+the host, so no other member can forge a block or a commit, nor alter one that it forwards.
 
 Not guaranteed:
 - The ledger is in memory only, and lasts only if, at each change of host, a node that has it stays
@@ -173,7 +173,7 @@ if __name__ == "__main__":
     submitted: queue.Queue[str] = queue.Queue(maxsize=1)
     threading.Thread(target=read_input, args=[submitted], daemon=True).start()
     try:
-        with emnetchain.BlockingNode(sys.argv[1], watch_members=True, strict=True) as member:
+        with emnetchain.BlockingNode(sys.argv[1], watch_members=True) as member:
             Ledger(member).run(submitted)
     except (OSError, ValueError) as error:
         sys.exit(str(error))

@@ -12,9 +12,9 @@
 //! exits. Copy all lines to every host, and start again. `VPN_TOKEN` is the chain's token, if any.
 //!
 //! Each IP packet is one unreliable message, so TCP inside the VPN sees loss as on any line. It is
-//! sent only to the member that has the key of its destination, in strict mode, so no other member
-//! can read it. It is accepted only if its verified sender has the key of its source. The service
-//! is trusted to say which member has a key, so use `emnets://`.
+//! sent only to the member that has the key of its destination, so no other member can read it. It
+//! is accepted only if its verified sender has the key of its source. The service is trusted to say
+//! which member has a key, so use `emnets://`.
 
 #![allow(clippy::print_stdout, clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 
@@ -64,7 +64,7 @@ pub(crate) mod linux {
         stop: impl Future,
     ) -> Result<(), Error> {
         let owners = parse_hosts(hosts)?;
-        let builder = builder.name(address.to_string()).strict(true).watch_members(true);
+        let builder = builder.name(address.to_string()).watch_members(true);
         // Otherwise a link could take the VPN for a direct path, and run through itself.
         let own_network = format!("{address}/{}", NETMASK.to_bits().count_ones()).parse()?;
         let mut node = builder.exclude_network(own_network).join().await?;

@@ -60,7 +60,7 @@ fn verdict(trials: &[Trial]) -> &'static str {
     let is_any = |route| trials.iter().any(|trial| trial.route == route);
     if times(trials).len() < trials.len() {
         "failed"
-    } else if is_any(None) || is_any(Some(Route::Unencrypted)) {
+    } else if is_any(None) {
         "other"
     } else if is_any(Some(Route::Relayed)) {
         "relayed"

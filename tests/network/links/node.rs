@@ -22,12 +22,11 @@ use crate::{
     terminal::Terminal,
 };
 
-/// The path of a link. `Direct` and `Relayed` imply that the link is encrypted.
+/// The path of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     Direct,
     Relayed,
-    Unencrypted,
 }
 
 /// Returns a word that this process has not used before.
@@ -120,8 +119,7 @@ impl Node {
         match (event["path"].as_str()?, event["encrypted"].as_bool()?) {
             ("direct", true) => Some(Route::Direct),
             ("relayed", true) => Some(Route::Relayed),
-            (_, false) => Some(Route::Unencrypted),
-            _ => panic!("unknown path: {event}"),
+            _ => panic!("unknown path, or not encrypted: {event}"),
         }
     }
 

@@ -1,10 +1,10 @@
 //! What the network sees of a link.
 
-use std::time::Duration;
+use std::{net::UdpSocket, time::Duration};
 
 use super::{
     Sites, add_pairs, concurrently,
-    node::{Node, Pair, Route, converse, new_chain},
+    node::{Pair, converse},
     start_service,
 };
 use crate::{
@@ -13,23 +13,21 @@ use crate::{
         eventually,
         net::Access::{Home, NoUdp, Symmetric},
     },
-    terminal::Language,
 };
 
 const WORD: &str = "confidential";
 
-/// Shows that a capture would reveal plaintext: `emnetchain.py` does not encrypt.
-fn assert_unencrypted_link_is_readable(hosted: &Hosted, sites: Sites) {
-    let (url, capture) = (new_chain(), hosted.net.capture(sites.numbers[0]));
-    let mut node = Node::start(hosted.net.host(sites.numbers[0]), &[&url]);
-    let python = hosted.chat(sites.numbers[1], Language::Python, &url, "python");
-    assert_eq!(eventually("the link is up", || node.route()), Route::Unencrypted);
-    python.expect(&node.say(WORD));
-    assert!(capture.contains(WORD));
+/// Shows that a capture would reveal plaintext.
+fn assert_a_plain_datagram_is_readable(hosted: &Hosted, sites: Sites) {
+    let [from, to] = sites.numbers;
+    let capture = hosted.net.capture(from);
+    let socket = hosted.net.host(from).within(|| UdpSocket::bind("0.0.0.0:0")).unwrap();
+    socket.send_to(WORD.as_bytes(), (hosted.net.ip(to), 9)).unwrap();
+    eventually("the capture has it", || capture.contains(WORD).then_some(()));
 }
 
 #[test]
-#[ignore = "needs root, nft, dnsmasq, python3"]
+#[ignore = "needs root, nft, dnsmasq"]
 fn a_capture_holds_no_plaintext() {
     let mut hosted = start_service(&[]);
     let sites = add_pairs(&mut hosted, &[[Home, Home], [Symmetric, Symmetric], [NoUdp, Home]]);
@@ -45,5 +43,5 @@ fn a_capture_holds_no_plaintext() {
             assert!(!capture.contains(WORD) && !capture.contains(&first_line), "{sites:?}");
         }
     });
-    assert_unencrypted_link_is_readable(&hosted, sites[0]);
+    assert_a_plain_datagram_is_readable(&hosted, sites[0]);
 }

@@ -33,7 +33,7 @@ fn identity(node: &Node) -> (MemberId, MemberKey) {
 async fn talk(url: &str) {
     let (mut nodes, started) = (Vec::new(), clock::now());
     for _ in 0..=MEMBERS {
-        let node = Node::builder(url).strict(true).join().await.unwrap();
+        let node = Node::builder(url).join().await.unwrap();
         timeout(TRANSFER_PATIENCE, node.joined()).await.unwrap().unwrap();
         if !nodes.is_empty() {
             timeout(TRANSFER_PATIENCE, node.linked()).await.unwrap().unwrap();

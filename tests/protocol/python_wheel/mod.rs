@@ -15,12 +15,6 @@ fn run(file: &str) {
 
 #[test]
 #[ignore = "needs python3, maturin"]
-fn programs_for_the_one_file_client_run_on_the_wheel() {
-    run("test_superset");
-}
-
-#[test]
-#[ignore = "needs python3, maturin"]
 fn nodes_work_with_asyncio() {
     run("test_node");
 }

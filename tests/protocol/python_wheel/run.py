@@ -6,6 +6,6 @@ import unittest
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "python_client")]
+sys.path.insert(0, str(HERE))
 faulthandler.dump_traceback_later(900, exit=True)
 unittest.main(None, argv=[sys.argv[0], *(sys.argv[1:] or ["discover", "-v", "-s", str(HERE)])])

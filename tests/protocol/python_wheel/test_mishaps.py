@@ -5,9 +5,8 @@ import signal
 import sys
 import traceback
 
-import emnetchain
 from emnetchain import BlockingNode, Node, Received
-from harness import HELLO, TIMEOUT, bounded, error, expect, trouble, welcomed
+from harness import HELLO, TIMEOUT, bounded, error, expect, trouble
 from wheel_case import WheelCase
 
 
@@ -66,9 +65,9 @@ class Forks(WheelCase):
             async def main():
                 async with emnetchain.Node(sys.argv[1]) as node:
                     await node.linked()
-                    async with emnetchain.join(sys.argv[1]) as chain:
+                    async with emnetchain.Node(sys.argv[1]) as second:
                         if fork():
-                            for it in (node, chain):
+                            for it in (node, second):
                                 for call in (it.flush(), it.broadcast(b"lost"), it.__anext__()):
                                     try:
                                         await call
@@ -111,12 +110,11 @@ class Identity(WheelCase):
 
     async def test_an_exception_keeps_the_id_and_an_orderly_end_gives_it_up(self):
         own = await self.next_id()
-        for join in (Node, emnetchain.join):
-            with self.assertRaises(KeyError):
-                async with join(self.url, secret_file=self.secret) as node:
-                    await welcomed(node)
-                    raise KeyError
-            self.assertEqual(await self.next_id(), own, join)
+        with self.assertRaises(KeyError):
+            async with Node(self.url, secret_file=self.secret) as node:
+                await bounded(node.joined())
+                raise KeyError
+        self.assertEqual(await self.next_id(), own)
         async with Node(self.url, secret_file=self.secret) as node:
             self.assertEqual(await bounded(node.joined()), own)
         self.assertNotEqual(await self.next_id(), own)
@@ -191,7 +189,7 @@ class Timeouts(WheelCase):
 class Options(WheelCase):
     async def test_an_option_over_its_limit_is_an_error_at_once(self):
         url = self.refusing_url()
-        for join in (Node, BlockingNode, emnetchain.join):
+        for join in (Node, BlockingNode):
             for option, text, size in (
                 ("name", "あ" * 11, "32 bytes.*not 33"),
                 ("data", "x" * 257, "256 bytes.*not 257"),
@@ -200,7 +198,6 @@ class Options(WheelCase):
                 self.assertRaisesRegex(ValueError, f"{option}.*{size}", join, url, **{option: text})
             self.assertRaises(ValueError, join, url, name="\ud800")
             self.assertRaises(ValueError, join, f"{url}/{'x' * 65}")
-            join(f"emnet+seed://{url}", name="あ" * 11)  # which sends no name
 
     async def test_the_room_option_is_checked_and_names_the_same_chain_as_a_url(self):
         url = await self.service()
@@ -226,13 +223,12 @@ class Options(WheelCase):
         url, secret = self.refusing_url(), self.directory / "secret"
         for text in ("s" * 21, "s" * 65, "s" * 22 + "="):
             secret.write_text(text)
-            for join in (Node, emnetchain.join):
-                with self.assertRaisesRegex(ValueError, "22 to 64 characters") as caught:
-                    await join(url, secret_file=secret).__aenter__()
-                self.assertNotIn(text, str(caught.exception))
+            with self.assertRaisesRegex(ValueError, "22 to 64 characters") as caught:
+                await Node(url, secret_file=secret).__aenter__()
+            self.assertNotIn(text, str(caught.exception))
 
     async def test_a_refused_node_does_not_claim_to_have_left(self):
-        service = await self.instances([HELLO, error("BAD_TOKEN", "wrong token")])
+        service = await self.mock_instance([HELLO, error("BAD_TOKEN", "wrong token")])
         node = await self.node(f"127.0.0.1:{service.port}")
         with self.assertRaisesRegex(ConnectionError, "^the service has refused.*wrong token"):
             await bounded(node.joined())

@@ -8,8 +8,8 @@ import time
 
 import emnetchain
 from emnetchain import DeliveryError, Member, Received
-from harness import HELLO, SERVES, TIMEOUT, bounded, error, expect, until
-from wheel_case import WheelCase, one_file
+from harness import HELLO, TIMEOUT, bounded, error, expect, until
+from wheel_case import WheelCase
 
 
 async def received(node, count):
@@ -61,7 +61,7 @@ class Messages(WheelCase):
             """
             import asyncio, ctypes, sys, emnetchain
             async def main():
-                async with emnetchain.Node(sys.argv[1]) as node, emnetchain.join(sys.argv[1]):
+                async with emnetchain.Node(sys.argv[1]) as node, emnetchain.Node(sys.argv[1]):
                     await node.linked()
                     print(flush=True)
                     ctypes.PyDLL(None).getchar()  # holds the GIL
@@ -184,14 +184,6 @@ class Members(WheelCase):
         with self.assertRaisesRegex(ConnectionError, "has left"):
             await a.members()
 
-    async def test_an_older_service_is_named_as_the_cause(self):
-        service = await self.instances(SERVES)
-        node = await self.node(f"127.0.0.1:{service.port}", watch_members=True)
-        self.assertEqual((await expect(node, emnetchain.WatchFailed)).reason, "unsupported")
-        with self.assertRaises(emnetchain.MembersError) as caught:
-            await bounded(node.host())
-        self.assertEqual(caught.exception.reason, "unsupported")
-
 
 class Leaving(WheelCase):
     async def test_the_end_of_the_block_delivers_what_was_sent(self):
@@ -248,17 +240,13 @@ class Leaving(WheelCase):
         with self.assertRaisesRegex(ValueError, "is a size"):
             emnetchain.Node(self.url, event_queue_bytes=-1)
 
-    async def test_being_alone_or_behind_an_older_client_is_only_logged(self):
+    async def test_being_alone_is_only_logged(self):
         url = await self.service()
         with self.assertLogs("emnetchain") as logs:
             async with emnetchain.Node(url) as node:
                 await bounded(node.joined())
                 await node.broadcast(b"for nobody")
-            async with one_file.join(url) as old, emnetchain.Node(url) as node:
-                await bounded(node.linked())
-                await node.broadcast(b"hop by hop")
-                self.assertEqual((await expect(old, one_file.Broadcast)).data, b"hop by hop")
-        self.assertRegex("\n".join(logs.output), "alone: 1\n.*unconfirmed")
+        self.assertRegex("\n".join(logs.output), "alone: 1")
 
     async def test_a_detached_node_resumes_its_id(self):
         await self.nodes(1)
@@ -306,16 +294,10 @@ class Errors(WheelCase):
             emnetchain.Node(self.url, exclude_networks=["10.77.0.0/33"])
 
     async def test_a_refusal_ends_every_wait_with_its_reason(self):
-        service = await self.instances([HELLO, error("BAD_TOKEN", "ask the operator")])
+        service = await self.mock_instance([HELLO, error("BAD_TOKEN", "ask the operator")])
         node = await self.node(f"127.0.0.1:{service.port}")
         for call in (node.joined, node.linked):
             with self.assertRaisesRegex(ConnectionError, "ask the operator"):
                 await bounded(call())
         self.assertEqual([event async for event in node][-1].code, "BAD_TOKEN")
         self.assertRaises(ConnectionError, node.poll)
-
-    async def test_require_encryption_refuses_the_one_file_client(self):
-        (node,) = await self.nodes(1, require_encryption=True)
-        async with one_file.join(self.url):
-            await expect(node, emnetchain.Status, lambda it: "UNREACHABLE" in (it.trouble or ""))
-            self.assertIsNone(node.link("head"))

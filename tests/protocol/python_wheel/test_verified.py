@@ -1,13 +1,13 @@
-"""Keys, verified senders, paths and strict mode, on loopback."""
+"""Keys, verified senders and paths, on loopback."""
 
-from emnetchain import DeliveryError, Host, Member, Received
+from emnetchain import Host, Member, Peer, Received, plain
 from harness import bounded, expect, until
-from wheel_case import CLIENTS, WheelCase, one_file
+from wheel_case import CLIENTS, WheelCase
 
 
 class Keys(WheelCase):
     async def test_messages_and_members_have_keys_and_the_path_becomes_direct(self):
-        a, _, c = nodes = await self.nodes(3, strict=True)
+        a, _, c = nodes = await self.nodes(3)
         self.assertRegex(a.key(), r"^[\w-]{43}$")
         self.assertEqual([it.key for it in await bounded(a.members())], [it.key() for it in nodes])
         for sender, receiver in [(a, c), (c, a)]:
@@ -30,20 +30,13 @@ class Keys(WheelCase):
         await until(lambda: a.path_to(b.id) == "direct")
         self.assertEqual(a.path_to(c.id), "chain")
 
-    async def test_the_one_file_client_is_unverified_and_gets_no_strict_message(self):
-        (strict,) = await self.nodes(1, strict=True)
-        lenient = await self.node(self.url)
-        await bounded(lenient.linked())
-        async with one_file.join(self.url) as old:
-            await old.broadcast(b"unsigned")
-            event = await expect(lenient, Received)
-            self.assertEqual((event.data, event.key, event.is_verified), (b"unsigned", None, False))
-            member = (await bounded(strict.members()))[2]
-            self.assertIsNone(member.key)
-            await strict.send_to(member.id, b"secret")
-            with self.assertRaises(DeliveryError) as raised:
-                await bounded(strict.flush())
-            self.assertEqual(raised.exception.reason, "lost")
+    async def test_strict_and_require_encryption_are_accepted(self):
+        (default,) = await self.nodes(1)
+        node = await self.node(self.url, strict=True, require_encryption=True)
+        await bounded(node.linked())
+        await node.send_to(default.id, b"you")
+        self.assertEqual((await expect(default, Received)).key, node.key())
+        self.assertTrue(node.link("tail").is_encrypted)
 
     def test_a_key_changes_no_comparison_hash_or_repr(self):
         for kind, fields in [(Received, ("n1", b"x", True)), (Member, ("n1", "ada", ""))]:
@@ -51,6 +44,16 @@ class Keys(WheelCase):
             self.assertEqual((without, hash(without)), (with_key, hash(with_key)))
             self.assertEqual(repr(without), repr(with_key))
             self.assertNotIn("key", repr(with_key))
+
+
+class Text(WheelCase):
+    def test_plain_replaces_escapes_reordering_and_invalid_utf_8(self):
+        self.assertEqual(plain("é\x1b[2J\x9b\u202e\n"), "é\ufffd[2J\ufffd\ufffd\ufffd")
+        self.assertEqual(plain(b"caf\xe9"), "caf\ufffd")
+
+    def test_a_peer_shows_its_address_unless_that_is_a_placeholder(self):
+        self.assertEqual(str(Peer(("::1", 7), "n1", "ada")), "ada ([::1]:7)")
+        self.assertEqual(str(Peer(("100::5", 7), "n1")), "n1")
 
 
 class Lobby(WheelCase):

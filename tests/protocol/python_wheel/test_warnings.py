@@ -3,7 +3,7 @@
 import asyncio
 import time
 
-from harness import HELLO, SERVES, bounded, error
+from harness import HELLO, bounded, error
 from wheel_case import CLIENTS, WheelCase
 
 READS = """
@@ -27,7 +27,7 @@ IDLES = """
 
 class Warnings(WheelCase):
     async def refusing_service(self):
-        service = await self.instances([HELLO, error("BAD_TOKEN", "ask the operator")])
+        service = await self.mock_instance([HELLO, error("BAD_TOKEN", "ask the operator")])
         return f"127.0.0.1:{service.port}"
 
     async def test_a_refusal_is_logged_once(self):
@@ -48,7 +48,8 @@ class Warnings(WheelCase):
         await asyncio.gather(*map(check, (READS, AWAITS, IDLES)))
 
     async def test_passing_trouble_is_not_logged(self):
-        service = await self.instances([HELLO, error("NOT_READY", retry=True)], SERVES)
+        hello = {**HELLO, "servers": [(await self.service()).partition("?")[0]]}
+        service = await self.mock_instance([hello, error("NOT_READY", retry=True)])
         source = """
             import sys, time, emnetchain
             with emnetchain.BlockingNode(sys.argv[1]) as node:

@@ -1,8 +1,7 @@
-"""What the wheel's tests add to the harness of the one-file client."""
+"""The base class of the wheel's tests, which starts nodes and Python programs."""
 
 import asyncio
 import contextlib
-import importlib.util
 import sys
 import textwrap
 from pathlib import Path
@@ -11,16 +10,6 @@ import emnetchain
 from harness import Case, bounded
 
 CLIENTS = Path(__file__).resolve().parents[3] / "proto-docs/clients"
-
-
-def load_one_file():
-    spec = importlib.util.spec_from_file_location("one_file", CLIENTS / "emnetchain.py")
-    module = sys.modules["one_file"] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
-one_file = load_one_file()
 
 
 class WheelCase(Case):

@@ -1,5 +1,5 @@
 //! Replays `proto-docs/transcripts/*.txt`, byte for byte, against the real service and against the
-//! project's own clients. `proto-docs/protocol/conformance.md` explains how to test third-party
+//! plain JSON example. `proto-docs/protocol/conformance.md` explains how to test third-party
 //! servers and clients with the same transcripts.
 
 mod client_under_test;
@@ -23,20 +23,17 @@ use std::{
 
 use other_servers::Elsewhere;
 use replay::{Host, replay};
-use tempfile::TempDir;
+use tempfile::{NamedTempFile, TempDir};
 use transcript::{Script, Server};
 
-use crate::support::{Service, privileged::require, python::PAGES};
+use crate::support::{Service, privileged::require, python::PLAIN_EXAMPLE};
 
 /// How many transcripts run concurrently. They spend most of their time waiting.
 const AT_ONE_TIME: usize = 8;
 
-/// The URL of the service, for the project's own clients.
-const URL: &str = "'emnet://{chain}?dis={repair}&udp={udp}'";
-
-/// Returns the shell command that runs `hello.py` with the Python client in `folder`.
-fn python(folder: &str) -> String {
-    format!("PYTHONPATH='{folder}' python3 -B '{PAGES}/examples/hello.py' {URL}")
+/// Returns the shell command that runs a copy of the plain JSON example.
+fn example(path: &str) -> String {
+    format!("python3 -IB '{path}' {{chain}} {{repair}} {{udp}}")
 }
 
 #[test]
@@ -52,20 +49,12 @@ fn a_server_holds_each_transcript() {
 }
 
 #[test]
-fn a_client_plays_its_part_of_each_transcript() {
-    let rust = format!("'{}' node {URL}", env!("CARGO_BIN_EXE_EMNetChain"));
-    assert_conforms(&env::var("CONFORMANCE_CLIENT").unwrap_or(rust));
-}
-
-#[test]
 #[ignore = "needs python3"]
-fn python_plays_its_part_of_each_transcript() {
-    require(&["python3"]);
-    assert_conforms(&python(PAGES));
-}
-
-/// Runs the shell command `client` in every client role of the chosen transcripts.
-fn assert_conforms(client: &str) {
+fn a_client_plays_its_part_of_each_transcript() {
+    let client = env::var("CONFORMANCE_CLIENT").unwrap_or_else(|_| {
+        require(&["python3"]);
+        example(PLAIN_EXAMPLE)
+    });
     let scripts = chosen_scripts();
     let mut plays = Vec::new();
     for (name, script) in &scripts {
@@ -73,7 +62,7 @@ fn assert_conforms(client: &str) {
     }
     assert!(!plays.is_empty(), "no client has a part in these transcripts");
     let faults = all_at_once(&plays, |(name, script, part)| {
-        let outcome = client_under_test::play(script, part, client);
+        let outcome = client_under_test::play(script, part, &client);
         let name = format!("{name}, as {}", part[0]);
         tell(&format!("{name}: {}", if outcome.is_ok() { "holds" } else { "DIFFERS" }));
         outcome.map_err(|fault| format!("{name}: {fault}"))
@@ -154,31 +143,24 @@ fn an_external_server_command_is_started_afresh_for_each_transcript() {
 
 #[test]
 #[ignore = "needs python3"]
-fn transcripts_detect_planted_bugs_in_the_python_client() {
+fn transcripts_detect_planted_bugs_in_the_plain_json_example() {
     require(&["python3"]);
     let mistakes = [
-        (
-            "v2_links.txt",
-            "b",
-            "side.transport.sendto(partner.close(kind",
-            "self._sides[HEAD].transport.sendto(partner.close(kind",
-        ),
-        ("v2_lost.txt", "c", "link=side.link)", "link=side.link + 1)"),
-        ("v2_restart.txt", "b", "self.seq + 1, 0.0", "self.seq, 0.0"),
-        ("v2_secret.txt", "b", "if words[\"retry\"] or", "if True or"),
+        ("chain_links.txt", "b", r#"== "head" else"#, r#"== "tail" else"#, "sends nothing to its"),
+        ("chain_links.txt", "b", "tail=tail.address", "tail=tail.part", "wrong \"tail\""),
+        ("chain_links.txt", "b", "(request).encode()", "(request).encode()[:-1]", "in pieces"),
+        ("repair_leave.txt", "c", "id=self.repair_id", "id=1234", "wrong \"id\""),
+        ("repair_leave.txt", "c", "ip=self.address", "ip='127.0.0.1:9'", "wrong \"ip\""),
     ];
-    let signs =
-        ["sends nothing to its partner", "wrong \"link\"", "wrong \"seq\"", "asks again at once"];
+    let right = fs::read_to_string(PLAIN_EXAMPLE).unwrap();
     let scripts = all_scripts();
-    let right = fs::read_to_string(format!("{PAGES}/emnetchain.py")).unwrap();
-    let mistakes: Vec<_> = mistakes.into_iter().zip(signs).collect();
-    let faults = all_at_once(&mistakes, |((name, role, old, new), sign)| {
+    let faults = all_at_once(&mistakes, |(name, role, old, new, sign)| {
         assert_eq!(right.matches(old).count(), 1, "{old}");
-        let dir = TempDir::new().unwrap();
-        fs::write(dir.path().join("emnetchain.py"), right.replace(old, new)).unwrap();
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, right.replace(old, new)).unwrap();
         let part = scripts[*name].parts.iter().find(|part| part[0] == *role).unwrap();
-        let outcome =
-            client_under_test::play(&scripts[*name], part, &python(dir.path().to_str().unwrap()));
+        let client = example(file.path().to_str().unwrap());
+        let outcome = client_under_test::play(&scripts[*name], part, &client);
         let is_found = outcome.as_ref().is_err_and(|fault| fault.contains(sign));
         if is_found { Ok(()) } else { Err(format!("{new}: {outcome:?}")) }
     });

@@ -40,8 +40,6 @@ pub(crate) struct Call {
     pub(crate) words: Vec<Words>,
     /// Whether any message has arrived.
     has_begun: bool,
-    /// Whether the client was sent HELLO. From then on, its half-close ends the session.
-    pub(crate) is_greeted: bool,
     /// Whether the client has closed the connection.
     pub(crate) is_over: bool,
 }
@@ -118,7 +116,6 @@ impl Call {
             unread: Vec::new(),
             words: Vec::new(),
             has_begun: false,
-            is_greeted: false,
             is_over: false,
         }
     }
@@ -128,10 +125,7 @@ impl Call {
         loop {
             match self.stream.read(&mut buffer) {
                 // A plain JSON client may half-close the connection and keep reading.
-                Ok(0) => {
-                    self.is_over |= self.is_greeted;
-                    return Ok(());
-                }
+                Ok(0) => return Ok(()),
                 Ok(count) => {
                     self.unread.extend_from_slice(&buffer[..count]);
                     self.read()?;
@@ -173,25 +167,7 @@ impl Call {
             }
         }
         self.unread.drain(..end);
-        self.answer_questions();
         Ok(())
-    }
-
-    /// Responds to ID, PING and STATUS, which a client may send at any time.
-    fn answer_questions(&mut self) {
-        let answer = |words: &Words| match words["msg"].as_str()? {
-            "ID" => Some("{\"msg\":\"ID\",\"id\":\"1234\"}\n"),
-            "PING" => Some("{\"msg\":\"PONG\"}\n"),
-            "STATUS" => Some(
-                "{\"msg\":\"STATUS\",\"clients\":3,\"waiting\":1,\"broken\":0,\"cut_off\":0}\n",
-            ),
-            _ => None,
-        };
-        if self.is_greeted {
-            let answers: String = self.words.iter().filter_map(answer).collect();
-            self.words.retain(|words| answer(words).is_none());
-            self.say(&answers);
-        }
     }
 
     /// Sends `text`. A failed write marks the connection as closed by the client.
