@@ -52,18 +52,11 @@ stage_c() {
     bounded cargo test --locked --package emnetchain-c --lib
 }
 
-# These predate the linters, and get functional changes only.
-UNLINTED_PYTHON=(
-    proto-docs/clients/{emnetchain,examples/chat,examples/hello}.py
-    tests/protocol/nodes/nodes.py
-)
-
 stage_python() {
     local files file status=0
     ruff --version
     mypy --version
-    files=$(git ls-files --cached --others --exclude-standard '*.py' '*.pyi' \
-        "${UNLINTED_PYTHON[@]/#/:!}")
+    files=$(git ls-files --cached --others --exclude-standard '*.py' '*.pyi')
     for file in $files; do
         echo "$file"
         ruff check --quiet --no-cache "$file" || status=1
