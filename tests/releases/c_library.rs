@@ -1,6 +1,7 @@
 //! The release's C and C# programs run on today's C library, and still compile with its header.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     process::Command,
     sync::LazyLock,
@@ -38,28 +39,44 @@ fn the_header_keeps_the_released_numbers_and_fields() {
     run_build_command(compiler.args(["-std=c11", "-fsyntax-only"]));
 }
 
-#[test]
-#[ignore = "needs cc, mono, the git history"]
-fn the_released_games_play_on_the_current_library_through_either_service() {
-    require(&["cc", "mcs", "mono"]);
-    let (dir, library) = (TempDir::new().unwrap(), INSTALLED.join("lib"));
-    let [old_header, new_header, csharp] = ["old", "new", "Game.exe"].map(|it| dir.path().join(it));
+/// Copies a game of the release into `dir`. If `is_strict`, it inserts `setter` before `join`.
+fn copy_game(dir: &Path, file: &str, is_strict: bool, [setter, join]: [&str; 2]) -> PathBuf {
+    let source = fs::read_to_string(Released.example(file)).unwrap();
+    let (before, after) = source.split_once(join).unwrap();
+    let setter = if is_strict { setter } else { "" };
+    fs::write(dir.join(file), [before, setter, join, after].concat()).unwrap();
+    dir.join(file)
+}
+
+/// Builds the C game with the release's header and with today's, and the C# game.
+fn build_games(dir: &Path, library: &Path, is_strict: bool) -> [PathBuf; 3] {
+    let setter = "check(emnet_options_set_number(options, EMNET_OPTION_STRICT, 1));";
+    let c_source = copy_game(dir, "game.c", is_strict, [setter, "check(emnet_join("]);
+    let setter = "options.Set(EmnetOption.Strict, true);";
+    let csharp_source = copy_game(dir, "Game.cs", is_strict, [setter, "using (var node ="]);
+    let [old_header, new_header, csharp] = ["old", "new", "Game.exe"].map(|it| dir.join(it));
     for (game, header) in [(&old_header, Released), (&new_header, Current)] {
-        let mut compiler =
-            compile(&Released.example("game.c"), &header.file("proto-docs/clients/c"));
+        let mut compiler = compile(&c_source, &header.file("proto-docs/clients/c"));
         // Link by the soname, which is how a program built with the release loads the library.
-        compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(&library);
+        compiler.args(["-std=c99", "-l:libemnetchain.so.0", "-L"]).arg(library);
         run_build_command(compiler.arg("-o").arg(game));
     }
     // Compile with both wrappers. The release's wrapper comes last, so that build is run.
     for wrapper in [Current, Released].map(|it| it.file("proto-docs/clients/c/EMNetChain.cs")) {
         let out = format!("-out:{}", csharp.display());
-        run_build_command(
-            Command::new("mcs").arg(out).arg(Released.example("Game.cs")).arg(wrapper),
-        );
+        run_build_command(Command::new("mcs").arg(out).arg(&csharp_source).arg(wrapper));
     }
+    [old_header, new_header, csharp]
+}
 
-    for server in [Current, Released] {
+#[test]
+#[ignore = "needs cc, mono, the git history"]
+fn the_released_games_play_on_the_current_library_through_either_service_and_with_strict() {
+    require(&["cc", "mcs", "mono"]);
+    let library = INSTALLED.join("lib");
+    for (server, is_strict) in [(Current, false), (Current, true), (Released, false)] {
+        let dir = TempDir::new().unwrap();
+        let [old_header, new_header, csharp] = build_games(dir.path(), &library, is_strict);
         let (service, _dir) = server.serve_alone();
         let url = format!("emnet://{}/arena", service.chain());
         let mut mono = Command::new("mono");

@@ -7,6 +7,7 @@ mod fixtures;
 mod legacy;
 mod rolling;
 mod rooms;
+mod rust;
 mod wheel;
 
 use std::{

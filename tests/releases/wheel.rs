@@ -12,17 +12,28 @@ fn example(file: &str, arguments: &[&str]) -> Terminal {
     Terminal::named(file, command.arg("-IBu").arg(Released.example(file)).args(arguments))
 }
 
+/// Runs a program whose nodes have the two options that have lost their effect.
+const WITH_STRICT: &str = "
+import emnetchain, functools, runpy, sys
+emnetchain.Node = functools.partial(emnetchain.Node, strict=True, require_encryption=True)
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name='__main__')";
+
 #[test]
 #[ignore = "needs python3, maturin, the git history"]
-fn the_released_greeter_talks_with_a_released_node() {
+fn the_released_greeter_talks_with_a_released_node_with_strict_set_or_not() {
     let (service, _dir) = Current.serve_alone();
-    let url = format!("emnet://{}", service.chain());
-    let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
-    ada.expect("knows this node");
-    let greeter = example("greet.py", &[&url]);
-    ada.expect("hello, you");
-    ada.type_line("welcome");
-    greeter.expect("ada: welcome");
+    for (room, flags) in [("default", &["-IB"][..]), ("strict", &["-IBc", WITH_STRICT])] {
+        let url = format!("emnet://{}/{room}", service.chain());
+        let ada = Terminal::named("ada", &mut Released.chat(&url, "ada"));
+        ada.expect("knows this node");
+        let mut python = Command::new(wheel_python());
+        python.args(flags).arg(Released.example("greet.py")).arg(&url);
+        let greeter = Terminal::named("greet.py", &mut python);
+        ada.expect("hello, you");
+        ada.type_line("welcome");
+        greeter.expect("ada: welcome");
+    }
 }
 
 #[test]

@@ -68,7 +68,11 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
             // The old pages also have a neighbour with a grant that they do not know.
             let claims = json!({"chain": "default", "sub": "ada", "emnet": {"write": true}});
             let is_granted = package == "new" && server != released;
-            let options = if is_granted { json!({"accessToken": sign(claims)}) } else { json!({}) };
+            // The released example and the demo, below, run on the new package without `strict`.
+            let mut options = json!({"strict": package == "new"});
+            if is_granted {
+                options["accessToken"] = sign(claims).into();
+            }
             tab.join_with("ws://127.0.0.1:8081", options);
             tab
         });
