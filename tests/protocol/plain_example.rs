@@ -1,11 +1,11 @@
 //! The example of the plain JSON protocol, run as `proto-docs/plain-json.md` describes.
 
-use std::{fs, process::Command};
+use std::{fs, net::UdpSocket, process::Command};
 
 use tempfile::TempDir;
 
 use crate::support::{
-    Client, Service, free_address, operator,
+    Client, PATIENCE, Service, free_address, operator,
     privileged::require,
     process::Terminal,
     python::{PAGES, PLAIN_EXAMPLE},
@@ -109,15 +109,15 @@ fn three_clients_chat_and_ctrl_c_bids_farewell_without_a_traceback() {
     assert!(!bob.succeed().output().contains("Traceback"));
 }
 
-/// The test is the example's later neighbour. The service does not know its second socket, so only
-/// the farewell's id can pair that socket with the earlier neighbour.
+/// The test is the later neighbour. Its RECONNECT names a socket that the service does not know, so
+/// only the farewell's id can pair that socket with the earlier neighbour.
 #[test]
 #[ignore = "needs python3"]
 fn both_neighbours_get_the_same_id_in_the_farewell_and_reconnect_with_it() {
     let stage = Stage::new();
     let [ada, bob] = stage.chain();
-    let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    udp.set_read_timeout(Some(crate::support::PATIENCE)).unwrap();
+    let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+    udp.set_read_timeout(Some(PATIENCE)).unwrap();
     let tail = udp.local_addr().unwrap();
     let connect = format!(r#"{{"msg":"CONNECT","head":"127.0.0.1:1","tail":"{tail}"}}"#);
     let mut joined = Client::say(stage.service.chain(), connect);

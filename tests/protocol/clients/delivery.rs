@@ -82,10 +82,7 @@ async fn flush_after_close_counts_every_unsent_message() {
     }
     node.close(CloseMode::Leave, Duration::ZERO);
     let flushed = node.flush().await;
-    assert!(
-        matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 140, .. })),
-        "{flushed:?}"
-    );
+    assert!(matches!(flushed, Err(DeliveryError::Lost { messages: 140, .. })), "{flushed:?}");
     assert_eq!(node.broadcast("late").await, Err(SendError::Ended));
 }
 
