@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use emnetchain::client::{Node, NodeEvent, Part};
+use emnetchain::client::{Node, NodeEvent};
 use emnetchain_common::base::limits::UNRELIABLE_BYTES_MAX;
 use tokio::{runtime, sync::Barrier, time};
 
@@ -32,19 +32,22 @@ async fn exchange(url: &str, both_done: &Barrier) -> usize {
     let mut node = Node::builder(url).unreliable_rate(u64::MAX).join().await.unwrap();
     let mut ticker = time::interval(Duration::from_secs(1) / 60);
     let mut done = std::pin::pin!(both_done.wait());
-    let (mut sent, mut received) = (0, 0);
+    let (mut sent, mut received, mut neighbour) = (0, 0, None);
     loop {
         tokio::select! {
             _ = &mut done, if received >= MESSAGES => return sent,
             event = node.next() => {
-                if let NodeEvent::Message { bytes, .. } = event.expect("the node runs") {
+                let event = event.expect("the node runs");
+                if let NodeEvent::Up { peer, .. } = event {
+                    neighbour = Some(peer.id.parse().unwrap());
+                } else if let NodeEvent::Message { bytes, .. } = event {
                     assert_eq!(bytes, message(bytes[0]));
                     received += 1;
                 }
             }
             _ = ticker.tick() => {
-                if node.link(Part::Tail).or(node.link(Part::Head)).is_some() {
-                    node.broadcast_unreliable(message(sent as u8)).unwrap();
+                if let Some(to) = neighbour {
+                    node.send_unreliable_to(to, message(sent as u8)).unwrap();
                     sent += 1;
                 }
             }

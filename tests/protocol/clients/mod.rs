@@ -464,12 +464,11 @@ fn urls_are_parsed_as_the_shared_vectors_say() {
     for vector in valid {
         let url = parse(vector).unwrap();
         let scheme = match url.scheme {
-            Scheme::Legacy => "emnet+seed",
             Scheme::Plain => "emnet",
             Scheme::Secure => "emnets",
         };
         assert!(vector["scheme"] == scheme && vector["name"] == url.name, "{vector}");
-        for (key, address) in [("chain", url.chain), ("dis", url.dis), ("udp", url.udp)] {
+        for (key, address) in [("chain", url.chain), ("udp", url.udp)] {
             assert_eq!(vector[key], address.to_string().to_lowercase(), "{vector}");
         }
     }
