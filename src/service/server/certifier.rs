@@ -44,16 +44,16 @@ impl Certifier {
     /// Encodes a WELCOME with its client's certificate; `None` for other notifications.
     pub(super) fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
         let Notification::Welcome { node, chain, is_resumed } = news else { return None };
-        let Certification { issuer, keys, at, is_strict, has_grace, .. } = *it;
+        let Certification { issuer, keys, at, has_grace, .. } = *it;
         let (pair, member) = (self.pair(issuer), MemberId::from_raw(node.0));
         let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
         let (node, resumed) = (member.to_string(), *is_resumed);
         let welcome = ServerMessage::Welcome { node, chain: &chain.0, resumed };
-        Some(
-            WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict, has_grace }
-                .encode_in(&welcome),
-        )
+        // A node of 0.7.0 accepts unsigned messages unless WELCOME says `strict`.
+        let identity =
+            WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict: true, has_grace };
+        Some(identity.encode_in(&welcome))
     }
 
     /// Returns whether the instance may sign one more answer to KEYS.

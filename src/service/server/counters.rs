@@ -82,6 +82,7 @@ pub(super) fn error_reason(code: Code) -> &'static str {
         Code::BadMessage => "bad_message",
         Code::BadToken => "bad_token",
         Code::ChainFull => "chain_full",
+        Code::IdentityRequired => "identity_required",
         Code::NotReady => "not_ready",
         Code::TakenOver => "taken_over",
         Code::TooLarge => "too_large",

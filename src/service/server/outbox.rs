@@ -11,7 +11,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -34,13 +34,10 @@ use crate::{
     net::sequence_map::SequenceMap,
     registry::{
         AddressedSignal, AfterSend, Certification, Effect, LinkSignal, Message, Notification,
-        RoomNotice, Rules, SessionEffect,
+        RoomNotice, SessionEffect,
     },
     telemetry::metrics::Metrics,
-    wire::{
-        extensions::{self, ENCRYPTION_REQUIRED, IDENTITY_REQUIRED},
-        identity::signal_line,
-    },
+    wire::{extensions, identity::signal_line},
 };
 
 /// Delivers effects to the sessions of one instance.
@@ -52,8 +49,6 @@ pub struct Outbox {
     /// Whether the instance has reached no leader for a while.
     is_unavailable: AtomicBool,
     availability_changed: Notify,
-    /// The active rules version. This copy may lag behind the registry.
-    rules: AtomicU32,
     certifier: Certifier,
     /// The number of sessions that are yet to be asked to move to another instance.
     moves_allowed: AtomicU64,
@@ -85,14 +80,12 @@ impl Outbox {
     /// Creates an empty outbox, before the first incarnation.
     pub fn new(instance: InstanceId, metrics: Metrics) -> Self {
         let (is_unavailable, availability_changed) = (AtomicBool::new(false), Notify::new());
-        let rules = AtomicU32::new(Rules::FIRST.0);
         Self {
             instance,
             metrics,
             sessions: Mutex::default(),
             is_unavailable,
             availability_changed,
-            rules,
             certifier: Certifier::new(),
             moves_allowed: AtomicU64::new(0),
         }
@@ -106,12 +99,6 @@ impl Outbox {
     /// of the previous count was not used.
     pub(crate) fn allow_moves(&self, count: u64) -> u64 {
         self.moves_allowed.swap(count, Ordering::Relaxed)
-    }
-
-    /// Records the active rules version. Sessions propose no command that needs a newer version,
-    /// because the leader would refuse the whole batch with that command.
-    pub fn set_rules(&self, rules: Rules) {
-        self.rules.store(rules.0, Ordering::Relaxed);
     }
 
     /// Records whether the instance is unable to answer requests. Protocol 2 clients are then
@@ -228,7 +215,7 @@ impl Outbox {
         }
     }
 
-    /// Delivers the effects of the `ice` capability and of rooms, after their entry's other
+    /// Delivers signals and the notices of rooms, after their entry's other
     /// effects.
     pub fn dispatch_ice(&self, effects: &[SessionEffect]) {
         for effect in effects {
@@ -246,13 +233,9 @@ impl Outbox {
                     let line = extensions::signal(*part, link.0, data, *vicinity);
                     connection.send(&line, AfterSend::Stay)
                 }
-                SessionEffect::EncryptionRequired(_) => {
-                    self.metrics.v2_errors.with_label_values(&[ENCRYPTION_REQUIRED]).inc();
-                    connection.send(&extensions::encryption_required(), AfterSend::Close)
-                }
-                SessionEffect::IdentityRequired(_) => {
-                    self.metrics.v2_errors.with_label_values(&[IDENTITY_REQUIRED]).inc();
-                    connection.send(&extensions::identity_required(), AfterSend::Close)
+                // These answer a stored CONNECT without keys, which no session here proposes.
+                SessionEffect::EncryptionRequired(_) | SessionEffect::IdentityRequired(_) => {
+                    continue;
                 }
                 SessionEffect::Room(_, notice) => self.send_notice(&connection, notice),
             };
@@ -353,10 +336,6 @@ impl Registration {
     pub(super) fn take_move(&self) -> bool {
         let allowed = &self.outbox.moves_allowed;
         allowed.try_update(Ordering::Relaxed, Ordering::Relaxed, |it| it.checked_sub(1)).is_ok()
-    }
-
-    pub(super) fn rules(&self) -> Rules {
-        Rules(self.outbox.rules.load(Ordering::Relaxed))
     }
 
     /// Returns whether the instance is unable to answer requests.

@@ -55,8 +55,7 @@ impl AbandonedHandshakes {
 struct RecoveryState {
     is_recovering: bool,
     awaits_members: bool,
-    /// Whether reporting an overload would give members more time to reconnect. It is always false
-    /// before rules version 9, whose leader would refuse a report.
+    /// Whether reporting an overload would give members more time to reconnect.
     can_extend: bool,
 }
 

@@ -75,12 +75,11 @@ impl ClientRequest {
 /// `are_listed`, the chain must have a join policy, unless it is `own` or the default chain.
 pub(crate) fn sign_in(
     connect: Connect,
-    has_ice: bool,
     session: SessionId,
     source: Source,
     (own, are_listed): (&ChainName, bool),
 ) -> SignIn {
-    let Connect { head, tail, secret, seq, name, key, data, head_alt, tail_alt, .. } = connect;
+    let Connect { head, tail, secret, seq, name, key, data, .. } = connect;
     let chain = connect.chain.unwrap_or_else(|| own.clone());
     let is_given = chain.0.is_empty() || chain == *own;
     SignIn {
@@ -93,7 +92,7 @@ pub(crate) fn sign_in(
         head,
         tail,
         seq,
-        profile: Profile { name, key, data, head_alt, tail_alt, has_ice },
+        profile: Profile { name, key, data, has_ice: true, ..Profile::default() },
     }
 }
 

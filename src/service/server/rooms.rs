@@ -29,7 +29,7 @@ impl RoomOptions {
     /// Returns a number that is equal at instances which admit the same clients.
     pub(crate) fn access_checksum(&self) -> u16 {
         let audience = self.audience.as_deref().unwrap_or_default();
-        // Empty by default, so that the checksum equals that of 0.4.0 during a rolling upgrade.
+        // Empty by default, so that the checksum equals that of 0.7.0 during a rolling upgrade.
         let required = if self.requires_audience { "required\n" } else { "" };
         self.keys.checksum(&format!("{} {audience}\n{required}", self.requires_token))
     }

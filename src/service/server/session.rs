@@ -53,7 +53,7 @@ use crate::{
     },
     net::directory::Directory,
     registry::{
-        AfterSend, Command, Refusal, Registry, Rules,
+        AfterSend, Command, Refusal, Registry,
         queue::{Claim, Queued},
     },
     relay::framing::opens_turn,
@@ -268,12 +268,9 @@ impl Session {
             .then(|| is_http.then(|| SessionStage::Upgrade(bytes.to_vec())))
     }
 
-    /// Returns when the request that was just read reached this host. Returns `None` before rules
-    /// version 3, which introduced the age of a request.
+    /// Returns when the request that was just read reached this host.
     fn arrival(&self) -> Option<Instant> {
-        let has_use = self.registration.rules() >= Rules::V3;
-        has_use
-            .then(|| clock::now().checked_sub(self.connection.stream().time_since_last_data()))?
+        clock::now().checked_sub(self.connection.stream().time_since_last_data())
     }
 
     /// Reads until a request is complete. Returns `None` if the session must end: because

@@ -389,7 +389,7 @@ mod tests {
         let servers = &(1..20).map(|host| format!("host-{host}:8081")).collect::<Vec<_>>();
         let (part, link, seen) = (Part::Tail, INTEGER_MAX, [10, 0, 0, 1].into());
         let (socket, name, key, data) = ("192.0.2.9:7".parse().unwrap(), "bob", "k", "a\nb");
-        let (ip, peer, alt) = ("192.0.2.9:7".into(), Some("n5".into()), Vec::new());
+        let (ip, peer) = ("192.0.2.9:7".into(), Some("n5".into()));
         let connect = ServerMessage::Connect {
             part: "tail",
             ip,
@@ -398,10 +398,10 @@ mod tests {
             peer,
             name,
             key,
-            alt,
             data,
+            ice: true,
         };
-        let peer = Some(IntroducedPeer { socket, id: "n5", name, key, data, has_ice: false });
+        let peer = Some(IntroducedPeer { socket, id: "n5", name, key, data, has_ice: true });
         for (message, expected) in [
             (connect, ServerUpdate::Link { part, link, peer, beyond: Beyond::Nodes }),
             (

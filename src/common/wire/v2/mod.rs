@@ -13,11 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{AddressPolicy, Ignored, Object, Value, WireError, address::announced};
 use crate::base::{
-    ids::{ChainName, HeadAddr, Part, Socket, TailAddr, is_local},
+    ids::{ChainName, HeadAddr, Part, Socket, TailAddr},
     limits::{
-        ALTERNATIVES_MAX, CHAIN_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX,
-        PROFILE_DATA_BYTES_MAX, PROFILE_KEY_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS,
-        TOKEN_BYTES,
+        CHAIN_NAME_BYTES_MAX, MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PROFILE_DATA_BYTES_MAX,
+        PROFILE_KEY_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES,
     },
 };
 
@@ -26,8 +25,6 @@ use crate::base::{
 pub enum ClientMessage {
     /// Join, resume or change sockets.
     Connect(Box<Connect>),
-    /// Generate a repair id.
-    Id,
     /// Leave the chain permanently.
     Leave,
     /// The neighbour does not respond.
@@ -66,10 +63,6 @@ pub struct Connect {
     pub key: String,
     /// Application data for the neighbours.
     pub data: String,
-    /// Alternative addresses of the head, in the client's LAN.
-    pub head_alt: Vec<Socket>,
-    /// Alternative addresses of the tail, in the client's LAN.
-    pub tail_alt: Vec<Socket>,
 }
 
 /// A string that is redacted in `Debug` output.
@@ -131,10 +124,7 @@ impl ClientMessage {
         source: IpAddr,
     ) -> Result<Self, ErrorReply> {
         Ok(match object.text("msg") {
-            Some("CONNECT") => {
-                Self::Connect(Box::new(Connect::parse(object, policy, source, false)?))
-            }
-            Some("ID") => Self::Id,
+            Some("CONNECT") => Self::Connect(Box::new(Connect::parse(object, policy, source)?)),
             Some("LEAVE") => Self::Leave,
             Some("LOST") => {
                 let (part, link) = link_end(object)?;
@@ -148,21 +138,24 @@ impl ClientMessage {
 }
 
 impl Connect {
-    /// Parses and validates a CONNECT. With `has_ice`, a socket that the policy refuses is replaced
-    /// by an unroutable placeholder address, instead of causing an error.
+    /// Parses and validates a CONNECT. A socket that the policy refuses is replaced by an
+    /// unroutable placeholder address, because ICE can find a path without it.
     pub(super) fn parse(
         object: &Object,
         policy: AddressPolicy,
         source: IpAddr,
-        has_ice: bool,
     ) -> Result<Self, ErrorReply> {
         let socket = |part: Part| {
             let field = part.as_str();
             let text = object.text(field).ok_or_else(|| bad(field, "is missing"))?;
             match announced(text, policy, source) {
                 // The registry replaces the 0 with a unique id.
-                Err(Ignored::Forbidden(_)) if has_ice => Ok(Socket::placeholder(0, part)),
-                result => result.map_err(|why| bad_address(field, text, source, why)),
+                Err(Ignored::Forbidden(_)) => Ok(Socket::placeholder(0, part)),
+                result => result.map_err(|_| ErrorReply {
+                    code: Code::BadAddress,
+                    field: Some(field),
+                    text: format!("{field} must be ip:port or [ip]:port"),
+                }),
             }
         };
         let (head, tail) = (HeadAddr(socket(Part::Head)?), TailAddr(socket(Part::Tail)?));
@@ -187,8 +180,6 @@ impl Connect {
             name: text(object, "name", PROFILE_NAME_BYTES_MAX)?,
             key: text(object, "key", PROFILE_KEY_BYTES_MAX)?,
             data: text(object, "data", PROFILE_DATA_BYTES_MAX)?,
-            head_alt: alternatives(object, "headalt")?,
-            tail_alt: alternatives(object, "tailalt")?,
         })
     }
 }
@@ -239,30 +230,6 @@ fn required_integer(object: &Object, field: &'static str) -> Result<u64, ErrorRe
         .ok_or_else(|| bad(field, "must be a whole number from 0 to 9007199254740991"))
 }
 
-/// Reads a client's LAN addresses, which a neighbour behind the same NAT may reach. Only private
-/// addresses are allowed, so that traffic cannot be directed at a third party.
-fn alternatives(object: &Object, field: &'static str) -> Result<Vec<Socket>, ErrorReply> {
-    let texts = match object.get(field) {
-        None => return Ok(Vec::new()),
-        Some(Value::Texts(texts)) if texts.len() <= ALTERNATIVES_MAX => texts,
-        Some(
-            Value::Texts(_) | Value::Text(_) | Value::Number(_) | Value::Other | Value::Truth(_),
-        ) => {
-            return Err(bad(field, "must be an array of two sockets at most"));
-        }
-    };
-    let is_inside = |socket: &Socket| {
-        let socket = socket.endpoint();
-        socket.port != 0 && is_local(socket.ip) && !socket.ip.is_loopback()
-    };
-    let sockets = texts.iter().map(|text| Socket::parse(text).filter(is_inside));
-    sockets.collect::<Option<_>>().ok_or_else(|| ErrorReply {
-        code: Code::BadAddress,
-        field: Some(field),
-        text: format!("{field} may name sockets of private networks only"),
-    })
-}
-
 /// The contents of an ERROR message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply {
@@ -280,7 +247,7 @@ pub struct ErrorReply {
 pub enum Code {
     /// Another client uses the socket.
     AddressTaken,
-    /// The client may not announce this socket.
+    /// The socket is malformed, or head and tail are the same.
     BadAddress,
     /// The message is malformed.
     BadMessage,
@@ -297,6 +264,8 @@ pub enum Code {
     ChainFull,
     /// The message is too long.
     TooLarge,
+    /// The CONNECT lacks the capability `ice` or `id`.
+    IdentityRequired,
 }
 
 impl Code {
@@ -310,6 +279,7 @@ impl Code {
             Self::BadAddress
             | Self::BadMessage
             | Self::BadToken
+            | Self::IdentityRequired
             | Self::TakenOver
             | Self::TooLarge => None,
         }
@@ -318,22 +288,6 @@ impl Code {
 
 pub(super) fn bad(field: &'static str, why: &str) -> ErrorReply {
     ErrorReply { code: Code::BadMessage, field: Some(field), text: format!("{field} {why}") }
-}
-
-fn bad_address(field: &'static str, text: &str, source: IpAddr, why: Ignored) -> ErrorReply {
-    let source = source.to_canonical();
-    let text = match why {
-        Ignored::Forbidden(why) => format!(
-            "{field} {text}: {why}; you are {source}: ask EMUDP or STUN for the socket's public \
-             address"
-        ),
-        Ignored::HeadIsTail
-        | Ignored::IdTooLong
-        | Ignored::MissingField
-        | Ignored::NotASocket
-        | Ignored::UnknownMessage => format!("{field} must be ip:port or [ip]:port"),
-    };
-    ErrorReply { code: Code::BadAddress, field: Some(field), text }
 }
 
 impl From<WireError> for ErrorReply {
@@ -373,10 +327,10 @@ pub enum ServerMessage<'a> {
         name: &'a str,
         #[serde(skip_serializing_if = "str::is_empty")]
         key: &'a str,
-        #[serde(skip_serializing_if = "Vec::is_empty")]
-        alt: Vec<String>,
         #[serde(skip_serializing_if = "str::is_empty")]
         data: &'a str,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        ice: bool,
     },
     /// A request has failed.
     Error {
@@ -390,8 +344,6 @@ pub enum ServerMessage<'a> {
     },
     /// The connection speaks protocol 2.
     Hello { v: u8, ping: u64, seen: IpAddr, servers: &'a [String], udp: &'a [String] },
-    /// A repair id.
-    Id { id: String },
     /// Asks the client to move to another instance, because this instance is draining, has no
     /// quorum, or has more than its share of the sessions.
     Move { servers: &'a [String], within: u64 },
@@ -447,7 +399,6 @@ mod tests {
         assert!(matches!(connect(""), Ok(ClientMessage::Connect(connect)) if connect.seq == 7));
         let long = |length| "x".repeat(length);
         for (fields, code, field) in [
-            (r#","head":"10.0.0.4:1""#.to_owned(), Code::BadAddress, "head"),
             (r#","head":"here""#.to_owned(), Code::BadAddress, "head"),
             (r#","tail":"203.0.113.5:1""#.to_owned(), Code::BadAddress, "tail"),
             (r#","tail":7"#.to_owned(), Code::BadMessage, "tail"),
@@ -463,27 +414,31 @@ mod tests {
             (format!(r#","key":"{}""#, long(45)), Code::BadMessage, "key"),
             (format!(r#","data":"{}""#, long(257)), Code::BadMessage, "data"),
             (r#","data":7"#.to_owned(), Code::BadMessage, "data"),
-            (r#","headalt":["8.8.8.8:53"]"#.to_owned(), Code::BadAddress, "headalt"),
-            (r#","tailalt":["127.0.0.1:53"]"#.to_owned(), Code::BadAddress, "tailalt"),
-            (
-                r#","tailalt":["10.0.0.1:1","10.0.0.1:2","10.0.0.1:3"]"#.to_owned(),
-                Code::BadMessage,
-                "tailalt",
-            ),
         ] {
             let complaint = connect(&fields).expect_err(&fields);
             assert_eq!((complaint.code, complaint.field), (code, Some(field)), "{complaint:?}");
             assert!(!complaint.text.contains(SECRET));
         }
         let longest = format!(
-            r#","chain":"{}","name":"{}","key":"{}","data":"{}",
-            "headalt":["10.0.0.1:1","[fd00::1]:2"]"#,
+            r#","chain":"{}","name":"{}","key":"{}","data":"{}""#,
             long(64),
             long(32),
             long(44),
             long(256)
         );
         assert!(connect(&longest).is_ok());
+    }
+
+    #[test]
+    fn a_socket_that_the_policy_refuses_becomes_a_placeholder() {
+        let head = |head: &str| match connect(&format!(r#","head":"{head}""#)) {
+            Ok(ClientMessage::Connect(connect)) => connect.head.0.to_string(),
+            other => panic!("{other:?}"),
+        };
+        for refused in ["10.0.0.1:1", "198.51.100.1:1", "0.0.0.0:0", "[100::7]:2"] {
+            assert_eq!(head(refused), "[100::]:2", "{refused}");
+        }
+        assert_eq!(head("203.0.113.5:1"), "203.0.113.5:1");
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::{
         room::RoomError,
     },
     net::ratelimit::TokenBucket,
-    registry::{Account, Registry, Rules, Serial},
+    registry::{Account, Registry, Serial},
     server::{connection::Connection, rooms::RoomService},
     telemetry::metrics::Metrics,
     wire::members::{ListMessage, PageEnd, PageRefusal, PageRequest},
@@ -339,9 +339,6 @@ impl PageProgress {
     fn read_state(&self, registry: &Registry, chain: &ChainName) -> PagedState {
         if self.is_state_off {
             return Err(RoomError::Disabled);
-        }
-        if registry.rules() < Rules::V7 {
-            return Err(RoomError::Unsupported);
         }
         let state = registry.room(chain).map(|room| (room.state.version, room.state.data.clone()));
         Ok(state.unwrap_or_default())

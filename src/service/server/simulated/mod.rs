@@ -65,10 +65,9 @@ impl SimulatedInstance {
     pub fn new(address: SocketAddr, rules: Rules, has_relay: bool) -> Self {
         runtime::follow_seed(0);
         let mut registry = Registry::default();
-        let raise = (rules > Rules::FIRST).then_some(Command::Raise { rules });
-        let issuer = (rules >= Rules::V7).then(|| Command::SetIssuer(IssuerSeed::new([9; 32])));
+        let issuer = Command::SetIssuer(IssuerSeed::new([9; 32]));
         let start = Command::Start { instance: INSTANCE, incarnation: Incarnation(1) };
-        for command in [start].into_iter().chain(raise).chain(issuer) {
+        for command in [start, Command::Raise { rules }, issuer] {
             apply_at_start(&mut registry, command);
         }
         Self::start(address, Incarnation(1), Arc::new(Mutex::new(registry)), has_relay)
@@ -110,7 +109,6 @@ impl SimulatedInstance {
         let _context = runtime.enter();
         let metrics = Metrics::new();
         let outbox = Arc::new(Outbox::new(INSTANCE, metrics.clone()));
-        outbox.set_rules(mutex::lock(&registry).rules());
         outbox.begin(incarnation);
         let replica = InstantReplica::new(Arc::clone(&registry), Arc::clone(&outbox));
         let (is_listed, listed) = watch::channel(true);

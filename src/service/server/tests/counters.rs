@@ -1,7 +1,7 @@
 //! Metrics of sessions and of protocol 2.
 
 use super::{
-    protocol_2::{SIGN_IN, V2Client, signed_in},
+    protocol_2::{V2Client, sign_in, signed_in},
     *,
 };
 use crate::registry::{CloseReason, Notification, Serial};
@@ -20,7 +20,7 @@ async fn sessions_are_counted_by_protocol_and_tls_until_they_end() {
     let (legacy, _) = bench.waiting().await;
     let (plain, _) = signed_in(&mut bench).await;
     let mut tls = secure::secure(&connector, bench.chain().await).await;
-    tls.write_all(SIGN_IN.as_bytes()).await.unwrap();
+    tls.write_all(sign_in().as_bytes()).await.unwrap();
     bench.command().await;
     let mut emnet = bench.emnet().await;
     emnet.write_all(b"{}{}").await.unwrap();
@@ -89,10 +89,11 @@ pub(super) async fn expect_error(
 #[tokio::test]
 async fn each_protocol_2_refusal_is_counted_once() {
     for (first, code, reason) in [
-        (SIGN_IN.replace("127.0.0.1:1", "0.0.0.0:1"), "BAD_ADDRESS", "bad_address"),
-        (SIGN_IN.replace(":7", ":-7"), "BAD_MESSAGE", "bad_message"),
-        (SIGN_IN.replace("CONNECT", "LEAVE"), "BAD_MESSAGE", "bad_message"),
-        (SIGN_IN.to_owned() + "junk", "BAD_MESSAGE", "junk"),
+        (sign_in().replace("127.0.0.1:1", "nowhere"), "BAD_ADDRESS", "bad_address"),
+        (sign_in().replace(":7", ":-7"), "BAD_MESSAGE", "bad_message"),
+        (sign_in().replace("CONNECT", "LEAVE"), "BAD_MESSAGE", "bad_message"),
+        (sign_in() + "junk", "BAD_MESSAGE", "junk"),
+        (sign_in().replace(r#","id""#, ""), "IDENTITY_REQUIRED", "identity_required"),
     ] {
         let bench = Bench::start(ServerOptions::default());
         expect_error(&bench, &mut V2Client::start(&bench, &first).await, code, reason).await;

@@ -119,11 +119,13 @@ impl SimulatedClients {
 }
 
 /// Returns the time from the restart until all members are back, and the number of departures.
+/// `is_reported` says whether the instance tells the registry that it is behind.
 fn recover(
     mut crowd: RestartedCrowd,
     members: usize,
     resume_cost: Duration,
     cores: f64,
+    is_reported: bool,
 ) -> (Duration, usize) {
     let restarted_at = clock::now() + DOWNTIME;
     let mut clients = SimulatedClients::new(members, restarted_at - DOWNTIME);
@@ -157,7 +159,10 @@ fn recover(
                 clients.backlog_max = KERNEL_BACKLOG;
             }
         }
-        if elapsed >= idle_at + BEHIND_AFTER && elapsed >= reported_at + REPORT_INTERVAL {
+        if is_reported
+            && elapsed >= idle_at + BEHIND_AFTER
+            && elapsed >= reported_at + REPORT_INTERVAL
+        {
             reported_at = elapsed;
             crowd.apply(elapsed.as_millis() as u64, Command::Behind(InstanceId(1)));
         }
@@ -167,10 +172,12 @@ fn recover(
 
 #[test]
 fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
-    let departures =
-        |rules| recover(RestartedCrowd::new(800, rules), 800, Duration::from_millis(50), 1.0).1;
-    assert!(departures(Rules::V8) > 100);
-    assert_eq!(departures(Rules::V9), 0);
+    let departures = |is_reported| {
+        let crowd = RestartedCrowd::new(800, Rules::NEWEST);
+        recover(crowd, 800, Duration::from_millis(50), 1.0, is_reported).1
+    };
+    assert!(departures(false) > 100);
+    assert_eq!(departures(true), 0);
 }
 
 /// The costs are those of a resume on a slow processor: without TLS, with P-256, and with RSA. The
@@ -181,7 +188,7 @@ fn a_slow_instance_keeps_its_members_only_if_the_recovery_is_extended() {
 fn a_hundred_thousand_members_return() {
     let crowd = RestartedCrowd::new(100_000, Rules::NEWEST);
     for cost in [760, 1090, 2050].map(Duration::from_micros) {
-        let (time, departures) = recover(crowd.clone(), 100_000, cost, 2.0);
+        let (time, departures) = recover(crowd.clone(), 100_000, cost, 2.0, true);
         println!("at {cost:?} for a resume, all are back after {time:.0?} (simulated)");
         assert_eq!(departures, 0);
     }

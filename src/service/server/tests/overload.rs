@@ -1,20 +1,14 @@
 //! Tests of how an instance treats clients when it is full, slow, or fuller than the other
 //! instances.
 
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
-
 use super::{
-    protocol_2::{SIGN_IN, V2Client, welcomed},
+    protocol_2::{V2Client, next_sign_in, sign_in, welcomed},
     *,
 };
 use crate::{
-    base::{
-        ids::Timestamp,
-        keys::{MemberKey, MemberKeyExt as _, PublicKeys},
-    },
-    registry::{IssuerSeed, Proposal, Registry, Rules, tests::recovery::RestartedCrowd},
+    base::ids::Timestamp,
+    registry::{Proposal, Registry, Rules, tests::recovery::RestartedCrowd},
     server::recovery::RUSH_ABANDONED_MIN,
-    wire::identity::{Identify, ProofSubject},
 };
 
 const PING: &str = r#"{"msg":"PING"}"#;
@@ -35,7 +29,7 @@ async fn messages_before_pong(client: &mut V2Client) -> Vec<serde_json::Value> {
 async fn a_full_instance_sends_the_newcomer_on_and_keeps_its_sessions() {
     let mut bench = Bench::start(ServerOptions { connections_max: 3, ..ServerOptions::default() });
     let members = [welcomed(&mut bench).await, welcomed(&mut bench).await];
-    let error = V2Client::start(&bench, SIGN_IN).await.hear().await;
+    let error = V2Client::start(&bench, &sign_in()).await.hear().await;
     assert_eq!((&error["code"], &error["retry"]), (&"NOT_READY".into(), &true.into()));
     assert_eq!((bench.rejected("full"), bench.metrics.sessions_admitted.get()), (1, 2));
     assert!(bench.commands.is_empty(), "the newcomer has cost no log entry");
@@ -47,7 +41,7 @@ async fn a_full_instance_sends_the_newcomer_on_and_keeps_its_sessions() {
 #[tokio::test]
 async fn the_registry_hears_of_an_awaited_member_that_is_turned_away() {
     let mut earlier = Bench::start(ServerOptions::default());
-    let _member = V2Client::start(&earlier, SIGN_IN).await;
+    let _member = V2Client::start(&earlier, &sign_in()).await;
     let start = |life| Command::Start { instance: InstanceId(1), incarnation: Incarnation(life) };
     let raise = Command::Raise { rules: Rules::NEWEST };
     let commands = vec![raise, start(2), earlier.command().await, start(3)];
@@ -56,7 +50,7 @@ async fn the_registry_hears_of_an_awaited_member_that_is_turned_away() {
     let mut bench = Bench::with_replica(registry);
     bench.options.send_modify(|options| options.connections_max = 2);
     let _occupant = bench.waiting().await;
-    assert_eq!(V2Client::start(&bench, SIGN_IN).await.hear().await["code"], "NOT_READY");
+    assert_eq!(V2Client::start(&bench, &sign_in()).await.hear().await["code"], "NOT_READY");
     assert!(matches!(bench.command().await, Command::TurnedAway(_)));
 }
 
@@ -73,28 +67,18 @@ async fn a_settled_session_is_asked_to_move_once() {
 
 #[tokio::test]
 async fn wait_is_sent_only_while_commits_make_progress() {
-    let mut registry = Registry::default();
-    let issuer = Command::SetIssuer(IssuerSeed::new([1; 32]));
-    let commands = vec![Command::Raise { rules: Rules::NEWEST }, issuer];
-    registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
-    let mut bench = Bench::with_replica(registry);
-    bench.outbox.set_rules(Rules::NEWEST);
-    let pair = Ed25519KeyPair::from_seed_unchecked(&[2; 32]).unwrap();
-    let signing = MemberKey::from_raw(pair.public_key().as_ref().try_into().unwrap());
-    let subject = ProofSubject { chain: "", secret: "0123456789012345678901", seq: 7 };
-    let sign = |bytes: &[u8]| pair.sign(bytes).as_ref().try_into().unwrap();
-    let identify = Identify::new(PublicKeys { signing, nonce: 1 }, true, subject, sign).encode();
-    let request = SIGN_IN.replace('}', r#","caps":["ice","id"]}"#) + &identify;
-    let mut released = V2Client::start(&bench, &request.replace(r#","wait":true"#, "")).await;
-    let mut client = V2Client::start(&bench, &request).await;
+    let mut bench = Bench::start(ServerOptions::default());
+    let mut unasked = V2Client::start(&bench, &sign_in()).await;
+    let asking = sign_in().replace(r#""wait":false"#, r#""wait":true"#);
+    let mut client = V2Client::start(&bench, &asking).await;
     for _ in 0..2 {
-        assert!(matches!(bench.command().await, Command::SignInWithKeys(_)));
+        next_sign_in(&mut bench).await;
     }
     bench.metrics.raft_proposals_committed.inc();
     assert_eq!(client.hear().await["msg"], "WAIT");
     // No further commit follows, so the next message is the timeout after five seconds.
     assert_eq!(client.hear().await["code"], "NOT_READY");
-    assert_eq!(released.hear().await["code"], "NOT_READY");
+    assert_eq!(unasked.hear().await["code"], "NOT_READY");
 }
 
 /// Connects without letting the servers run, as if the connection had waited in the backlog.
@@ -127,8 +111,8 @@ async fn a_tls_client_that_has_gone_gets_no_handshake_and_a_stalled_one_holds_up
 async fn an_instance_that_is_behind_drops_abandoned_connects_but_no_leave() {
     let mut bench = Bench::start(ServerOptions::default());
     for _ in 0..60 {
-        send_and_close(&bench, SIGN_IN.as_bytes());
-        send_and_close(&bench, [SIGN_IN, r#"{"msg":"LEAVE"}"#].concat().as_bytes());
+        send_and_close(&bench, sign_in().as_bytes());
+        send_and_close(&bench, [&sign_in(), r#"{"msg":"LEAVE"}"#].concat().as_bytes());
     }
     let _busy_thread = JoinSet::from_iter([async {
         loop {
@@ -154,8 +138,8 @@ fn recovering_registry() -> Registry {
 async fn clients_that_give_up_on_their_welcome_extend_a_recovery() {
     let mut bench = Bench::with_replica(recovering_registry());
     for _ in 0..RUSH_ABANDONED_MIN {
-        let client = V2Client::start(&bench, SIGN_IN).await;
-        assert!(matches!(bench.command().await, Command::SignIn(_)));
+        let client = V2Client::start(&bench, &sign_in()).await;
+        next_sign_in(&mut bench).await;
         drop(client);
         assert!(matches!(bench.command().await, Command::Disconnect { .. }));
     }

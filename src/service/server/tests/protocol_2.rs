@@ -1,17 +1,48 @@
 //! Tests of protocol 2 sessions.
 
-use serde_json::Value;
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    base::ids::Timestamp,
-    registry::{CloseReason, Notification, Policy, Proposal, Registry, Serial},
+    base::{
+        ids::Timestamp,
+        keys::{MemberKey, MemberKeyExt as _, PublicKeys},
+    },
+    registry::{CloseReason, Notification, Policy, Proposal, Registry, Serial, SignIn},
+    wire::identity::{Identify, ProofSubject},
 };
 
-pub(super) const SIGN_IN: &str = concat!(
-    r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2,"#,
-    r#""secret":"0123456789012345678901","seq":7}"#
-);
+const SECRET: &str = "0123456789012345678901";
+
+/// Returns a valid CONNECT and its IDENTIFY.
+pub(super) fn sign_in() -> String {
+    sign_in_with(&json!({}))
+}
+
+/// Returns a CONNECT with these fields added or replaced, and its IDENTIFY.
+fn sign_in_with(fields: &Value) -> String {
+    let mut connect = json!({
+        "msg": "CONNECT", "head": "127.0.0.1:1", "tail": "127.0.0.1:2", "v": 2, "secret": SECRET,
+        "seq": 7, "caps": ["ice", "id"],
+    });
+    connect.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    let chain = ChainName::parse(connect["chain"].as_str().unwrap_or_default()).unwrap();
+    let (secret, seq) = (connect["secret"].as_str().unwrap(), connect["seq"].as_u64().unwrap());
+    let subject = ProofSubject { chain: &chain.0, secret, seq };
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[2; 32]).unwrap();
+    let signing = MemberKey::from_raw(pair.public_key().as_ref().try_into().unwrap());
+    let sign = |bytes: &[u8]| pair.sign(bytes).as_ref().try_into().unwrap();
+    let mut identify = Identify::new(PublicKeys { signing, nonce: 1 }, true, subject, sign);
+    identify.wants_progress = false;
+    format!("{connect}\n{}", identify.encode())
+}
+
+/// Returns the next command, which must be a protocol 2 CONNECT.
+pub(super) async fn next_sign_in(bench: &mut Bench) -> SignIn {
+    let Command::SignInWithKeys(it) = bench.command().await else { panic!("not a CONNECT") };
+    it.request
+}
 
 /// A client's connection, with the received bytes that it has not parsed yet.
 pub(super) struct V2Client(TcpStream, Vec<u8>);
@@ -43,10 +74,27 @@ impl V2Client {
 }
 
 pub(super) async fn signed_in(bench: &mut Bench) -> (V2Client, SessionId) {
-    let v2_client = V2Client::start(bench, SIGN_IN).await;
-    let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
+    let v2_client = V2Client::start(bench, &sign_in()).await;
+    let request = next_sign_in(bench).await;
     assert_eq!(request.seq, 7);
     (v2_client, request.session)
+}
+
+/// An earlier node retries after BAD_ADDRESS, so its socket must not be the reason that it gets.
+#[tokio::test]
+async fn a_connect_without_ice_and_id_is_told_to_upgrade() {
+    for caps in [json!(null), json!("ice id"), json!(["probe"]), json!(["ice"]), json!(["id"])] {
+        let bench = Bench::start(ServerOptions::default());
+        let first = sign_in_with(&json!({"caps": caps, "head": "nowhere"}));
+        let mut v2_client = V2Client::start(&bench, &first).await;
+        let error = v2_client.hear().await;
+        assert_eq!([&error["code"], &error["retry"]], [&json!("IDENTITY_REQUIRED"), &json!(false)]);
+        assert!(error["text"].as_str().unwrap().contains("upgrade"), "{error}");
+        assert_eq!(rest(&mut v2_client.0).await, b"");
+        drop(v2_client);
+        bench.all_gone().await;
+        assert!(bench.commands.is_empty(), "it has cost no log entry");
+    }
 }
 
 #[tokio::test]
@@ -65,19 +113,19 @@ async fn a_refusal_sends_an_error_and_reports_a_disconnect() {
 /// the answer to a message between the two cannot be written.
 #[tokio::test]
 async fn a_pipelined_leave_keeps_its_connect_from_being_cancelled() {
-    for between in ["", r#"{"msg":"PING"}"#, r#"{"msg":"ID"}{"msg":"PING"}"#] {
+    for between in ["", r#"{"msg":"PING"}"#, r#"{"msg":"PING"}{"msg":"PING"}"#] {
         let mut bench = Bench::start(ServerOptions::default());
         let mut client = bench.chain().await;
-        let words = [SIGN_IN, between, r#"{"msg":"LEAVE"}"#].concat();
+        let words = [&sign_in(), between, r#"{"msg":"LEAVE"}"#].concat();
         client.write_all(words.as_bytes()).await.unwrap();
         drop(client);
-        let sign_in = bench.queued().await;
+        let connect = bench.queued().await;
         let leave = bench.queued().await;
         assert!(matches!(leave.command, Command::Leave { .. }), "{between}: {leave:?}");
         assert!(matches!(bench.command().await, Command::Disconnect { .. }));
-        assert!(sign_in.is_wanted() && leave.is_wanted());
+        assert!(connect.is_wanted() && leave.is_wanted());
         drop(leave);
-        assert!(!sign_in.is_wanted());
+        assert!(!connect.is_wanted());
     }
 }
 
@@ -94,7 +142,7 @@ async fn a_leave_applies_after_an_error_but_not_after_another_clients_connect() 
 
     let (mut v2_client, session) = signed_in(&mut bench).await;
     let pings = "{\"msg\":\"PING\"}".repeat(10);
-    let another = SIGN_IN.replace("secret\":\"", "secret\":\"another-");
+    let another = sign_in_with(&json!({"secret": format!("another-{SECRET}")}));
     v2_client.say(&(pings + &another + "{\"msg\":\"LEAVE\"}\n")).await;
     drop(v2_client);
     assert_eq!(bench.command().await, Command::Disconnect { session });
@@ -105,9 +153,9 @@ async fn a_leave_applies_after_an_error_but_not_after_another_clients_connect() 
 async fn connect_and_leave_apply_despite_an_immediate_reset() {
     let mut bench = Bench::start(ServerOptions::default());
     let mut client = bench.chain().await;
-    client.write_all([SIGN_IN, r#"{"msg":"LEAVE"}"#].concat().as_bytes()).await.unwrap();
+    client.write_all([&sign_in(), r#"{"msg":"LEAVE"}"#].concat().as_bytes()).await.unwrap();
     reset(client);
-    assert!(matches!(bench.command().await, Command::SignIn(_)));
+    next_sign_in(&mut bench).await;
     assert!(matches!(bench.command().await, Command::Leave { .. }));
 }
 
@@ -129,14 +177,14 @@ async fn a_leave_applies_after_a_failed_write() {
 async fn a_connect_without_a_chain_joins_the_ports_default_chain() {
     let mut bench = Bench::start(ServerOptions { chains_listed: true, ..Default::default() });
     bench.addresses.chains.swap(0, 1);
-    let named = SIGN_IN.replace(r#","seq":7"#, r#","seq":7,"chain":"red","token":"open-sesame""#);
-    let unnamed = SIGN_IN.replace(r#","seq":7"#, r#","seq":7,"chain":"default""#);
+    let named = sign_in_with(&json!({"chain": "red", "token": "open-sesame"}));
+    let unnamed = sign_in_with(&json!({"chain": "default"}));
     let mut talkers = Vec::new();
     for (first, chain, needs_terms) in
-        [(SIGN_IN, "blue", false), (&*named, "red", true), (&*unnamed, "", false)]
+        [(sign_in(), "blue", false), (named, "red", true), (unnamed, "", false)]
     {
-        talkers.push(V2Client::start(&bench, first).await);
-        let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
+        talkers.push(V2Client::start(&bench, &first).await);
+        let request = next_sign_in(&mut bench).await;
         assert_eq!((&*request.chain.0, request.needs_terms), (chain, needs_terms));
         assert_eq!(request.token.is_some(), needs_terms, "it is a hash");
     }
@@ -210,9 +258,9 @@ async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
 async fn a_disconnect_is_reported_even_after_a_leave() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
-    v2_client.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + SIGN_IN + "\n")).await;
+    v2_client.say(&("{\"msg\":\"LEAVE\"}\n".to_owned() + &sign_in())).await;
     assert_eq!(bench.command().await, Command::Leave { session });
-    let Command::SignIn(_) = bench.command().await else { panic!("not a CONNECT") };
+    next_sign_in(&mut bench).await;
     bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::Left }]);
     assert_eq!(v2_client.hear().await["msg"], "BYE");
     assert_eq!(rest(&mut v2_client.0).await, b"");
@@ -223,8 +271,8 @@ async fn a_disconnect_is_reported_even_after_a_leave() {
 #[tokio::test]
 async fn a_welcome_does_not_cancel_a_later_connect() {
     let mut bench = Bench::start(ServerOptions::default());
-    let mut v2_client = V2Client::start(&bench, SIGN_IN).await;
-    v2_client.say(&(SIGN_IN.replace(r#""seq":7"#, r#""seq":8"#) + "\n")).await;
+    let mut v2_client = V2Client::start(&bench, &sign_in()).await;
+    v2_client.say(&sign_in_with(&json!({"seq": 8}))).await;
     let [first, second] = [bench.queued().await, bench.queued().await];
     let session = first.command.session().unwrap();
     assert!(first.is_wanted());
@@ -284,7 +332,9 @@ async fn a_message_after_tcp_urgent_data_is_read() {
 #[tokio::test]
 async fn an_oversized_first_message_gets_too_large_only_in_protocol_2() {
     let padded = |before: &str, bytes| {
-        SIGN_IN.replace(before, &format!(r#""data":"{}",{before}"#, "x".repeat(bytes)))
+        let connect =
+            r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2,"seq":7}"#;
+        connect.replace(before, &format!(r#""data":"{}",{before}"#, "x".repeat(bytes)))
     };
     for first in [padded("\"v\"", 5000), padded("\"seq\"", 5000), padded("\"seq\"", 100_000)] {
         let bench = Bench::start(ServerOptions::default());
@@ -365,8 +415,8 @@ async fn the_time_to_return_is_the_configured_grace() {
 async fn a_client_whose_second_connect_timed_out_has_time_to_return() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = welcomed(&mut bench).await;
-    client.say(SIGN_IN).await;
-    assert!(matches!(bench.command().await, Command::SignIn(_)));
+    client.say(&sign_in()).await;
+    next_sign_in(&mut bench).await;
     assert_eq!(client.hear().await["code"], "NOT_READY");
     drop(client);
     assert_reported_after_the_longest_backoff(bench, session).await;

@@ -203,8 +203,8 @@ async fn a_leave_over_tls_applies_after_the_client_has_closed() {
     let (mut bench, connector) = start(ServerOptions::default());
     let mut client = secure(&connector, bench.chain().await).await;
     let mut told = Vec::new();
-    client.write_all(protocol_2::SIGN_IN.as_bytes()).await.unwrap();
-    let Command::SignIn(request) = bench.command().await else { panic!("not a CONNECT") };
+    client.write_all(protocol_2::sign_in().as_bytes()).await.unwrap();
+    let request = protocol_2::next_sign_in(&mut bench).await;
     // Read HELLO first. Closing a socket with unread input makes the kernel discard its unsent
     // output.
     while !String::from_utf8_lossy(&told).contains('}') {

@@ -1,12 +1,9 @@
 //! Translates the registry's notifications, refusals and close reasons into protocol 2 messages.
 
 use crate::{
-    base::{ids::Part, runtime},
+    base::runtime,
     registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial},
-    wire::{
-        extensions,
-        v2::{Code, ErrorReply, ServerMessage},
-    },
+    wire::v2::{Code, ErrorReply, ServerMessage},
 };
 
 /// Returns an unguessable id. It has only digits, like the ids of legacy clients.
@@ -57,7 +54,7 @@ pub(super) fn released(why: CloseReason) -> ErrorReply {
     }
 }
 
-/// NOT_READY is the only code at which clients of every release try the next instance at once.
+/// NOT_READY is the only code at which clients try the next instance at once.
 pub(super) fn full() -> ErrorReply {
     let text = "this instance is full, or has too many clients from this address; try another \
                 instance, or this one later";
@@ -113,10 +110,6 @@ pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
 fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) -> Vec<u8> {
     let of_none = Profile::default();
     let profile = peer.as_ref().map_or(&of_none, |(_, profile)| profile);
-    let facing = match part {
-        Part::Head => &profile.tail_alt,
-        Part::Tail => &profile.head_alt,
-    };
     let message = ServerMessage::Connect {
         part: part.as_str(),
         ip: ip.to_string(),
@@ -128,8 +121,8 @@ fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) ->
         peer: peer.as_ref().map(|(serial, _)| name_of(*serial)),
         name: &profile.name,
         key: &profile.key,
-        alt: facing.iter().map(ToString::to_string).collect(),
         data: &profile.data,
+        ice: profile.has_ice,
     };
-    if profile.has_ice { extensions::ice_introduction(&message) } else { message.encode() }
+    message.encode()
 }

@@ -11,7 +11,6 @@ mod members;
 mod messages;
 mod outage;
 mod presence;
-mod probe;
 mod progress;
 mod relay;
 mod room;
@@ -49,8 +48,7 @@ use crate::{
     },
     net::directory::Route,
     registry::{
-        AfterSend, CloseReason, Command, LinkSignal, PathReport, Registry, Rules, Serial,
-        queue::{Claim, Queued},
+        AfterSend, CloseReason, Command, LinkSignal, PathReport, Registry, Serial, queue::Queued,
     },
     wire::{
         Object, WireError,
@@ -116,10 +114,9 @@ impl Session {
         let (first, mut reader) = *start;
         self.count_as(SessionProtocol::V2);
         reader.expect_json();
-        let capabilities = self.confirm_capabilities(&first);
-        let mut state = Box::new(V2Session::new(reader, capabilities.unwrap_or_default()));
+        let mut state = Box::new(V2Session::new(reader));
         // The client may disconnect right after sending. Its message still applies.
-        let is_hello_sent = self.send_hello(capabilities).await;
+        let is_hello_sent = self.send_hello(&first).await;
         let next = match first {
             WireEvent::Message(found) => self.handle_message(found, &mut state).await,
             WireEvent::RejectedV2(error) => self.send_error(error.into()).await,
@@ -174,8 +171,7 @@ impl Session {
         let is_excused = state.is_welcomed
             && last != Some(FinalMessage::Leave)
             && (state.is_sent_away || state.is_overdue() || self.registration.is_unavailable());
-        let has_read_welcome =
-            state.has_read_welcome && self.registration.rules().ends_handshakes();
+        let has_read_welcome = state.has_read_welcome;
         drop(state);
         if is_excused {
             return self.disconnect_after_outage();
@@ -189,14 +185,10 @@ impl Session {
     }
 
     /// Parses a request, and counts it if it is invalid.
-    fn parse(
-        &self,
-        found: Result<Object, WireError>,
-        state: &V2Session,
-    ) -> Result<V2Request, ErrorReply> {
+    fn parse(&self, found: Result<Object, WireError>) -> Result<V2Request, ErrorReply> {
         let object = found.inspect_err(|error| self.reject(Rejection::Wire(*error)))?;
         let policy = self.server.options.borrow().address_policy;
-        V2Request::parse(&object, policy, self.permit.from(), state.confirmed)
+        V2Request::parse(&object, policy, self.permit.from())
             .inspect_err(|error| self.reject(Rejection::V2(error.code)))
     }
 
@@ -307,7 +299,8 @@ impl Session {
                 state.is_known = false; // its requests stay pending; it resumes elsewhere
                 Next::Close
             }
-            SessionCommand::Sent(AfterSend::Confirm) if state.prober.begin() => {
+            SessionCommand::Sent(AfterSend::Confirm) if !state.is_probed => {
+                state.is_probed = true;
                 self.server.metrics.v2_probes.inc();
                 self.send(extensions::PROBE).await
             }
@@ -322,34 +315,14 @@ impl Session {
         }
     }
 
-    /// Handles one message. Then tells the registry that the client answers probes, if that
-    /// announcement is still due.
     async fn handle_message(
-        &mut self,
-        found: Result<Object, WireError>,
-        state: &mut V2Session,
-    ) -> Next {
-        match self.dispatch_message(found, state).await {
-            Next::Continue => {
-                match state.prober.poll_announcement(self.session(), self.registration.rules()) {
-                    // Do not use `after_connect` here: the announcement must not prevent the
-                    // cancellation of a CONNECT whose client disconnects.
-                    Some(command) => self.submit_with_timeout(command.into()).await,
-                    None => Next::Continue,
-                }
-            }
-            next @ (Next::Lost | Next::Close) => next,
-        }
-    }
-
-    async fn dispatch_message(
         &mut self,
         found: Result<Object, WireError>,
         state: &mut V2Session,
     ) -> Next {
         state.junk_bytes = 0;
         state.has_read_welcome = state.is_welcomed;
-        let request = self.parse(found, state);
+        let request = self.parse(found);
         if !matches!(
             request,
             Ok(V2Request::Signal { .. } | V2Request::Member(_) | V2Request::Room(_))
@@ -385,9 +358,6 @@ impl Session {
                 return self.handle_identify(&identify, state).await;
             }
             Ok(V2Request::Access(token)) => return self.handle_access(token, state).await,
-            Ok(V2Request::Basic(ClientMessage::Id)) => {
-                return self.send_message(&ServerMessage::Id { id: new_id() }).await;
-            }
             Ok(V2Request::Basic(ClientMessage::Ping)) => return self.handle_ping(state).await,
             Ok(V2Request::Basic(ClientMessage::Connect(_) | ClientMessage::Unknown)) => {
                 return Next::Continue;
@@ -426,18 +396,19 @@ impl Session {
     }
 
     async fn handle_ping(&self, state: &mut V2Session) -> Next {
-        let has_time = state.confirmed.identity && state.is_welcomed;
-        let sent = match has_time.then(|| self.server.read_replica(|_, now| Some(now))).flatten() {
+        let time = state.is_welcomed.then(|| self.server.read_replica(|_, now| Some(now)));
+        let sent = match time.flatten() {
             Some(now) => self.send(&encode_pong(now.0)).await,
             None => self.send_message(&ServerMessage::Pong).await,
         };
         if !matches!(sent, Next::Continue) {
             return Next::Lost;
         }
-        let Some(answer) = state.prober.handle_ping(self.session()) else {
+        if !std::mem::take(&mut state.is_probed) {
             return self.move_if_unbalanced(state).await;
-        };
+        }
         self.server.metrics.v2_probes_answered.inc();
+        let answer = Command::Delivered { session: self.session() };
         self.submit_with_timeout(state.after_connect(answer)).await
     }
 
@@ -457,10 +428,8 @@ impl Session {
         let is_listed = self.server.options.borrow().chains_listed;
         let is_unverified = connect.head.0.is_placeholder() || connect.tail.0.is_placeholder();
         let own = (&self.server.chain, is_listed);
-        let named = capabilities
-            .identity
-            .then(|| (connect.chain.clone().unwrap_or_default(), connect.secret.clone()));
-        let request = sign_in(connect, capabilities.ice, session, source, own);
+        let signed = (connect.chain.clone().unwrap_or_default(), connect.secret.clone());
+        let request = sign_in(connect, session, source, own);
         if !matches!(self.send_resumed_grants(&request, relayed, state).await, Next::Continue) {
             return Next::Lost;
         }
@@ -470,22 +439,8 @@ impl Session {
         if is_unverified {
             self.server.metrics.v2_unverified.inc();
         }
-        state.hold(request, capabilities, named);
+        state.hold(request, capabilities, signed);
         self.release_if_complete(state).await
-    }
-
-    async fn submit_connect(
-        &mut self,
-        command: Command,
-        capabilities: Capabilities,
-        state: &mut V2Session,
-    ) -> Next {
-        let claim = Claim::default();
-        state.prober.handle_connect(capabilities);
-        state.is_known = true;
-        let queued = claim.on(command);
-        state.connects.push_back((claim, clock::now()));
-        self.submit_with_timeout(queued).await
     }
 
     /// Submits a command, or sends NOT_READY if the proposer's queue stays full.
@@ -497,22 +452,17 @@ impl Session {
         }
     }
 
-    /// Returns the capabilities of the first message that the rules in force support.
-    fn confirm_capabilities(&self, first: &WireEvent) -> Option<Capabilities> {
-        let WireEvent::Message(Ok(first)) = first else { return None };
-        let announced = Capabilities::announced_in(first)?;
-        let ice = announced.ice && self.registration.rules() >= Rules::V4;
-        let identity = ice && announced.identity && self.read_replica(Registry::issuer).is_some();
-        let receipts = announced.room && self.registration.rules().has_receipts();
-        Some(Capabilities { ice, identity, receipts, ..announced })
-    }
-
     /// Reads this instance's replica. Raft cannot apply entries meanwhile.
     fn read_replica<T>(&self, mut look: impl FnMut(&Registry) -> Option<T>) -> Option<T> {
         self.server.read_replica(|registry, _| look(registry))
     }
 
-    async fn send_hello(&self, capabilities: Option<Capabilities>) -> bool {
+    /// Sends HELLO, which confirms the capabilities that the first message has announced.
+    async fn send_hello(&self, first: &WireEvent) -> bool {
+        let capabilities = match first {
+            WireEvent::Message(Ok(first)) => Capabilities::announced_in(first),
+            WireEvent::Message(Err(_)) | WireEvent::RejectedV2(_) => None,
+        };
         let (ping, seen) = (self.server.options.borrow().ping.as_secs(), self.permit.from());
         let (servers, udp) = &self.advertised();
         let hello = ServerMessage::Hello { v: 2, ping, seen, servers, udp };

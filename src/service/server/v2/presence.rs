@@ -3,7 +3,7 @@
 
 use crate::{
     base::ids::{SessionId, Timestamp},
-    registry::{Company, Registry, Rules, Serial},
+    registry::{Company, Registry, Serial},
     server::session::{Next, Session},
     wire::presence::{PresenceRefusal, PresenceReply, PresenceRequest},
 };
@@ -27,8 +27,7 @@ fn presence_at(
     request: PresenceRequest,
     now: Timestamp,
 ) -> Result<PresenceReply, PresenceRefusal> {
-    let asker = registry.account_at(session).filter(|_| registry.rules() >= Rules::V5);
-    let asker = asker.ok_or(PresenceRefusal)?;
+    let asker = registry.account_at(session).ok_or(PresenceRefusal)?;
     let Company { is_present, absent_ms } = registry.company_of(asker, now);
     let node = request.node.map(|node| (node, registry.shares_chain(asker, Serial(node.number()))));
     Ok(PresenceReply { is_present, absent_ms, node })

@@ -8,7 +8,7 @@ use crate::{
         room::{MemberAction, MemberActionExt as _, RoomError, StateBytes},
     },
     net::ratelimit::TokenBucket,
-    registry::{Command, MemberCommand, Rules},
+    registry::{Command, MemberCommand},
     server::session::{Next, Session},
     wire::room::{RoomRequest, done_line},
 };
@@ -44,9 +44,7 @@ impl Session {
         if has_more {
             return Next::Continue;
         }
-        let is_old = self.registration.rules() < Rules::V7;
-        let refusal = refusal.or(action.check_limits().err());
-        if let Some(why) = refusal.or(is_old.then_some(RoomError::Unsupported)) {
+        if let Some(why) = refusal.or(action.check_limits().err()) {
             self.server.metrics.room_requests.with_label_values(&[why.as_str()]).inc();
             return self.send(&done_line(id, Err(why))).await;
         }

@@ -2,7 +2,7 @@
 
 use super::state::V2Session;
 use crate::{
-    registry::{Command, LinkSignal, Rules},
+    registry::{Command, LinkSignal},
     server::session::{Next, Session},
 };
 
@@ -14,10 +14,10 @@ impl Session {
         if !is_admitted {
             return Next::Continue;
         }
-        // Use the Raft log if older instances cannot decode a forwarded signal, or if the signal
-        // must stay behind a CONNECT that the replica has not applied yet.
-        let is_routable = self.registration.rules() >= Rules::V6 && state.connects.is_empty();
-        if let Some(forwarder) = self.server.signals.as_ref().filter(|_| is_routable) {
+        // Use the Raft log if the signal must stay behind a CONNECT that the replica has not
+        // applied yet.
+        if let Some(forwarder) = self.server.signals.as_ref().filter(|_| state.connects.is_empty())
+        {
             forwarder.forward(signal);
             return Next::Continue;
         }

@@ -25,7 +25,6 @@ impl Session {
     /// that is returning after an outage, the registry is asked to wait longer for it.
     pub(super) async fn turn_away(&self, secret: SecretHash) -> Next {
         let next = self.send_error(full()).await;
-        // Always `None` before rules version 9, whose leader would refuse the command.
         if self.server.read_replica(|it, now| it.excuse_if_turned_away(&secret, now)).is_some() {
             self.submit(Command::TurnedAway(Box::new(secret)).into()).await;
         }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{member_limits::MemberLimits, probe::Prober};
+use super::member_limits::MemberLimits;
 use crate::{
     base::{
         clock,
@@ -56,11 +56,10 @@ pub(super) struct V2Session {
     /// The PINGs since WELCOME, up to 255.
     pub(super) pings: u8,
     pub(super) progress: Option<Box<ProgressCheck>>,
-    /// The capabilities that HELLO has confirmed.
-    pub(super) confirmed: Capabilities,
     pub(super) held: Option<Box<HeldConnect>>,
     member_limits: Option<Box<MemberLimits>>,
-    pub(super) prober: Prober,
+    /// Whether a PROBE is outstanding. The next PING answers it (rule 23).
+    pub(super) is_probed: bool,
     pub(super) subscription: Option<Box<Subscription>>,
     pub(super) room: Option<Box<RoomIntake>>,
 }
@@ -83,8 +82,9 @@ pub(super) struct ProgressCheck {
 pub(super) struct HeldConnect {
     pub(super) request: SignIn,
     pub(super) capabilities: Capabilities,
-    /// Until IDENTIFY: the chain and the secret as the client has sent them, for its proof.
-    pub(super) unproven: Option<(ChainName, Secret)>,
+    /// The chain and the secret as the client has sent them, which IDENTIFY's proof signs.
+    pub(super) signed: (ChainName, Secret),
+    /// The keys of a proven IDENTIFY.
     pub(super) keys: Option<BoundKeys>,
     pub(super) token: Option<Secret>,
     pub(super) deadline: Instant,
@@ -97,7 +97,7 @@ impl HeldConnect {
 }
 
 impl V2Session {
-    pub(super) fn new(reader: RequestReader, confirmed: Capabilities) -> Self {
+    pub(super) fn new(reader: RequestReader) -> Self {
         let now = clock::now();
         Self {
             reader,
@@ -115,10 +115,9 @@ impl V2Session {
             is_rebalanced: false,
             pings: 0,
             progress: None,
-            confirmed,
             held: None,
             member_limits: None,
-            prober: Prober::default(),
+            is_probed: false,
             subscription: None,
             room: None,
         }
@@ -130,11 +129,10 @@ impl V2Session {
         &mut self,
         request: SignIn,
         capabilities: Capabilities,
-        unproven: Option<(ChainName, Secret)>,
+        signed: (ChainName, Secret),
     ) {
         let deadline = self.held.as_ref().map_or(clock::now() + IDENTIFY_TIMEOUT, |it| it.deadline);
-        let held =
-            HeldConnect { request, capabilities, unproven, keys: None, token: None, deadline };
+        let held = HeldConnect { request, capabilities, signed, keys: None, token: None, deadline };
         self.held = Some(Box::new(held));
     }
 
