@@ -1,5 +1,4 @@
-//! Additions to protocol 2: optional capabilities, and the messages that came with them. They live
-//! beside [`super::v2`], whose public enums cannot grow without breaking programs that match them.
+//! The capabilities of protocol 2, and the requests and messages beyond those of [`super::v2`].
 
 use std::net::IpAddr;
 
@@ -12,9 +11,9 @@ use super::{
     presence::PresenceRequest,
     room::{RoomRequest, parse_access},
     v2::{
-        ACCESS_CAPABILITY, ClientMessage, Connect, ErrorReply, ICE_CAPABILITY, IDENTITY_CAPABILITY,
-        MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY, ROOM_CAPABILITY, Secret,
-        ServerMessage, bad, client::strings, link_end, signal_data,
+        ACCESS_CAPABILITY, ClientMessage, Code, Connect, ErrorReply, ICE_CAPABILITY,
+        IDENTITY_CAPABILITY, MEMBERS_CAPABILITY, PRESENCE_CAPABILITY, PROBE_CAPABILITY,
+        ROOM_CAPABILITY, Secret, ServerMessage, bad, client::strings, link_end, signal_data,
     },
 };
 use crate::base::{ids::Part, vicinity::Vicinity};
@@ -28,19 +27,12 @@ pub const WAIT: &[u8] = b"{\"msg\":\"WAIT\"}\n";
 /// The error code for the clients of a chain that an operator has dropped.
 pub const CHAIN_DROPPED: &str = "CHAIN_DROPPED";
 
-/// The error code for a client without `ice` in a chain that requires encryption.
-pub const ENCRYPTION_REQUIRED: &str = "ENCRYPTION_REQUIRED";
-
-/// The error code for a client without keys in a strict chain.
-pub const IDENTITY_REQUIRED: &str = "IDENTITY_REQUIRED";
-
 /// Any request of protocol 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V2Request {
     /// A request that needs no capability. Never a CONNECT.
     Basic(ClientMessage),
-    /// A CONNECT, with the capabilities that are in effect for it, and the sides whose links need a
-    /// relay at once.
+    /// A CONNECT, with its capabilities, and the sides whose links need a relay at once.
     Connect(Box<Connect>, Capabilities, Vec<Part>),
     /// Forward `data` to the partner of a link.
     Signal { part: Part, link: u64, data: String },
@@ -63,18 +55,13 @@ pub enum V2Request {
 }
 
 impl V2Request {
-    /// Parses a request from a client at `source`. Unless HELLO has `confirmed` the capabilities
-    /// `ice` and `id`, they and their messages are treated as unknown, as an older service would
-    /// treat them.
+    /// Parses a request from a client at `source`.
     pub fn parse(
         object: &Object,
         policy: AddressPolicy,
         source: IpAddr,
-        confirmed: Capabilities,
     ) -> Result<Self, ErrorReply> {
-        if confirmed.identity
-            && let Some(request) = MemberRequest::parse(object)?
-        {
+        if let Some(request) = MemberRequest::parse(object)? {
             return Ok(Self::Member(request));
         }
         if let Some(request) = RoomRequest::parse(object)? {
@@ -82,10 +69,10 @@ impl V2Request {
         }
         Ok(match object.text("msg") {
             Some("CONNECT") => {
-                let mut caps = Capabilities::announced_in(object).unwrap_or_default();
-                caps.ice &= confirmed.ice;
-                caps.identity &= confirmed.identity && caps.ice;
-                let connect = Box::new(Connect::parse(object, policy, source, caps.ice)?);
+                // Checked first, because earlier nodes retry after some other errors.
+                let caps = Capabilities::announced_in(object).filter(|it| it.ice && it.identity);
+                let caps = caps.ok_or_else(too_old)?;
+                let connect = Box::new(Connect::parse(object, policy, source)?);
                 let is_named =
                     |part: &Part| strings(object, "relay").iter().any(|it| it == part.as_str());
                 Self::Connect(
@@ -94,15 +81,13 @@ impl V2Request {
                     [Part::Tail, Part::Head].into_iter().filter(is_named).collect(),
                 )
             }
-            Some("IDENTIFY") if confirmed.identity => {
-                Self::Identify(Box::new(Identify::parse(object)?))
-            }
+            Some("IDENTIFY") => Self::Identify(Box::new(Identify::parse(object)?)),
             Some("ACCESS") => Self::Access(parse_access(object)?),
-            Some("SIGNAL") if confirmed.ice => {
+            Some("SIGNAL") => {
                 let (part, link) = link_end(object)?;
                 Self::Signal { part, link, data: signal_data(object)? }
             }
-            Some("PATH") if confirmed.ice => {
+            Some("PATH") => {
                 let (part, link) = link_end(object)?;
                 let is_relayed = object.truth("relayed");
                 let is_relayed = is_relayed.ok_or_else(|| bad("relayed", "must be a boolean"))?;
@@ -119,23 +104,25 @@ impl V2Request {
     }
 }
 
+fn too_old() -> ErrorReply {
+    let text = "this client is too old for the service, which needs the capabilities ice and id; \
+                upgrade its EMNetChain library or program";
+    ErrorReply { code: Code::IdentityRequired, field: None, text: text.to_owned() }
+}
+
 /// The capabilities that a client announces in `caps` and that this version knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Capabilities {
     pub probe: bool,
     pub ice: bool,
     pub members: bool,
-    pub presence: bool,
     pub identity: bool,
-    pub room: bool,
     pub access: bool,
-    /// Whether the service recognises every retry of a room request. Clients do not announce this.
-    pub receipts: bool,
 }
 
 impl Capabilities {
     /// Reads the capabilities in a message. Returns `None` if `caps` is missing or is not a list of
-    /// strings. That is no error, because earlier versions ignored the field whatever its type.
+    /// strings.
     pub fn announced_in(message: &Object) -> Option<Self> {
         let Some(Value::Texts(names)) = message.get("caps") else { return None };
         let has = |capability: &str| names.iter().any(|name| name == capability);
@@ -143,11 +130,8 @@ impl Capabilities {
             probe: has(PROBE_CAPABILITY),
             ice: has(ICE_CAPABILITY),
             members: has(MEMBERS_CAPABILITY),
-            presence: has(PRESENCE_CAPABILITY) || has(MEMBERS_CAPABILITY),
             identity: has(IDENTITY_CAPABILITY),
-            room: has(ROOM_CAPABILITY) || has(IDENTITY_CAPABILITY),
             access: has(ACCESS_CAPABILITY),
-            receipts: false,
         })
     }
 
@@ -158,6 +142,7 @@ impl Capabilities {
             #[serde(flatten)]
             hello: &'a ServerMessage<'a>,
             caps: Vec<&'a str>,
+            /// Promises that the service recognises every retry of a room request.
             #[serde(skip_serializing_if = "std::ops::Not::not")]
             receipts: bool,
         }
@@ -165,24 +150,13 @@ impl Capabilities {
             self.probe.then_some(PROBE_CAPABILITY),
             self.ice.then_some(ICE_CAPABILITY),
             self.members.then_some(MEMBERS_CAPABILITY),
-            self.presence.then_some(PRESENCE_CAPABILITY),
+            self.members.then_some(PRESENCE_CAPABILITY),
             self.identity.then_some(IDENTITY_CAPABILITY),
-            self.room.then_some(ROOM_CAPABILITY),
+            self.identity.then_some(ROOM_CAPABILITY),
             self.access.then_some(ACCESS_CAPABILITY),
         ];
-        line(&Hello { hello, caps: caps.into_iter().flatten().collect(), receipts: self.receipts })
+        line(&Hello { hello, caps: caps.into_iter().flatten().collect(), receipts: self.identity })
     }
-}
-
-/// Encodes an introduction of two clients that both have the `ice` capability.
-pub fn ice_introduction(connect: &ServerMessage<'_>) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct Introduction<'a> {
-        #[serde(flatten)]
-        connect: &'a ServerMessage<'a>,
-        ice: bool,
-    }
-    line(&Introduction { connect, ice: true })
 }
 
 /// Encodes a SIGNAL for its recipient.
@@ -197,19 +171,6 @@ pub fn signal(part: Part, link: u64, data: &str, vicinity: Vicinity) -> Vec<u8> 
         near: Option<&'a str>,
     }
     line(&Forwarded { msg: "SIGNAL", part: part.as_str(), link, data, near: vicinity.as_str() })
-}
-
-/// Encodes the final ERROR for a client without `ice` whose chain requires encryption.
-pub fn encryption_required() -> Vec<u8> {
-    let text = "this chain requires encrypted links; use a client with the ice capability";
-    final_error(ENCRYPTION_REQUIRED, text)
-}
-
-/// Encodes the final ERROR for a client without keys whose chain is strict.
-pub fn identity_required() -> Vec<u8> {
-    let text = "this chain is strict, and admits only clients that sign and seal their messages; \
-                use the Rust library or the native Python package, version 0.4 or later";
-    final_error(IDENTITY_REQUIRED, text)
 }
 
 /// Encodes an ERROR after which the same request will fail again.
@@ -235,38 +196,16 @@ mod tests {
     use super::*;
     use crate::base::limits::SIGNAL_BYTES_MAX;
 
-    fn parse(fields: &str, is_ice_confirmed: bool) -> Result<V2Request, ErrorReply> {
+    fn parse(fields: &str) -> Result<V2Request, ErrorReply> {
         let object = serde_json::from_str(&format!("{{{fields}}}")).unwrap();
-        let confirmed = Capabilities { ice: is_ice_confirmed, ..Capabilities::default() };
-        V2Request::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into(), confirmed)
-    }
-
-    #[test]
-    fn only_a_confirmed_ice_client_gets_a_placeholder() {
-        let head = |head: &str, caps: &str, is_confirmed| {
-            let fields = format!(
-                r#""msg":"CONNECT","head":"{head}","tail":"203.0.113.5:2","seq":1,
-                "secret":"0123456789-_abcdefghij","caps":["{caps}"]"#
-            );
-            match parse(&fields, is_confirmed) {
-                Ok(V2Request::Connect(connect, ..)) => connect.head.0.to_string(),
-                other => format!("{:?}", other.unwrap_err().code),
-            }
-        };
-        for refused in ["10.0.0.1:1", "198.51.100.1:1", "0.0.0.0:0", "[100::7]:2"] {
-            assert_eq!(head(refused, "ice", true), "[100::]:2", "{refused}");
-            assert_eq!(head(refused, "ice", false), "BadAddress");
-            assert_eq!(head(refused, "probe", true), "BadAddress");
-        }
-        assert_eq!(head("203.0.113.5:1", "ice", true), "203.0.113.5:1");
-        assert_eq!(["here", "203.0.113.5:2"].map(|it| head(it, "ice", true)), ["BadAddress"; 2]);
+        V2Request::parse(&object, AddressPolicy::Auto, [203, 0, 113, 5].into())
     }
 
     #[test]
     fn an_invalid_field_of_a_signal_or_path_is_named() {
         let signal = |data: &str| format!(r#""msg":"SIGNAL","part":"tail","link":1,"data":{data}"#);
         let filled = |length| signal(&format!(r#""{}""#, "\\n".repeat(length)));
-        assert!(parse(&filled(SIGNAL_BYTES_MAX), true).is_ok());
+        assert!(parse(&filled(SIGNAL_BYTES_MAX)).is_ok());
         for (fields, field) in [
             (filled(SIGNAL_BYTES_MAX + 1), "data"),
             (signal("7"), "data"),
@@ -275,8 +214,7 @@ mod tests {
             (r#""msg":"PATH","part":"head","relayed":true"#.to_owned(), "link"),
             (r#""msg":"PATH","part":"head","link":1,"relayed":"yes""#.to_owned(), "relayed"),
         ] {
-            assert_eq!(parse(&fields, true).unwrap_err().field, Some(field), "{fields}");
-            assert_eq!(parse(&fields, false), Ok(V2Request::Basic(ClientMessage::Unknown)));
+            assert_eq!(parse(&fields).unwrap_err().field, Some(field), "{fields}");
         }
     }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{ChainName, Endpoint, MemberId, PeerId, Socket, is_local},
+        ids::{ChainName, Endpoint, MemberId, PeerId, Socket},
         limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
         vicinity::Vicinity,
     },
@@ -161,8 +161,7 @@ fn emnet() {
     });
 }
 
-/// An alternative address cannot direct a neighbour at a third party, and the fields of a CONNECT
-/// that enter the Raft log have a bounded size.
+/// The fields of a CONNECT that enter the Raft log have a bounded size.
 #[test]
 fn v2() {
     fuzz_port("v2", Dialect::Json, |object, policy, source| {
@@ -170,12 +169,10 @@ fn v2() {
         let json = match message {
             ClientMessage::Connect(connect) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
-                    assert_safe_to_announce(policy, source, socket);
+                    if !socket.is_placeholder() {
+                        assert_safe_to_announce(policy, source, socket);
+                    }
                 }
-                let texts = |sockets: &[Socket]| -> Vec<String> {
-                    assert!(sockets.iter().all(|socket| is_local(socket.endpoint().ip)));
-                    sockets.iter().map(ToString::to_string).collect()
-                };
                 let Connect { chain, secret, seq, name, key, data, .. } = &*connect;
                 let chain = chain.as_ref().map_or("", ChainName::shown);
                 assert!(chain.len() + name.len() + key.len() + data.len() <= 400);
@@ -183,14 +180,12 @@ fn v2() {
                     "msg": "CONNECT", "head": connect.head.0.to_string(),
                     "tail": connect.tail.0.to_string(), "secret": secret.0, "seq": seq,
                     "chain": chain, "name": name, "key": key, "data": data,
-                    "headalt": texts(&connect.head_alt), "tailalt": texts(&connect.tail_alt),
                 })
             }
             ClientMessage::Lost { part, link } => {
                 serde_json::json!({"msg": "LOST", "part": part.as_str(), "link": link})
             }
-            ClientMessage::Id
-            | ClientMessage::Leave
+            ClientMessage::Leave
             | ClientMessage::Ping
             | ClientMessage::Status
             | ClientMessage::Unknown => return None,
@@ -204,24 +199,16 @@ fn v2() {
 #[test]
 fn ice() {
     fuzz_port("ice", Dialect::Json, |object, policy, source| {
-        let confirmed = extensions::Capabilities {
-            ice: true,
-            identity: true,
-            access: true,
-            room: true,
-            ..Default::default()
-        };
-        let json = match V2Request::parse(object, policy, source, confirmed).ok()? {
-            V2Request::Connect(connect, capabilities, _) => {
+        let json = match V2Request::parse(object, policy, source).ok()? {
+            V2Request::Connect(connect, ..) => {
                 for socket in [&connect.head.0, &connect.tail.0] {
-                    match socket.is_placeholder() {
-                        true => assert!(capabilities.ice),
-                        false => assert_safe_to_announce(policy, source, socket),
+                    if !socket.is_placeholder() {
+                        assert_safe_to_announce(policy, source, socket);
                     }
                 }
                 assert_ne!(connect.head.0.endpoint(), connect.tail.0.endpoint());
                 serde_json::json!({
-                    "msg": "CONNECT", "head": connect.head.0.to_string(), "caps": ["ice"],
+                    "msg": "CONNECT", "head": connect.head.0.to_string(), "caps": ["ice", "id"],
                     "tail": connect.tail.0.to_string(), "secret": connect.secret.0, "seq": 1,
                 })
             }
