@@ -10,7 +10,7 @@ use crate::{
         log,
     },
     cluster::{ClientSessions, replication::signals::SignalRouter},
-    registry::{LinkSignal, Registry, Rules, Serial},
+    registry::{LinkSignal, Registry, Serial},
     server::{Outbox, Phase, RegistryReader, SignalForwarder},
     storage::RegistryView,
 };
@@ -23,10 +23,6 @@ pub(super) struct ServerSessions {
 }
 
 impl ClientSessions for ServerSessions {
-    fn set_rules(&self, rules: Rules) {
-        self.outbox.set_rules(rules);
-    }
-
     fn open(&self, incarnation: Incarnation) {
         self.outbox.begin(incarnation);
         log::info!("serving clients");

@@ -121,10 +121,6 @@ macro_rules! changes {
 
 // These versions bundle unrelated changes, so a comparison would not say which change it guards.
 changes! {
-    /// Marks the end of a client's handshake.
-    ends_handshakes: V8,
-    /// Marks the clients that are web pages.
-    marks_pages: V8,
     /// Stores which run of a program a removal has hit.
     remembers_removed_runs: V8,
     /// Takes a link whose path was reported as one that has worked.
@@ -147,8 +143,6 @@ changes! {
     ends_hold_downs_of_crashed: V10,
     /// Stores the id of a member that its user's new node has replaced.
     remembers_replaced_ids: V10,
-    /// Refuses a client whose only credential, the shared token, has been removed.
-    checks_shared_tokens: V12,
     /// Cuts off an obstacle before it links the sockets beside it.
     cuts_obstacles_first: V12,
     /// Holds no link down whose client had lost its session.

@@ -4,7 +4,7 @@
 //! The service, the simulator and the cluster tests all run this loop. Every `select!` in it is
 //! biased, so that a simulated seed replays.
 
-use std::{future::pending, pin::pin};
+use std::pin::pin;
 
 use tokio::sync::{mpsc, watch};
 
@@ -17,14 +17,11 @@ use super::{
 use crate::{
     base::ids::Incarnation,
     cluster::replication::proposer::ProposerError,
-    registry::{Policy, Registry, Rules, queue::Queued},
+    registry::{Policy, queue::Queued},
 };
 
 /// The client sessions of an instance, as far as its [`MainLoop`] controls them.
 pub trait ClientSessions: Sync {
-    /// Sets the rules version in force, which limits the commands that sessions may propose.
-    fn set_rules(&self, rules: Rules);
-
     /// An incarnation has begun, and new sessions belong to it.
     fn open(&self, incarnation: Incarnation);
 
@@ -67,30 +64,10 @@ impl<S: ClientSessions> MainLoop<S> {
     /// # Errors
     /// If this instance cannot join the cluster or is fenced, or Raft stops.
     pub async fn run(self, mut queue: mpsc::Receiver<Queued>) -> Result<(), ClusterError> {
-        let upgrading = async {
-            let mut rules = Rules::FIRST;
-            while rules < Rules::NEWEST {
-                rules = self.wait_for_rules(Rules(rules.0 + 1)).await;
-                self.sessions.set_rules(rules);
-            }
-            pending().await
-        };
         tokio::select! {
             biased;
-            never = upgrading => never,
             reason = self.cluster.wait_fenced() => Err(reason.into()),
             served = self.join_and_serve(&mut queue) => served,
-        }
-    }
-
-    /// Waits until these rules or newer rules are in force here, and returns them.
-    async fn wait_for_rules(&self, wanted: Rules) -> Rules {
-        loop {
-            let rules = self.cluster.view().read(Registry::rules);
-            if rules >= wanted {
-                return rules;
-            }
-            self.cluster.ticker.next().await;
         }
     }
 
@@ -102,7 +79,6 @@ impl<S: ClientSessions> MainLoop<S> {
             joined = self.join() => joined?,
         }
         while let Some(active) = self.begin_incarnation(queue).await? {
-            self.sessions.set_rules(self.cluster.view().read(Registry::rules));
             self.sessions.open(active.incarnation);
             self.progress.send_replace(String::new());
             let reason = tokio::select! {

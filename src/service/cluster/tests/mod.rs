@@ -445,8 +445,6 @@ async fn live(
 struct RecordedSessions(watch::Sender<(Option<Incarnation>, &'static str)>);
 
 impl ClientSessions for RecordedSessions {
-    fn set_rules(&self, _: Rules) {}
-
     fn open(&self, incarnation: Incarnation) {
         self.0.send_modify(|shown| shown.0 = Some(incarnation));
     }
