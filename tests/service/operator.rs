@@ -14,6 +14,7 @@ use crate::support::{
     Client, Finish as _, Member, Service,
     cluster::tls_flags,
     eventually,
+    identity::identified,
     operator::run,
     proofs::{make_certificate, write_token},
 };
@@ -148,7 +149,7 @@ fn a_policy_that_would_refuse_connected_clients_prints_a_warning() {
             "msg": "CONNECT", "head": Member(number).head(), "tail": Member(number).tail(),
             "v": 2, "secret": format!("{number:022}"), "seq": seq, "chain": "red",
         });
-        let mut client = Client::say(service.chain(), format!("{connect}\n"));
+        let mut client = Client::say(service.chain(), identified(&connect));
         let [_hello, reply] = [(); 2].map(|()| client.object());
         (client, reply)
     };
@@ -158,8 +159,8 @@ fn a_policy_that_would_refuse_connected_clients_prints_a_warning() {
         (["change", "red", "--token-file", "none"], None),
         (["change", "red", "--max", "1"], Some("CHAIN_FULL")),
         (["change", "red", "--max", "2"], None),
-        (["change", "red", "--require-encryption", "true"], Some("ENCRYPTION_REQUIRED")),
-        (["change", "red", "--strict", "yes"], Some("IDENTITY_REQUIRED")),
+        (["change", "red", "--require-encryption", "true"], None),
+        (["change", "red", "--strict", "yes"], None),
         (["change", "red", "--token-file", token], Some("BAD_TOKEN")),
         (["create", "empty", "--token-file", token], None),
     ] {
