@@ -1,4 +1,4 @@
-//! A client's keys and certificates, written from `proto-docs/protocol/identity.md` alone.
+//! A raw client's keys and certificates, written from `proto-docs/protocol/identity.md` alone.
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::{
@@ -20,6 +20,25 @@ fn text(bytes: impl AsRef<[u8]>) -> String {
 
 fn bytes(text: &Value) -> Vec<u8> {
     BASE64_URL_SAFE_NO_PAD.decode(text.as_str().unwrap()).unwrap()
+}
+
+/// Returns the lines with which a raw client joins: this CONNECT with the capabilities `ice` and
+/// `id` added, and its IDENTIFY. The keys follow from the secret, and refuse direct links.
+pub fn identified(connect: &Value) -> String {
+    let mut connect = connect.clone();
+    let mut caps = connect["caps"].as_array().cloned().unwrap_or_default();
+    caps.extend(["ice", "id"].map(Value::from));
+    connect["caps"] = caps.into();
+    format!("{connect}\n{}\n", identify_for(&connect))
+}
+
+/// Returns the IDENTIFY for a CONNECT, with keys that follow from its secret.
+pub fn identify_for(connect: &Value) -> Value {
+    let secret = connect["secret"].as_str().unwrap();
+    let chain = connect["chain"].as_str().filter(|name| *name != "default").unwrap_or_default();
+    let number = *digest(&SHA256, secret.as_bytes()).as_ref().first_chunk().unwrap();
+    let keys = TestKeys::new(u64::from_be_bytes(number), false);
+    keys.identify(chain, secret, connect["seq"].as_u64().unwrap())
 }
 
 impl TestKeys {

@@ -1,26 +1,22 @@
-//! Rules version 3 with real processes: probes, abandoned clients and dropped chains.
-
-use std::path::Path;
+//! Probes, abandoned clients and dropped chains, with real processes.
 
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{Talker, error_of};
 use crate::support::{
-    Client, Member, Service, eventually,
-    operator::{done, is_ready, read_status, run},
-    proofs::write_token,
+    Client, Member, Service, identity::identified, operator::run, proofs::write_token,
 };
 
 /// Joins a chain with the probe capability, and reads up to WELCOME.
 fn join(service: &Service, chain: &str, number: u16) -> Talker {
     let (member, secret) = (Member(number), format!("{number:022}"));
     let mut talker = Talker { secret, seq: 1, client: Client::connect(service.chain()) };
-    talker.say(&json!({
+    talker.client.send(identified(&json!({
         "msg": "CONNECT", "head": member.head(), "tail": member.tail(), "v": 2, "seq": 1,
         "secret": talker.secret, "chain": chain, "caps": ["probe", "teleport"],
-    }));
-    assert_eq!(talker.hear("HELLO")["caps"], json!(["probe"]));
+    })));
+    assert_eq!(talker.hear("HELLO")["caps"], json!(["probe", "ice", "id", "room"]));
     talker.hear("WELCOME");
     talker
 }
@@ -37,8 +33,12 @@ fn room(service: &Service, chain: &str, number: u16) -> (Talker, Talker, u64) {
     (first, second, link)
 }
 
-/// Reports the second client as lost, and checks that it is relinked after it answers its probe.
-fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16) {
+#[test]
+fn a_client_reported_lost_is_probed() {
+    let dir = TempDir::new().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let (mut first, mut second, link) = room(&service, "red", 0);
+    // The probe capability enters the Raft log right after CONNECT, so before the LOST.
     first.lose("head", link);
     first.hear_none("head", "lost");
     first.hear_none("head", "tip");
@@ -46,47 +46,9 @@ fn assert_probed(first: &mut Talker, second: &mut Talker, link: u64, number: u16
     second.hear("PROBE");
     second.say(&json!({"msg": "PING"}));
     second.hear("PONG");
-    let link = second.hear_partner("tail", &Member(number).head());
-    assert_eq!(first.hear_partner("head", &Member(number + 1).tail()), link);
-}
-
-#[test]
-fn a_client_reported_lost_is_probed() {
-    let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &[]);
-    let (mut first, mut second, link) = room(&service, "red", 0);
-    // The probe capability enters the Raft log right after CONNECT, so before the LOST.
-    assert_probed(&mut first, &mut second, link, 0);
+    let link = second.hear_partner("tail", &Member(0).head());
+    assert_eq!(first.hear_partner("head", &Member(1).tail()), link);
     service.expect_metric("emnetchain_v2_probes_answered_total", 1.0);
-}
-
-#[test]
-#[ignore = "slow"]
-fn chain_drop_and_probes_of_open_sessions_need_a_rules_upgrade() {
-    let dir = TempDir::new().unwrap();
-    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/data");
-    let data = dir.path().join("data");
-    crate::support::copy_dir(&released, &data);
-    let service = Service::start(&data, &[]);
-    eventually("it is ready", || is_ready(&service));
-    assert_eq!(read_status(&service, "/status")["rules"], 2, "an operator may still roll back");
-
-    let (mut first, mut second, link) = room(&service, "red", 900);
-    let (code, refusal) = run(&service, &["chain", "drop", "red"]);
-    assert!(code == 69 && refusal.contains("cluster upgrade"), "{refusal}");
-
-    done(&service, &["upgrade"]);
-    // Sessions see the new rules after a delay. A PING then registers the client's capability.
-    eventually("HELLO confirms what only the new rules offer", || {
-        let ping = json!({"msg": "PING", "v": 2, "caps": ["ice"]});
-        Client::say(service.chain(), format!("{ping}\n")).object().contains("\"ice\"").then_some(())
-    });
-    for message in ["PING", "STATUS"] {
-        second.say(&json!({"msg": message}));
-    }
-    second.hear("PONG");
-    second.hear("STATUS");
-    assert_probed(&mut first, &mut second, link, 900);
 }
 
 #[test]

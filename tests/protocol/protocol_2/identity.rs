@@ -9,10 +9,10 @@ struct Visitor {
     reply: Value,
 }
 
-fn connect(chain: &str, number: u16, seq: u64, caps: &[&str]) -> Value {
+fn connect(chain: &str, number: u16, seq: u64) -> Value {
     json!({
         "msg": "CONNECT", "head": Member(number).head(), "tail": Member(number).tail(), "v": 2,
-        "secret": format!("{number:022}"), "seq": seq, "chain": chain, "caps": caps,
+        "secret": format!("{number:022}"), "seq": seq, "chain": chain, "caps": ["ice", "id"],
     })
 }
 
@@ -22,23 +22,17 @@ impl Visitor {
         let text: String = messages.iter().map(|message| format!("{message}\n")).collect();
         let client = Client::say(service.chain(), text);
         let mut talker = Talker { secret: String::new(), seq: 0, client };
-        let mut caps = messages[0]["caps"].as_array().unwrap().clone();
-        caps.extend(caps.contains(&json!("id")).then(|| json!("room")));
-        assert_eq!(talker.hear("HELLO")["caps"], json!(caps));
+        assert_eq!(talker.hear("HELLO")["caps"], json!(["ice", "id", "room"]));
         Self { reply: talker.hear_any(), talker }
     }
 
     fn with(service: &Service, chain: &str, number: u16, seq: u64, keys: &TestKeys) -> Self {
         let identify = keys.identify(chain, &format!("{number:022}"), seq);
-        Self::saying(service, &[connect(chain, number, seq, &["ice", "id"]), identify])
+        Self::saying(service, &[connect(chain, number, seq), identify])
     }
 
     fn join(service: &Service, chain: &str, number: u16) -> Self {
         Self::with(service, chain, number, 1, &TestKeys::new(number.into(), true))
-    }
-
-    fn keyless(service: &Service, chain: &str, number: u16, seq: u64) -> Self {
-        Self::saying(service, &[connect(chain, number, seq, &["ice"])])
     }
 
     fn id(&self) -> Value {
@@ -85,7 +79,7 @@ fn all_instances_certify_with_one_key_and_connect_any_two_members() {
     let issuer = a.reply["issuer"].clone();
     for (number, visitor) in (1..).zip([&a, &b, &c]) {
         TestKeys::new(number, true).assert_certified(&visitor.reply, &issuer, "blue");
-        assert_eq!([&visitor.reply["issuer"], &visitor.reply["strict"]], [&issuer, &json!(false)]);
+        assert_eq!([&visitor.reply["issuer"], &visitor.reply["strict"]], [&issuer, &json!(true)]);
     }
     TestKeys::new(1, true).assert_certified(&c.key_of(&a.id()), &issuer, "blue");
     c.signal(&a.id(), "offer");
@@ -103,27 +97,24 @@ fn all_instances_certify_with_one_key_and_connect_any_two_members() {
 fn member_keys_can_be_replaced_and_survive_a_service_restart() {
     let (service, _dir) = service(&["--member-list", "off"]);
     let (a, b) = (Visitor::join(&service, "blue", 1), Visitor::join(&service, "blue", 2));
-    let others = [Visitor::keyless(&service, "blue", 3, 1), Visitor::join(&service, "red", 4)];
+    let stranger = Visitor::join(&service, "red", 4);
     let (issuer, [old, new]) = (&a.reply["issuer"], [2, 20].map(|it| TestKeys::new(it, true)));
-    assert_eq!(others[0].reply.get("certificate"), None);
     let service = service.kill_and_restart();
 
     let mut a = Visitor::with(&service, "blue", 1, 2, &TestKeys::new(1, true));
-    let nodes = [b.id(), others[0].id(), others[1].id(), json!("n99999")];
+    let nodes = [b.id(), stranger.id(), json!("n99999")];
     let before =
         old.assert_certified(&a.ask(&json!({"msg": "KEYS", "nodes": nodes})), issuer, "blue");
-    for (node, why) in nodes[1..].iter().zip(["keyless", "gone", "unassigned"]) {
+    for (node, why) in nodes[1..].iter().zip(["gone", "unassigned"]) {
         assert_eq!(a.hear(), json!({"msg": "KEY", "node": node, "why": why}));
     }
     let rebound = Visitor::with(&service, "blue", 2, 2, &new);
     assert!(new.assert_certified(&rebound.reply, issuer, "blue") >= before);
     new.assert_certified(&a.key_of(&b.id()), issuer, "blue");
     assert_eq!(a.ask(&json!({"msg": "PEERS"}))["nodes"], json!([]), "the list is off");
-    let _rolled_back = Visitor::keyless(&service, "blue", 2, 3);
-    assert_eq!(a.key_of(&b.id())["why"], "keyless");
 
     // A second CONNECT on the same session gets a certificate too.
-    a.talker.say(&connect("blue", 1, 3, &["ice", "id"]));
+    a.talker.say(&connect("blue", 1, 3));
     let welcome = a.ask(&TestKeys::new(1, true).identify("blue", &format!("{:022}", 1), 3));
     TestKeys::new(1, true).assert_certified(&welcome, issuer, "blue");
 }
@@ -132,7 +123,7 @@ fn member_keys_can_be_replaced_and_survive_a_service_restart() {
 fn a_client_joins_only_with_the_proof_for_its_own_connect() {
     let (service, _dir) = service(&[]);
     let (keys, secret) = (TestKeys::new(1, true), format!("{:022}", 1));
-    let first = connect("blue", 1, 5, &["ice", "id"]);
+    let first = connect("blue", 1, 5);
     let changed = |field: &str, value: Value| {
         let mut identify = keys.identify("blue", &secret, 5);
         identify[field] = value;
@@ -164,9 +155,9 @@ fn signals_and_relay_grants_need_members_of_one_chain_allowing_direct_links() {
     let (service, _dir) = service(&[]);
     let (mut a, mut b) = (Visitor::join(&service, "blue", 1), Visitor::join(&service, "blue", 2));
     let mut private = Visitor::with(&service, "blue", 3, 1, &TestKeys::new(3, false));
-    let others = [Visitor::keyless(&service, "blue", 4, 1), Visitor::join(&service, "red", 5)];
+    let stranger = Visitor::join(&service, "red", 5);
     let relay = |node: Value| json!({"msg": "RELAY", "node": node});
-    for node in [a.id(), private.id(), others[0].id(), others[1].id(), json!("n99999")] {
+    for node in [a.id(), private.id(), stranger.id(), json!("n99999")] {
         a.signal(&node, "x");
         assert_eq!(
             a.ask(&relay(node.clone())),
@@ -175,9 +166,9 @@ fn signals_and_relay_grants_need_members_of_one_chain_allowing_direct_links() {
     }
     private.signal(&a.id(), "x");
     private.ping();
-    service.expect_metric(r#"emnetchain_member_signals_total{outcome="unknown"}"#, 6.0);
+    service.expect_metric(r#"emnetchain_member_signals_total{outcome="unknown"}"#, 5.0);
     let peers = a.ask(&json!({"msg": "PEERS"}));
-    assert_eq!(peers, json!({"msg": "PEERS", "nodes": [b.id()], "count": 4}));
+    assert_eq!(peers, json!({"msg": "PEERS", "nodes": [b.id()], "count": 3}));
 
     let (ours, theirs) = (a.ask(&relay(b.id())), b.ask(&relay(a.id())));
     let end = |user: &Value| user.as_str().unwrap().split_once(':').unwrap().1.to_owned();
@@ -237,7 +228,7 @@ fn signals_to_a_member_that_does_not_read_are_dropped_and_its_session_stays_open
 }
 
 #[test]
-fn a_strict_chain_admits_only_clients_with_keys_and_says_strict() {
+fn a_strict_chain_admits_only_clients_with_keys_and_shows_them() {
     let (service, _dir) = service(&[]);
     let chain = |words: &[&str]| run(&service, &[&["chain"], words].concat());
     let (code, said) = chain(&["create", "default", "--strict", "yes"]);
@@ -247,8 +238,6 @@ fn a_strict_chain_admits_only_clients_with_keys_and_says_strict() {
     let (code, said) = chain(&["change", "default", "--legacy", "yes"]);
     assert!(code != 0 && said.contains("legacy clients have no keys"), "{said}");
 
-    let error = Visitor::keyless(&service, "", 1, 1).reply;
-    assert_eq!([&error["code"], &error["retry"]], [&json!("IDENTITY_REQUIRED"), &json!(false)]);
     let _legacy = Client::say(service.chain(), Member(2).connect());
     service.expect_metric(r#"emnetchain_rejected_total{reason="bad_token"}"#, 1.0);
     let (admitted, keys) = (Visitor::join(&service, "", 3), TestKeys::new(3, true));
@@ -257,7 +246,4 @@ fn a_strict_chain_admits_only_clients_with_keys_and_says_strict() {
     let serial = &shown["window"][0]["serial"];
     assert_eq!(shown["keys"], json!([{"serial": serial, "key": keys.key(), "direct_links": true}]));
     assert!(chain(&["show", "default", "--json"]).1.contains(&keys.key()));
-
-    assert_eq!(chain(&["change", "default", "--strict", "no"]).0, 0);
-    assert_eq!(Visitor::keyless(&service, "", 1, 1).reply["msg"], "WELCOME");
 }

@@ -26,6 +26,7 @@ use crate::support::{
     crowd::{Crowd, UNHURRIED},
     eventually,
     history::History,
+    identity::identified,
     links::Links,
     site::{Door, Lost, Place},
 };
@@ -117,9 +118,16 @@ impl Drop for Alarm<'_> {
     }
 }
 
-/// One chain, and the responses that its clients have received.
+/// The protocol of a chain's clients.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    PlainJson,
+    Protocol2,
+}
+
+/// One chain of the default room, and the responses that its clients have received.
 struct Chain<'a> {
-    name: &'static str,
+    kind: Kind,
     door: &'a Instances,
     history: &'a History,
     links: Mutex<Links>,
@@ -130,9 +138,9 @@ struct Chain<'a> {
 }
 
 impl<'a> Chain<'a> {
-    fn new(name: &'static str, door: &'a Instances, history: &'a History) -> Self {
+    fn new(kind: Kind, door: &'a Instances, history: &'a History) -> Self {
         let (links, talkers, active) = (Mutex::default(), Mutex::default(), AtomicUsize::new(0));
-        Self { name, door, history, links, talkers, active }
+        Self { kind, door, history, links, talkers, active }
     }
 
     fn links(&self) -> MutexGuard<'_, Links> {
@@ -166,10 +174,10 @@ impl<'a> Chain<'a> {
         let (client, sockets) = (usize::from(member.0), [member.tail(), member.head()]);
         let connect = json!({
             "msg": "CONNECT", "head": sockets[1], "tail": sockets[0], "v": 2,
-            "secret": format!("{client:022}"), "seq": seq, "chain": self.name,
+            "secret": format!("{client:022}"), "seq": seq,
         });
         self.links().connects(client, seq, sockets.clone());
-        (&stream).write_all(format!("{connect}\n").as_bytes()).map_err(|e| lost(&e))?;
+        (&stream).write_all(identified(&connect).as_bytes()).map_err(|e| lost(&e))?;
         let (mut is_known, mut is_first) = (false, false);
         let mut knows = [false, is_last];
         for line in BufReader::new(&stream).lines() {
@@ -202,17 +210,10 @@ impl<'a> Chain<'a> {
     }
 
     /// Joins clients one after the other, until `enough` is set.
-    fn work(
-        &self,
-        crowd: &Crowd<'_>,
-        chance: &mut TestRng,
-        joined: &AtomicUsize,
-        enough: &AtomicBool,
-    ) {
+    fn work(&self, crowd: &Crowd<'_>, joined: &AtomicUsize, enough: &AtomicBool) {
         let _alarm = Alarm(self.door);
         while !enough.load(Ordering::SeqCst) {
-            // Plain JSON clients can join only the unnamed chain.
-            if self.name.is_empty() && chance.percent(50) {
+            if self.kind == Kind::PlainJson {
                 crowd.join();
             } else {
                 self.join(crowd.newcomer(), false);
@@ -257,16 +258,19 @@ fn joins_form_one_consistent_chain_while_instances_are_killed() {
     let histories = [History::default(), History::default()];
     // The crowd assigns the socket addresses of all clients, and runs the plain JSON clients.
     let crowd = Crowd::new(&door, &histories[0]);
-    let chains = [Chain::new("", &door, &histories[0]), Chain::new("blue", &door, &histories[1])];
+    let chains = [
+        Chain::new(Kind::PlainJson, &door, &histories[0]),
+        Chain::new(Kind::Protocol2, &door, &histories[1]),
+    ];
     let (joined, enough) = (AtomicUsize::new(0), AtomicBool::new(false));
     let (began, mut kills) = (clock::now(), 0);
     thread::scope(|scope| {
         let _alarm = Alarm(&door);
         for chain in &chains {
             chain.active.store(WORKERS, Ordering::SeqCst);
-            for mut chance in std::iter::repeat_with(|| chance.fork()).take(WORKERS) {
+            for _ in 0..WORKERS {
                 let (crowd, joined, enough) = (&crowd, &joined, &enough);
-                scope.spawn(move || chain.work(crowd, &mut chance, joined, enough));
+                scope.spawn(move || chain.work(crowd, joined, enough));
             }
         }
         while joined.load(Ordering::SeqCst) < wanted() || kills < KILLS_MIN {

@@ -26,7 +26,7 @@ fn connect(number: u16, chain: &str, data: &str) -> Value {
 impl Reader {
     fn join(service: &Service, number: u16, chain: &str, data: &str) -> Self {
         let mut reader = Self { client: Client::connect(service.chain()), node: String::new() };
-        reader.say(&connect(number, chain, data));
+        reader.client.send(identified(&connect(number, chain, data)));
         reader.node = reader.next_of(&["WELCOME"])["node"].as_str().unwrap().to_owned();
         reader
     }
@@ -140,7 +140,7 @@ fn a_subscriber_that_falls_behind_is_told_and_starts_over() {
         for seq in 2..=20 {
             let mut request = connect(number, "blue", &seq.to_string());
             request["seq"] = json!(seq);
-            other.say(&request);
+            other.client.send(identified(&request));
         }
         (2..=20).for_each(|_| drop(other.next_of(&["WELCOME"])));
         other
@@ -187,7 +187,7 @@ fn only_the_clients_of_a_chain_read_its_list() {
     assert_eq!(red.page().nodes(), [&third.node]);
 
     // A session loses its subscription when it joins another chain.
-    blue.say(&connect(4, "green", ""));
+    blue.client.send(identified(&connect(4, "green", "")));
     blue.next_of(&["WELCOME"]);
     second.leave();
     let page = blue.page();
@@ -197,7 +197,7 @@ fn only_the_clients_of_a_chain_read_its_list() {
     let token = dir.path().join("token");
     write_token(&token, "open-sesame");
     rule(&service, &["chain", "create", "red", "--token-file", token.to_str().unwrap()]);
-    let requests = format!("{}\n{{\"msg\":\"MEMBERS\"}}\n", connect(5, "red", ""));
+    let requests = identified(&connect(5, "red", "")) + "{\"msg\":\"MEMBERS\"}\n";
     let said = Client::say(service.chain(), requests).rest();
     assert!(
         said.contains("BAD_TOKEN") && !said.contains("node") && !said.contains("host"),

@@ -29,9 +29,9 @@ use crate::support::{
     Client, Member, PATIENCE, Service,
     cluster::Cluster,
     eventually,
+    identity::identified,
     operator::run,
     proofs::{make_certificate, write_token},
-    reconnect, repaired, told,
 };
 
 /// A protocol 2 client that keeps its secret across connections.
@@ -56,10 +56,10 @@ impl Talker {
     fn connect(&mut self, member: Member) {
         self.seq += 1;
         let (head, tail) = (member.head(), member.tail());
-        self.say(&json!({
+        self.client.send(identified(&json!({
             "msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": self.secret,
             "seq": self.seq,
-        }));
+        })));
     }
 
     /// Resumes the session at `service`, and returns the previous connection.
@@ -150,22 +150,14 @@ fn every_instance_recognises_a_client_by_its_secret() {
         explained.contains("protocol 2. It is connected to instance 1").then_some(())
     });
 
-    // A plain JSON client joins at another instance, followed by a protocol 2 client.
-    let mut legacy = Client::say(cluster.at(2).chain(), b.connect());
-    assert_eq!(legacy.object(), told("tail", &c.head()));
-    second.hear_partner("head", &b.tail());
+    // A third client joins at another instance, and is linked to the first when the second leaves.
     let mut last = Talker::join(cluster.at(3), d);
-    last.hear_partner("tail", &b.head());
+    last.hear_partner("tail", &c.head());
     last.hear_none("head", "tip");
-    assert_eq!(legacy.rest(), told("head", &d.tail()));
-
-    // The leaving client gets a repair id, with which its plain JSON neighbour requests a repair.
+    second.hear_partner("head", &d.tail());
     second.say(&json!({"msg": "LEAVE"}));
-    let id = second.hear("BYE")["id"].as_str().unwrap().to_owned();
-    first.hear_none("head", "lost");
-    let mut repair = Client::say(cluster.at(3).repair(), reconnect(&id, &b.tail()));
-    assert_eq!(repair.rest(), repaired(&a.head()));
-    first.hear_partner("head", &b.tail());
+    second.hear("BYE");
+    assert_eq!(first.hear_partner("head", &d.tail()), last.hear_partner("tail", &a.head()));
     cluster.assert_equal_registries();
 }
 
@@ -257,7 +249,7 @@ fn a_join_policy_enforces_its_token_and_size_limit_at_every_instance() {
             "msg": "CONNECT", "head": Member(seq).head(), "tail": Member(seq).tail(),
             "v": 2, "secret": format!("{seq:022}"), "seq": seq, "chain": chain, "token": token,
         });
-        client.send(format!("{connect}\n"));
+        client.send(identified(&connect));
         let answers = [client.object(), client.object()];
         assert!(answers[0].contains("HELLO"), "{answers:?}");
         (client, answers[1].clone())

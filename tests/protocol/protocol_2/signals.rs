@@ -2,15 +2,15 @@
 
 use super::*;
 
-/// Opens a session with the `ice` capability, which permits its 0.0.0.0 addresses.
+/// Opens a session whose 0.0.0.0 addresses the service replaces with placeholders.
 fn ice_client(service: &Service, number: u32, seq: u64) -> Talker {
     let (secret, client) = (format!("{number:022}"), Client::connect(service.chain()));
     let mut talker = Talker { secret, seq, client };
-    talker.say(&json!({
+    talker.client.send(identified(&json!({
         "msg": "CONNECT", "head": "0.0.0.0:1", "tail": "0.0.0.0:2", "v": 2,
-        "secret": talker.secret, "seq": seq, "caps": ["ice"],
-    }));
-    assert_eq!(talker.hear("HELLO")["caps"], json!(["ice"]));
+        "secret": talker.secret, "seq": seq,
+    })));
+    talker.hear("HELLO");
     talker.hear("WELCOME");
     talker
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use tungstenite::{Message, WebSocket, client::IntoClientRequest as _};
 
 use super::Talker;
-use crate::support::{Client, Finish as _, Member, PATIENCE, Service};
+use crate::support::{Client, Finish as _, Member, PATIENCE, Service, identity::identified};
 
 type Page = WebSocket<TcpStream>;
 
@@ -66,7 +66,7 @@ fn a_web_page_joins_with_a_connect_split_across_frames() {
     let (head, tail, secret) = (Member(1).head(), Member(1).tail(), "s".repeat(22));
     let connect =
         json!({"msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": secret, "seq": 1});
-    let connect = format!("{connect}\n");
+    let connect = identified(&connect);
     page.send(Message::text(&connect[..9])).unwrap();
     page.send(Message::Ping("alive".into())).unwrap();
     assert_eq!(page.read().unwrap(), Message::Pong("alive".into()));
@@ -136,12 +136,13 @@ fn x_forwarded_for_is_accepted_only_from_a_listed_proxy() {
     assert_eq!(hello["seen"], "192.0.2.7");
     assert_eq!(hello["servers"], json!(["wss://a.example:443/b"]));
     // Only a local client may announce a loopback address.
-    let connect = r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2}"#;
-    page.send(Message::text(
-        connect.replace('}', r#","seq":1,"secret":"ssssssssssssssssssssss"}"#),
-    ))
-    .unwrap();
-    assert_eq!(hear(&mut page, 1)[0]["code"], "BAD_ADDRESS");
+    let connect = json!({
+        "msg": "CONNECT", "head": "127.0.0.1:1", "tail": "127.0.0.1:2", "v": 2, "seq": 1,
+        "secret": "s".repeat(22),
+    });
+    page.send(Message::text(identified(&connect))).unwrap();
+    assert_eq!(hear(&mut page, 1)[0]["msg"], "WELCOME");
+    service.expect_metric("emnetchain_v2_unverified_total", 1.0);
 }
 
 #[test]
