@@ -21,6 +21,7 @@ use crate::{
     support::{
         backend::{keys_file, sign},
         eventually,
+        identity::identified,
     },
 };
 
@@ -45,7 +46,8 @@ async fn play(number: u32, pool: String, instances: Vec<SocketAddr>, rooms: Room
             "msg": "CONNECT", "v": 2, "head": socket(1), "tail": socket(2), "key": "one-run",
             "secret": format!("{number:022}"), "seq": seq, "chain": room, "caps": ["access"],
         });
-        let request = format!("{connect}\n{}\n", json!({"msg": "ACCESS", "token": token}));
+        let request =
+            format!("{}{}\n", identified(&connect), json!({"msg": "ACCESS", "token": token}));
         let _ = stream.write_all(request.as_bytes()).await;
         let mut lines = BufReader::new(stream).lines();
         while let Ok(Some(line)) = lines.next_line().await {

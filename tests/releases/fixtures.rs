@@ -12,8 +12,8 @@ use tempfile::TempDir;
 use crate::{
     Version::{self, Current, Released},
     support::{
-        Client, Finish as _, Member, Service, copy_dir, eventually, operator::read_status,
-        process::Terminal, reconnect, repaired, told,
+        Client, Finish as _, Member, Service, copy_dir, eventually, identity::identified,
+        operator::read_status, process::Terminal, reconnect, repaired, told,
     },
 };
 
@@ -145,9 +145,9 @@ fn connect(service: &Service, secret: u8) -> Client {
     let connect = serde_json::json!({
         "msg": "CONNECT", "head": format!("127.0.0.{secret}:3000"),
         "tail": format!("127.0.0.{secret}:3001"), "v": 2, "seq": 2,
-        "secret": format!("{secret:022}"), "chain": "game", "caps": ["members", "room"],
+        "secret": format!("{secret:022}"), "chain": "game", "caps": ["members"],
     });
-    Client::say(service.chain(), format!("{connect}\n"))
+    Client::say(service.chain(), identified(&connect))
 }
 
 #[test]

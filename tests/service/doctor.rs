@@ -14,6 +14,7 @@ use tempfile::TempDir;
 
 use crate::support::{
     Client, Finish as _, Service, eventually,
+    identity::identified,
     operator::{is_ready, run},
     proofs::{make_certificate, write_token},
 };
@@ -70,9 +71,11 @@ fn url(service: &Service, pattern: &str) -> String {
 fn a_healthy_service_passes_and_its_members_notice_nothing() {
     let dir = TempDir::new().unwrap();
     let service = start(dir.path(), &[]);
-    let join = r#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2","v":2,"seq":1,"#;
-    let mut member =
-        Client::say(service.chain(), format!("{join}\"secret\":\"{}\"}}\n", "s".repeat(22)));
+    let join = serde_json::json!({
+        "msg": "CONNECT", "head": "127.0.0.1:1", "tail": "127.0.0.1:2", "v": 2, "seq": 1,
+        "secret": "s".repeat(22),
+    });
+    let mut member = Client::say(service.chain(), identified(&join));
     (0..4).for_each(|_| drop(member.object())); // HELLO, WELCOME and both sockets
     member.hear_for(crate::support::SILENCE);
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{Client, Member, Service, eventually};
+use crate::support::{Client, Member, Service, eventually, identity::identified};
 
 /// A protocol 2 session that skips the messages that it does not wait for.
 struct Asker {
@@ -14,12 +14,15 @@ impl Asker {
     /// `seq` is also sent as the member data, so a higher `seq` looks like a restarted program.
     fn join(service: &Service, number: u16, chain: &str, seq: u64) -> Self {
         let mut asker = Self { client: Client::connect(service.chain()), node: Value::Null };
-        asker.say(&json!({
+        asker.client.send(identified(&json!({
             "msg": "CONNECT", "head": Member(number).head(), "tail": Member(number).tail(), "v": 2,
             "secret": format!("{number:022}"), "seq": seq, "data": seq.to_string(), "chain": chain,
-            "caps": ["presence"],
-        }));
-        assert_eq!(asker.next("HELLO")["caps"], json!(["presence"]));
+            "caps": ["members"],
+        })));
+        assert_eq!(
+            asker.next("HELLO")["caps"],
+            json!(["ice", "members", "presence", "id", "room"])
+        );
         asker.node = asker.next("WELCOME")["node"].clone();
         asker
     }

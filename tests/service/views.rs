@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::{
-    Client, Finish as _, Member, Service, chain, cluster, eventually, reconnect, repaired,
+    Client, Finish as _, Member, Service, chain, cluster, eventually, identity::identified,
+    reconnect, repaired,
 };
 
 fn run(service: &Service, words: &[&str]) -> Output {
@@ -122,7 +123,7 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
     });
 }
 
-/// The chain has two protocol 2 clients, the second disconnected, followed by a plain JSON client.
+/// The room has two protocol 2 clients, the second disconnected, and a plain JSON client.
 #[test]
 fn views_show_the_details_of_protocol_2_clients() {
     let dir = TempDir::new().unwrap();
@@ -135,7 +136,7 @@ fn views_show_the_details_of_protocol_2_clients() {
             "msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": format!("{at:022}"),
             "seq": 1, "name": name,
         });
-        client.send(format!("{connect}\n"));
+        client.send(identified(&connect));
         let words = [(); 4].map(|()| serde_json::from_str::<Value>(&client.object()).unwrap());
         (client, words[2]["link"].as_u64().unwrap())
     };
@@ -143,8 +144,8 @@ fn views_show_the_details_of_protocol_2_clients() {
     // This name has the maximum length. Printed raw, it would clear the screen and reverse text.
     let long = "x".repeat(22);
     let (second, link) = sign_in(1, &format!("\u{1b}[2J\u{202e}<b>{long}"));
-    let mut third = Client::say(service.chain(), members[2].connect());
-    third.object();
+    let _third = Client::say(service.chain(), members[2].connect());
+    wait_for_clients(&service, 3);
     drop(second);
     let page = eventually("one is away", || {
         Some(ask(&service, &["chain", "show"])).filter(|page| page.contains("  disconnected"))
@@ -153,8 +154,7 @@ fn views_show_the_details_of_protocol_2_clients() {
     let [first, second, third] = [0, 1, 2].map(|at| &all["window"][at]);
     assert_eq!(third.get("account"), None, "a legacy one looks as before");
     let [ada, away, legacy] = [first, second, third].map(|client| format!("n{}", client["serial"]));
-    let summary =
-        format!("room default: 3 clients, 2 links, 0 broken; the host is ada ({ada})\n\n");
+    let summary = format!("room default: 3 clients, 1 link, 0 broken; the host is ada ({ada})\n\n");
     assert!(page.starts_with(&summary) && page.lines().count() == 6, "one table: {page}");
     let rows = rows(&page, "ID");
     assert_eq!(rows[0][..4], [&ada, "ada", "host", "1"], "{page}");
@@ -172,13 +172,13 @@ fn views_show_the_details_of_protocol_2_clients() {
     assert!(!page.contains(['\u{1b}', '\u{202e}']), "{page}");
 }
 
-/// Joins with the capability `ice`, and returns the session and the link number of its tail.
-fn join_with_ice(service: &Service, secret: u8, head: &str, tail: &str) -> (Client, Value) {
+/// Joins as a node, and returns the session and the link number of its tail.
+fn join_node(service: &Service, secret: u8, head: &str, tail: &str) -> (Client, Value) {
     let connect = json!({
         "msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": format!("{secret:022}"),
-        "seq": 1, "caps": ["ice"],
+        "seq": 1,
     });
-    let mut client = Client::say(service.chain(), format!("{connect}\n"));
+    let mut client = Client::say(service.chain(), identified(&connect));
     let replies = [(); 4].map(|()| serde_json::from_str::<Value>(&client.object()).unwrap());
     (client, replies[2]["link"].clone())
 }
@@ -187,19 +187,21 @@ fn join_with_ice(service: &Service, secret: u8, head: &str, tail: &str) -> (Clie
 fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let members = [0, 1].map(Member);
+    let members = [0, 1, 2].map(Member);
     let _legacy = Client::say(service.chain(), members[0].connect());
     wait_for_clients(&service, 1);
     assert_says(
         &ask(&service, &["room", "show"]),
         &["room default: 1 client, 0 links, 0 broken\n"],
     );
-    let _second = join_with_ice(&service, 1, &members[1].head(), &members[1].tail());
+    let mut other_legacy = Client::say(service.chain(), members[2].connect());
+    other_legacy.object();
+    let _second = join_node(&service, 1, &members[1].head(), &members[1].tail());
     // The service replaces 0.0.0.0 with a placeholder.
-    let (mut third, link) = join_with_ice(&service, 2, "0.0.0.0:4001", "0.0.0.0:4002");
+    let (mut third, link) = join_node(&service, 2, "0.0.0.0:4001", "0.0.0.0:4002");
     let shown = read(&service, &["chain", "show"]);
-    let [a, b, c] = [0, 1, 2].map(|at| &shown["window"][at]["serial"]);
-    let placeholder = shown["window"][2]["tail"].as_str().unwrap();
+    let [a, b, c, d] = [0, 1, 2, 3].map(|at| &shown["window"][at]["serial"]);
+    let placeholder = shown["window"][1]["tail"].as_str().unwrap();
     for (path, cell, sentence) in [
         (None, "no path reported, encrypted", "neither end has reported a path"),
         (Some("relayed"), "relayed, encrypted", "The link is relayed and encrypted."),
@@ -211,14 +213,15 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
             third.send(format!("{report}\n"));
         }
         let expected = json!([
-            { "head_serial": a, "tail_serial": b, "path": "direct", "encrypted": false },
-            { "head_serial": b, "tail_serial": c, "path": path, "encrypted": true },
+            { "head_serial": a, "tail_serial": b, "path": path, "encrypted": true },
+            { "head_serial": c, "tail_serial": d, "path": "direct", "encrypted": false },
         ]);
         eventually(cell, || {
             (read(&service, &["chain", "show"])["transports"] == expected).then_some(())
         });
         assert_says(&ask(&service, &["chain", "show"]), &["  direct, unencrypted\n", cell]);
-        assert_eq!(read(&service, &["explain", &members[1].head()])["transports"], expected);
+        let explained = read(&service, &["explain", &members[1].head()]);
+        assert_eq!(explained["transports"], json!([expected[0]]));
         let relay = json!({
             "links": u8::from(path == Some("relayed")), "allocations": 0, "allocations_max": 20_000,
         });
@@ -234,23 +237,14 @@ fn a_chain_can_require_encryption() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
     let policy = || rows(&ask(&service, &["chain", "list"]), "JOIN POLICY")[0].join(" ");
-    let first_reply = |secret: u8| {
-        let member = Member(secret.into());
-        let connect = json!({
-            "msg": "CONNECT", "head": member.head(), "tail": member.tail(), "v": 2,
-            "secret": format!("{secret:022}"), "seq": 1,
-        });
-        let mut client = Client::say(service.chain(), format!("{connect}\n"));
-        let [_hello, reply] = [(); 2].map(|()| client.object());
-        reply
-    };
     let done = ask(&service, &["chain", "create", "default", "--require-encryption", "yes"]);
     assert_says(&done, &["only if they encrypt their links"]);
     ask(&service, &["chain", "change", "default", "--max", "5"]);
     assert_eq!(policy(), "default no no 0 5 required");
-    assert_says(&first_reply(1), &["ENCRYPTION_REQUIRED"]);
+    let _refused = Client::say(service.chain(), Member(1).connect());
+    service.expect_metric(r#"emnetchain_rejected_total{reason="bad_token"}"#, 1.0);
     assert_says(&ask(&service, &["explain", &Member(1).head()]), &["requires encryption"]);
-    let _admitted = join_with_ice(&service, 2, &Member(2).head(), &Member(2).tail());
+    let _admitted = join_node(&service, 2, &Member(2).head(), &Member(2).tail());
 
     let terms = &read(&service, &["chain", "list"])["terms"][0];
     assert_eq!(terms["require_encryption"], true);
@@ -262,7 +256,6 @@ fn a_chain_can_require_encryption() {
     assert_says(&String::from_utf8_lossy(&refused.stderr), &["legacy clients cannot encrypt"]);
     ask(&service, &["chain", "change", "default", "--require-encryption", "no"]);
     assert_eq!(policy(), "default no yes 1 5 optional");
-    assert_says(&first_reply(1), &["WELCOME"]);
 }
 
 #[test]

@@ -187,12 +187,14 @@ impl Player {
         let connect = json!({
             "msg": "CONNECT", "v": 2, "head": socket(1), "tail": socket(2), "key": "one-run",
             "secret": format!("{number:022}"), "seq": clock::unix_milliseconds(),
-            "chain": claims["chain"], "caps": ["access", "room"],
+            "chain": claims["chain"], "caps": ["access"],
             "name": claims["name"].as_str().unwrap_or("player"),
         });
         let access = json!({"msg": "ACCESS", "token": sign(claims)});
-        let mut player =
-            Self { id: String::new(), stream: dial(at, &format!("{connect}\n{access}\n")) };
+        let mut player = Self {
+            id: String::new(),
+            stream: dial(at, &format!("{}{access}\n", crate::identity::identified(&connect))),
+        };
         player.id = player.hear("WELCOME")?["node"].as_str().unwrap().to_owned();
         Ok(player)
     }

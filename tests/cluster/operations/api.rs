@@ -16,6 +16,7 @@ use super::{
 use crate::support::{
     PATIENCE,
     backend::{HttpConnection, manage, sign},
+    identity::identified,
 };
 
 /// Why a request has no answer (`deploy/http.md`, "The outcome of a change").
@@ -139,20 +140,20 @@ fn join(
     let socket = |port| format!("{}:{port}", Ipv4Addr::from_bits(127 << 24 | number));
     let mut connect = json!({
         "msg": "CONNECT", "v": 2, "head": socket(1), "tail": socket(2), "key": "one-run",
-        "secret": format!("{number:022}"), "seq": 1, "chain": chain, "caps": ["room"],
+        "secret": format!("{number:022}"), "seq": 1, "chain": chain,
     });
     let mut access = String::new();
     if let Some(token) = token {
         connect["token"] = json!(token_text(token));
     }
     if let Some(user) = user {
-        connect["caps"] = json!(["access", "room"]);
+        connect["caps"] = json!(["access"]);
         let token = sign(json!({"chain": chain, "sub": user.to_string()}));
         access = format!("{}\n", json!({"msg": "ACCESS", "token": token}));
     }
     let mut stream = TcpStream::connect(at).map_err(|_| Failure::NothingHappened)?;
     stream.set_read_timeout(Some(PATIENCE))?;
-    stream.write_all(format!("{connect}\n{access}").as_bytes())?;
+    stream.write_all((identified(&connect) + &access).as_bytes())?;
     for line in BufReader::new(stream).lines() {
         let message: Value = line?.parse().map_err(|_| Failure::Unknown)?;
         if let Some(id) = message["node"].as_str().filter(|_| message["msg"] == "WELCOME") {
@@ -161,7 +162,6 @@ fn join(
         match message["code"].as_str().filter(|_| message["msg"] == "ERROR") {
             Some("REMOVED") => return Ok(Answer::Banned),
             Some("BAD_TOKEN" | "BAD_ACCESS_TOKEN") => return Ok(Answer::BadToken),
-            Some("IDENTITY_REQUIRED") => return Ok(Answer::KeysRequired),
             Some("NOT_READY" | "SHUTTING_DOWN") => break,
             Some(_) => panic!("{message}"),
             None => {}

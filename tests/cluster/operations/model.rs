@@ -72,7 +72,6 @@ pub(super) enum Answer {
     NoSuchMember,
     Banned,
     BadToken,
-    KeysRequired,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,7 +131,6 @@ impl Chain {
             Request::ReadBans => Answer::Bans(self.banned.clone()),
             Request::Join { user } if self.banned.contains(&user) => Answer::Banned,
             Request::Visit { token } if ![0, token].contains(&policy.token) => Answer::BadToken,
-            Request::Join { .. } | Request::Visit { .. } if policy.strict => Answer::KeysRequired,
             Request::Join { user } => {
                 self.members.insert(member, user);
                 Answer::Welcome { member }

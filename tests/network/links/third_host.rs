@@ -22,7 +22,7 @@ use turn_client_proto::types::{
 use super::{FIRST_SITE, start_service};
 use crate::{
     hosted::Hosted,
-    support::{PATIENCE, SILENCE, eventually, net::Access},
+    support::{PATIENCE, SILENCE, eventually, identity::identified, net::Access},
 };
 
 const THIRD_SITE: u8 = FIRST_SITE + 1;
@@ -38,10 +38,11 @@ impl Session {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         let socket = |port| SocketAddr::new(hosted.net.ip(FIRST_SITE), port + 2 * number);
         let mut session = Self(BufReader::new(stream));
-        session.send(&json!({
-            "msg": "CONNECT", "v": 2, "caps": ["ice"], "head": socket(4000), "tail": socket(4001),
+        let connect = json!({
+            "msg": "CONNECT", "v": 2, "head": socket(4000), "tail": socket(4001),
             "secret": format!("{number:022}"), "seq": 1,
-        }));
+        });
+        session.0.get_mut().write_all(identified(&connect).as_bytes()).unwrap();
         session.expect("WELCOME");
         session
     }

@@ -12,6 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use crate::support::identity::identified;
 use emnetchain_common::base::clock;
 use serde_json::json;
 
@@ -92,7 +93,7 @@ pub(super) fn visit(server: SocketAddr, welcomed: impl FnOnce()) -> Option<()> {
         (&stream).write_all((request + "\n").as_bytes()).ok()?;
         lines.find(|line| line.contains(answer)).map(drop)
     };
-    exchange(connect.to_string(), r#""msg":"WELCOME""#)?;
+    exchange(identified(&connect), r#""msg":"WELCOME""#)?;
     welcomed();
     exchange(json!({"msg": "LEAVE"}).to_string(), r#""msg":"BYE""#)
 }

@@ -5,7 +5,7 @@ use std::{io::Read as _, time::Duration};
 use emnetchain::client::{self, CloseMode, DeliveryError, SendError};
 
 use super::*;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, identity::identified};
 
 /// Starts a neighbour, because the service forgets a disconnected node that never had a neighbour.
 fn first_node(service: &Service) -> Node {
@@ -115,7 +115,7 @@ fn a_secret_file_keeps_the_identity_after_sigterm_and_a_backward_clock_jump() {
         "msg": "CONNECT", "v": 2, "head": "127.0.0.1:1", "tail": "127.0.0.1:2",
         "secret": secret, "seq": 1_u64 << 50,
     });
-    let mut earlier = crate::support::Client::say(service.chain(), format!("{from_the_future}\n"));
+    let mut earlier = crate::support::Client::say(service.chain(), identified(&from_the_future));
     assert!(earlier.object().contains("HELLO"));
     let welcome: Value = serde_json::from_str(&earlier.object()).unwrap();
     let start = || {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::*;
+use crate::support::identity::identified;
 
 #[test]
 fn the_log_reports_failed_and_working_links_and_omits_the_secret() {
@@ -29,11 +30,11 @@ fn the_log_reports_failed_and_working_links_and_omits_the_secret() {
     let sockets = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
     let [head, tail] = sockets.each_ref().map(|it| it.local_addr().unwrap().to_string());
     let connect = serde_json::json!({
-        "msg": "CONNECT", "v": 2, "head": head, "tail": tail, "caps": ["ice"],
+        "msg": "CONNECT", "v": 2, "head": head, "tail": tail,
         "seq": 1, "secret": "s".repeat(32),
     });
     let mut mute = TcpStream::connect(service.chain()).unwrap();
-    writeln!(mute, "{connect}").unwrap();
+    mute.write_all(identified(&connect).as_bytes()).unwrap();
     logged(&["INFO", "head", "the ICE checks failed", "it has sent no candidates"]);
     writeln!(mute, r#"{{"msg":"LEAVE"}}"#).unwrap();
 

@@ -12,7 +12,7 @@ use super::{
     messaging::{Stage, wait_for_link},
     *,
 };
-use crate::support::{Client, PATIENCE};
+use crate::support::{Client, PATIENCE, identity::identified};
 
 /// Reads events until `find` returns a value.
 pub(super) async fn find<T>(
@@ -58,7 +58,7 @@ fn raw_member(service: &Service, port: u16) -> Client {
         "msg": "CONNECT", "v": 2, "head": head, "tail": tail, "seq": 1,
         "secret": format!("{port:022}"),
     });
-    let mut client = Client::say(service.chain(), connect.to_string());
+    let mut client = Client::say(service.chain(), identified(&connect));
     hear(&mut client, "WELCOME");
     client
 }

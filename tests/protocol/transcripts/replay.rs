@@ -10,7 +10,7 @@ use std::{
 use socket2::SockRef;
 
 use super::transcript::{Piece, Script, Server, Step};
-use crate::support::{PATIENCE, SILENCE};
+use crate::support::{PATIENCE, SILENCE, identity::identify_for};
 
 /// The servers under test: their addresses, and the operations that a transcript needs.
 pub(crate) trait Host {
@@ -43,6 +43,7 @@ impl Clients {
             Step::Open { name, server } => self.open(name, *server, host.address(*server))?,
             Step::Send { name, bytes } => {
                 let bytes = self.spell(bytes)?;
+                self.prepare_identify(name, &bytes);
                 self.get(name)?.send(&bytes).map_err(|error| error.to_string())?;
             }
             Step::Hear { name, bytes } => {
@@ -94,6 +95,15 @@ impl Clients {
         match self.open.insert(name.to_owned(), connection) {
             Some(before) if !before.ended => Err(format!("{name} is open already")),
             Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Defines the variable `NAME.identify` if these bytes are a protocol 2 CONNECT.
+    fn prepare_identify(&mut self, name: &str, sent: &[u8]) {
+        let connect: serde_json::Value = serde_json::from_slice(sent).unwrap_or_default();
+        if connect["secret"].is_string() && connect["seq"].is_u64() {
+            let identify = identify_for(&connect).to_string();
+            self.names.insert(format!("{name}.identify"), identify.into());
         }
     }
 
@@ -168,7 +178,9 @@ impl Connection {
                 Piece::Bytes(bytes) => self.hear_bytes(bytes)?,
                 Piece::Name(name) => match names.get(name) {
                     Some(bytes) => self.hear_bytes(bytes)?,
-                    None => drop(names.insert(name.clone(), self.hear_digits()?)),
+                    None => {
+                        drop(names.insert(name.clone(), self.hear_digits(name.ends_with(".b64"))?))
+                    }
                 },
             }
         }
@@ -216,9 +228,14 @@ impl Connection {
         }
     }
 
-    fn hear_digits(&mut self) -> Result<Vec<u8>, String> {
+    /// Takes the next digits: decimal digits, or those of base64url.
+    fn hear_digits(&mut self, is_base64: bool) -> Result<Vec<u8>, String> {
+        let is_digit = |byte: &u8| match is_base64 {
+            true => byte.is_ascii_alphanumeric() || b"-_".contains(byte),
+            false => byte.is_ascii_digit(),
+        };
         loop {
-            let end = self.unheard.iter().position(|byte| !byte.is_ascii_digit());
+            let end = self.unheard.iter().position(|byte| !is_digit(byte));
             match end {
                 Some(0) => {
                     return Err(format!("expected digits, not {}", self.unheard.escape_ascii()));

@@ -11,7 +11,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::messages::{Ask, CHANNEL, SUCCESS, Signer, channel_data, code, payload, relayed};
-use crate::support::{Client, PATIENCE, Service};
+use crate::support::{Client, PATIENCE, Service, identity::identified};
 
 /// A protocol 2 client that is alone in its chain, and requests relay grants.
 pub(crate) struct Asker(pub(crate) Client);
@@ -25,7 +25,7 @@ impl Asker {
             "chain": format!("c{number}"),
             "head": format!("127.0.0.2:{number}"), "tail": format!("127.0.0.3:{number}"),
         });
-        let mut asker = Self(Client::say(service.chain(), format!("{connect}\n")));
+        let mut asker = Self(Client::say(service.chain(), identified(&connect)));
         asker.next("WELCOME");
         asker
     }

@@ -29,7 +29,7 @@ use self::{
 };
 use crate::support::{
     Client, Finish as _, PATIENCE, Service, cluster::Cluster, eventually, eventually_eq,
-    operator::done, proofs::self_signed,
+    identity::identified, operator::done, proofs::self_signed,
 };
 
 /// Starts an instance with nothing but its TCP addresses and these flags.
@@ -114,7 +114,7 @@ fn a_full_instance_still_relays_over_tcp_for_its_members() {
             "msg": "CONNECT", "v": 2, "seq": 1, "chain": "full", "secret": format!("{number:022}"),
             "head": format!("127.0.1.{number}:1"), "tail": format!("127.0.1.{number}:2"),
         });
-        Client::say(service.chain(), format!("{connect}\n"))
+        Client::say(service.chain(), identified(&connect))
     }));
     service.expect_metric("emnetchain_sessions_max", 28.0);
     service.expect_metric("emnetchain_sessions_admitted", 28.0);

@@ -6,19 +6,21 @@ use super::{
     client::{Asker, Wire, address, link, signers},
     exchange, start, write_secret,
 };
-use crate::support::{Client, Service, cluster::Cluster, eventually, operator::run};
+use crate::support::{
+    Client, Service, cluster::Cluster, eventually, identity::identified, operator::run,
+};
 
 const TOKEN: &str = "a-long-enough-token";
 
 /// Returns the CONNECT of node `number`, with these fields changed.
 fn connect(number: u16, changes: &Value) -> String {
     let mut connect = json!({
-        "msg": "CONNECT", "v": 2, "seq": 5, "secret": format!("{number:022}"), "caps": ["ice"],
+        "msg": "CONNECT", "v": 2, "seq": 5, "secret": format!("{number:022}"),
         "chain": "red", "token": TOKEN,
         "head": format!("127.0.0.2:{number}"), "tail": format!("127.0.0.3:{number}"),
     });
     connect.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
-    format!("{connect}\n")
+    identified(&connect)
 }
 
 /// Joins nodes 1 and 2. Returns them, and the number of their link.

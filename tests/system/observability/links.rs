@@ -10,6 +10,7 @@ use crate::support::{
     Client, Member, Service,
     dashboards::Prometheus,
     eventually,
+    identity::identified,
     net::{Access, Host, Net},
     privileged::require,
     process::Terminal,
@@ -17,14 +18,14 @@ use crate::support::{
 
 const WITHOUT_PATH: &str = "emnetchain_longest_without_path_seconds";
 
-/// Joins the default chain with these capabilities.
-fn join(service: &Service, number: u16, caps: &[&str]) -> Client {
+/// Joins the default chain.
+fn join(service: &Service, number: u16) -> Client {
     let member = Member(number);
     let connect = json!({
         "msg": "CONNECT", "head": member.head(), "tail": member.tail(), "v": 2,
-        "secret": format!("{number:022}"), "seq": 1, "caps": caps,
+        "secret": format!("{number:022}"), "seq": 1,
     });
-    let mut session = Client::say(service.chain(), format!("{connect}\n"));
+    let mut session = Client::say(service.chain(), identified(&connect));
     while !session.object().contains("WELCOME") {}
     session
 }
@@ -51,12 +52,10 @@ fn expect_paths(service: &Service, direct_relayed_none: [u8; 3]) {
 fn encrypted_links_are_counted_by_path_and_time_without_a_path_spans_relinks() {
     let dir = TempDir::new().unwrap();
     let service = Service::start(dir.path(), &[]);
-    let _unencrypted = join(&service, 1, &[]);
-    let _earlier = join(&service, 2, &["ice"]);
-    assert_eq!(service.metric("emnetchain_links"), 1.0);
+    let _earlier = join(&service, 2);
     expect_paths(&service, [0, 0, 0]);
 
-    let mut later = join(&service, 3, &["ice"]);
+    let mut later = join(&service, 3);
     let link = next_link(&mut later);
     expect_paths(&service, [0, 0, 1]);
     let before = eventually("it lasts", || Some(service.metric(WITHOUT_PATH)).filter(|s| *s > 1.0));
@@ -73,7 +72,7 @@ fn encrypted_links_are_counted_by_path_and_time_without_a_path_spans_relinks() {
     }
 
     // The link of a dead node does not count as a link without a path.
-    let last = join(&service, 4, &["ice"]);
+    let last = join(&service, 4);
     expect_paths(&service, [1, 0, 1]);
     last.reset();
     expect_paths(&service, [1, 0, 0]);

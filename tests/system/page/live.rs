@@ -11,7 +11,9 @@ use super::{
     crowd::{chain_of, join, sockets},
     require_browser,
 };
-use crate::support::{Client, Member, Service, chain, reconnect, repaired, told};
+use crate::support::{
+    Client, Member, Service, chain, identity::identified, reconnect, repaired, told,
+};
 
 /// A script that returns what follows each displayed client, such as a link or a gap.
 const KINDS: &str = "return [...document.querySelectorAll('.client')].map((it) => it.dataset.kind)";
@@ -107,9 +109,9 @@ fn privileged_cards_begin_with_the_name_and_mark_placeholder_addresses() {
     let _sessions = [("ada", "127.0.0.1"), ("bob", "0.0.0.0")].map(|(name, ip)| {
         let connect = json!({
             "msg": "CONNECT", "head": format!("{ip}:4001"), "tail": format!("{ip}:4002"), "v": 2,
-            "secret": format!("{name:0>22}"), "seq": 1, "caps": ["ice"], "name": name,
+            "secret": format!("{name:0>22}"), "seq": 1, "name": name,
         });
-        let mut session = Client::say(service.chain(), format!("{connect}\n"));
+        let mut session = Client::say(service.chain(), identified(&connect));
         while !session.object().contains("WELCOME") {}
         session
     });

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::support::{
     Client,
+    identity::identified,
     net::{Access, Net},
 };
 
@@ -49,9 +50,9 @@ impl Machine {
 fn relay_grant(instance: std::net::SocketAddr) -> Value {
     let connect = json!({
         "msg": "CONNECT", "head": "0.0.0.0:4001", "tail": "0.0.0.0:4002", "v": 2, "seq": 1,
-        "secret": "s".repeat(22), "chain": "grant", "caps": ["ice"],
+        "secret": "s".repeat(22), "chain": "grant",
     });
-    let mut client = Client::say(instance, format!("{connect}\n"));
+    let mut client = Client::say(instance, identified(&connect));
     let _welcome_and_state = [(); 4].map(|()| client.object());
     client.send(format!("{}\n", json!({ "msg": "RELAY", "part": "tail", "link": 1 })));
     serde_json::from_str(&client.object()).unwrap()
