@@ -8,6 +8,7 @@ use emnetchain_common::base::{
     limits::MOVE_WITHIN,
 };
 use emnetchain_service::server::{Protocol, hash_of};
+use emnetchain_test_support::identity::identified;
 use serde_json::{Value, json};
 
 use crate::{
@@ -18,6 +19,9 @@ use crate::{
 
 /// The range of a slow CONNECT's delay in ms, which is long enough for newer CONNECTs to overtake.
 const SLOW_MS: (u64, u64) = (300, 2_500);
+
+/// The room of the impostors, where their short stays break no link of the other clients.
+const IMPOSTORS: &str = "impostors";
 
 const LEAVE: &str = "{\"msg\":\"LEAVE\"}\n";
 const PING: &str = "{\"msg\":\"PING\"}\n";
@@ -39,13 +43,13 @@ impl World {
         let sockets = [&client.tail, &client.head].map(ToString::to_string);
         let v2 = client.v2.as_mut().expect("it speaks protocol 2");
         v2.seq += 1;
-        let (seq, secret) = (v2.seq, v2.secret.clone());
+        let seq = v2.seq;
         self.links.connects(number, seq, sockets);
         if self.rng.percent(20) {
             stream.slow_down(Duration::from_millis(self.rng.between(SLOW_MS.0, SLOW_MS.1)));
             self.schedule(50, 300, Event::SendRequest(number, Request::Session));
         }
-        stream.send(self.clients[number].v2_connect(&secret, seq));
+        stream.send(self.clients[number].v2_connect(seq));
         self.oracle.note(format!("{number} signs in, {seq}, over {connection} at {instance:?}"));
         let session = Connection { seq, ..Connection::new(number, Request::Session, stream) };
         self.connections.insert(connection, session);
@@ -61,11 +65,13 @@ impl World {
         };
         let client = &self.clients[number];
         let v2 = client.v2.as_ref().expect("it speaks protocol 2");
-        let begins = |secret: &str| hash_of(&ChainName::default(), secret).0[0];
-        let others = (0_u32..).map(|n| format!("{n:x>22}"));
-        let secret = others.into_iter().find(|other| begins(other) == begins(&v2.secret));
-        let seq = v2.seq;
-        stream.send(client.v2_connect(&secret.expect("one of 256 does"), seq + 1));
+        let begins = |room: &str, secret: &str| hash_of(&ChainName(room.into()), secret).0[0];
+        let mut others = (0_u32..).map(|n| format!("{n:x>22}"));
+        let secret = others.find(|other| begins(IMPOSTORS, other) == begins("", &v2.secret));
+        let (seq, mut connect) = (v2.seq, client.connect_fields(v2.seq + 1));
+        connect["secret"] = json!(secret.expect("one of 256 does"));
+        connect["chain"] = json!(IMPOSTORS);
+        stream.send(identified(&connect));
         self.oracle.note(format!("another one says that it is {number}, over {connection}"));
         let impostor = Connection { seq, ..Connection::new(number, Request::Impostor, stream) };
         self.connections.insert(connection, impostor);
@@ -76,13 +82,7 @@ impl World {
         let connection = &self.connections[&number];
         let (client, seq) = (connection.client, connection.seq);
         if connection.request == Request::Impostor {
-            // The impostor may get the sockets if their owner has since died or reconnected.
-            let SimClient { alive, v2, .. } = &self.clients[client];
-            let is_there = *alive && v2.as_ref().is_some_and(|v2| v2.seq == seq);
-            if message["msg"] == "WELCOME" && !is_there {
-                return connection.stream.send(LEAVE.to_owned());
-            }
-            return Links::guesses(message).unwrap_or_else(|wrong| self.oracle.fail(wrong));
+            return self.receive_at_impostor(number, message);
         }
         if let Err(wrong) = self.links.hears(client, seq, message) {
             return self.oracle.fail(wrong);
@@ -103,6 +103,23 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    /// Checks an impostor's WELCOME, and lets the impostor leave. It must have joined as a new
+    /// client, with placeholders instead of the sockets that it has claimed.
+    fn receive_at_impostor(&self, number: u64, message: &Value) {
+        if message["msg"] != "WELCOME" {
+            return;
+        }
+        let Connection { client, seq, stream, .. } = &self.connections[&number];
+        let SimClient { alive, v2, head, tail, .. } = &self.clients[*client];
+        // The impostor may get the sockets if their owner has since died or reconnected.
+        let is_there = *alive && v2.as_ref().is_some_and(|v2| v2.seq == *seq);
+        let holder = |socket: &Socket| self.oracle.read(|it| it.find(socket.endpoint()));
+        let holders = [head, tail].into_iter().filter(|_| is_there).filter_map(holder);
+        let holders = Vec::from_iter(holders.map(|(client, _)| format!("n{}", client.0)));
+        self.links.guesses(message, &holders).unwrap_or_else(|wrong| self.oracle.fail(wrong));
+        stream.send(LEAVE.to_owned());
     }
 
     /// Handles an update for a client's socket. An update with a lower link number than the client
@@ -167,4 +184,15 @@ impl World {
             self.start_impostor(number);
         }
     }
+}
+
+#[test]
+fn an_impostor_may_join_only_as_a_new_client_without_the_claimed_sockets() {
+    let welcome = |node| json!({"msg": "WELCOME", "node": node});
+    let mut links = Links::default();
+    links.connects(0, 1, ["tail", "head"].map(str::to_owned));
+    links.hears(0, 1, &welcome("n1")).unwrap();
+    assert_eq!(links.guesses(&welcome("n2"), &["n1".to_owned()]), Ok(()));
+    assert!(links.guesses(&welcome("n1"), &[]).is_err(), "it has the client's place");
+    assert!(links.guesses(&welcome("n2"), &["n2".to_owned()]).is_err(), "it has its sockets");
 }

@@ -117,14 +117,14 @@ impl Links {
         judged.map_err(|wrong| format!("{wrong}: client {client}, seq {seq}: {message}"))
     }
 
-    /// Checks a message to an impostor, which has sent a CONNECT with a live client's sockets but
-    /// without its secret.
+    /// Checks the WELCOME of an impostor, which has sent a CONNECT with a live client's sockets but
+    /// without its secret. `holders` are the ids of the clients that now have those sockets.
     ///
     /// # Errors
     /// The violated property.
-    pub fn guesses(message: &Value) -> Result<(), String> {
-        let is_in = message["msg"] == "WELCOME";
-        require(!is_in, "P5: a wrong secret never gets a place", || message.to_string())
+    pub fn guesses(&self, welcome: &Value, holders: &[String]) -> Result<(), String> {
+        let is_in = self.nodes.keys().chain(holders).any(|node| welcome["node"] == *node);
+        require(!is_in, "P5: a wrong secret never gets a place", || welcome.to_string())
     }
 
     fn connections_of(&self, client: usize) -> impl DoubleEndedIterator<Item = (u64, &Connection)> {
