@@ -1,8 +1,8 @@
 //! Checks that the cluster has recovered after the last fault (I7): it has one leader and equal
-//! registries, and the surviving clients form one path and know their partners.
+//! registries, and the surviving clients of each chain form one path and know their partners.
 
 use emnetchain_common::base::ids::{ChainName, InstanceId, Part};
-use emnetchain_service::registry::{Client, Side, WindowEntry};
+use emnetchain_service::registry::{Client, Rules, Side, WindowEntry};
 
 use crate::{sim_client::SimClient, world::World};
 
@@ -10,7 +10,12 @@ impl World {
     pub(crate) fn check_recovered(&self) -> Result<(), String> {
         self.instances_agree()?;
         if !self.has_common_ids {
-            self.survivors_are_one_path()?;
+            if self.oracle.read(|registry| registry.rules()) < Rules::V14 {
+                self.survivors_are_one_path(|_| true)?;
+            } else {
+                self.survivors_are_one_path(|is_node| is_node)?;
+                self.survivors_are_one_path(|is_node| !is_node)?;
+            }
         }
         self.pairs_are_told()
     }
@@ -41,11 +46,13 @@ impl World {
         if same { Ok(()) } else { Err(format!("instances differ: {states:?}")) }
     }
 
-    fn survivors_are_one_path(&self) -> Result<(), String> {
+    /// Checks one chain. `has` says whether it has the nodes, and the plain JSON clients.
+    fn survivors_are_one_path(&self, has: fn(bool) -> bool) -> Result<(), String> {
         // The second field is `None` if the client is dead, or has changed its sockets since.
         let path: Vec<(Client, Option<&SimClient>)> = self.oracle.read(|registry| {
             let window = registry.window(&ChainName::default(), WindowEntry::Start, usize::MAX);
             let members = window.unwrap_or_default().clients.into_iter();
+            let members = members.filter(|serial| has(registry.account_of(*serial).is_some()));
             let owner = |client: &Client| {
                 let head = client.head.0.endpoint();
                 self.clients.iter().find(|client| client.alive && client.head.endpoint() == head)
@@ -53,7 +60,9 @@ impl World {
             let clients = members.filter_map(|serial| registry.client(serial));
             clients.map(|client| (client.clone(), owner(client))).collect()
         });
-        for client in self.clients.iter().filter(|p| p.alive && p.joins_chain) {
+        for client in
+            self.clients.iter().filter(|p| p.alive && p.joins_chain && has(p.v2.is_some()))
+        {
             if !path.iter().any(|(_, member)| member.is_some_and(|it| it.number == client.number)) {
                 return Err(format!("{} is in no path", client.number));
             }
