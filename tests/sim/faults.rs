@@ -102,8 +102,7 @@ impl World {
             return;
         }
         self.schedule(100, 4_000, Event::Fault);
-        // An instance of an earlier release cannot work around a partial failure.
-        if self.shared.newest.is_none() && self.rng.percent(20) {
+        if self.rng.percent(20) {
             let routes = self.inject_partial_failure();
             let most_ms = self.rng.pick(&[4_000, 15_000]);
             return self.schedule(500, most_ms, Event::Heal(Fault::Partial(routes)));

@@ -346,9 +346,13 @@ impl Instance {
 /// Returns the instance's timeouts, as changed by a planted bug.
 fn patience(planted: Planted) -> Timeouts {
     let usual = Timeouts::default();
+    // No voter answers a probe this fast, so none is handed the leadership.
+    let never_yields = Timeouts { heir: Some(Duration::ZERO), ..usual };
     match planted {
         Planted::HeirsUnasked => Timeouts { heir: None, ..usual },
-        Planted::LeaderNeverQuiet => Timeouts { quiet_turn: None, ..usual },
+        // A leader that could give way would not need to be quiet.
+        Planted::LeaderNeverQuiet => Timeouts { quiet_turn: None, ..never_yields },
+        Planted::LeaderNeverYields => never_yields,
         Planted::VotesHurried => Timeouts { vote: Duration::from_millis(250), ..usual },
         _ => usual,
     }
@@ -367,8 +371,10 @@ fn corrupt_commands(planted: Planted, commands: mpsc::Sender<Queued>) -> mpsc::S
             count += 1;
             match (planted, &mut queued.command) {
                 (Planted::CommandsLost, _) if count % 20 == 0 => continue,
-                (Planted::SecretsByPrefix, Command::SignIn(it)) => it.secret.0[1..].fill(0),
-                (Planted::SeqsIgnored, Command::SignIn(it)) => it.seq = now_ms(),
+                (Planted::SecretsByPrefix, Command::SignInWithKeys(it)) => {
+                    it.request.secret.0[1..].fill(0)
+                }
+                (Planted::SeqsIgnored, Command::SignInWithKeys(it)) => it.request.seq = now_ms(),
                 _ => {}
             }
             if commands.send(queued).await.is_err() {

@@ -8,6 +8,7 @@ use emnetchain_service::{
     registry::{Applied, Command, Effect, Message, Notification, Registry, Serial},
     server::Protocol,
 };
+use emnetchain_test_support::identity::identified;
 use serde_json::{Value, json};
 
 use crate::{
@@ -99,14 +100,13 @@ impl Player {
     fn connect(&mut self, world: &mut World) {
         let instance = world.any_instance();
         self.connection = world.open_connection(instance, Protocol::Chain, self.client.source());
-        let Some((number, _)) = self.connection else { return };
-        world.inboxes.insert(number, Inbox::default());
+        let Some((number, stream)) = &self.connection else { return };
+        world.inboxes.insert(*number, Inbox::default());
         self.seq += 1;
-        let connect = self.client.v2_connect(&format!("{:0>22}", self.client.number), self.seq);
-        let mut connect: Value = connect.parse().unwrap();
+        let mut connect = self.client.connect_fields(self.seq);
         connect["chain"] = json!(self.room.as_deref().unwrap_or(POOL));
         connect["key"] = json!(format!("run{}", self.run));
-        self.send(&connect);
+        stream.send(identified(&connect));
         // With no patience, the answer is lost.
         self.due = now_ms() + world.rng.pick(&[0, 1_000, 1_000, 1_000]);
     }

@@ -8,6 +8,9 @@ use emnetchain_service::{cluster::membership::change::Change, registry::Rules};
 
 use crate::{faults::Fault, world::World};
 
+/// The newest rules version of the old release, 0.7.0.
+pub(crate) const OLD_RELEASE: Rules = Rules::V13;
+
 /// How long the upgrade may take without faults, and how long an outdated instance may take to
 /// exit.
 const ENDS_MAX: Duration = Duration::from_secs(25);
@@ -77,7 +80,7 @@ async fn an_older_program_ends(world: &mut World) {
     let Some(id) = members.first().copied() else { return };
     world.instances.get_mut(&id).expect("it is there").expected_exit =
         Some("install a newer EMNetChain here");
-    world.install(id, Some(Rules::FIRST));
+    world.install(id, Some(OLD_RELEASE));
     let over = |world: &World| world.instances[&id].exit_message().is_some();
     if !world.wait_for(ENDS_MAX, over).await {
         return world.oracle.fail(format!("U: an older program ends behind a raise: {id:?}"));

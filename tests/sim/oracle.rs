@@ -556,7 +556,9 @@ fn request_of(command: &Command) -> Option<(SessionId, String)> {
         Command::Connect { session, .. } => Some((*session, "connect".to_owned())),
         Command::HalfClose { session } => Some((*session, "half-close".to_owned())),
         Command::Reconnect { session, .. } => Some((*session, "reconnect".to_owned())),
-        Command::SignIn(request) => Some((request.session, format!("sign in {}", request.seq))),
+        Command::SignInWithKeys(it) => {
+            Some((it.request.session, format!("sign in {}", it.request.seq)))
+        }
         Command::Leave { session } => Some((*session, "leave".to_owned())),
         Command::Late(late) => request_of(&late.command()),
         _ => None,

@@ -100,7 +100,7 @@ impl Node {
         let Some((number, stream)) = &self.connection else { return self.back_off(world) };
         world.inboxes.insert(*number, Inbox::default());
         self.seq += 1;
-        stream.send(self.client.v2_connect(&format!("{:0>22}", self.client.number), self.seq));
+        stream.send(self.client.v2_connect(self.seq));
         self.due = now_ms() + WELCOME_TIMEOUT;
     }
 

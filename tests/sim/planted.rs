@@ -66,7 +66,7 @@ pub(crate) enum Planted {
     NamesNotSynced,
     /// An old release claims to support the newest rules version.
     NewerRulesClaimed,
-    /// The cluster stays at rules version 5, which excuses no client after an outage (rule 29).
+    /// Clients get no time to return after an outage (rule 29).
     NobodyExcused,
     /// SUSPECT has the number of an older link.
     NumbersMixed,
@@ -86,7 +86,7 @@ pub(crate) enum Planted {
     SidesSwapped,
     /// Snapshots omit the unknown sockets that wait with a repair id.
     SnapshotWithoutCallers,
-    /// The cluster stays at rules version 2, which treats a superseded request as a new request.
+    /// A leader drops the age of a request, so a superseded request counts as a new request.
     StaleRequestsCount,
     /// The store id is derived from the instance's id instead of being random, so a wiped disk
     /// looks like the old disk.

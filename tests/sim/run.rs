@@ -7,10 +7,7 @@ use emnetchain_common::base::{
     ids::{ClusterId, InstanceId},
     runtime,
 };
-use emnetchain_service::{
-    registry::{Policy, Rules},
-    storage::raft_types::Member,
-};
+use emnetchain_service::{registry::Policy, storage::raft_types::Member};
 
 use crate::{
     TestRng,
@@ -248,21 +245,19 @@ fn build(mut rng: TestRng, scenario: Scenario, planted: Planted) -> World {
     let count = scenario.instances().unwrap_or(any);
     let member = |id| (InstanceId(id), Member::at(format!("instance-{id}:1")));
     let mailbox = Mailbox::default();
+    let policy = Policy { retention_ms: 30_000, ..Policy::default() };
     let shared = Shared {
         cluster: ClusterId(0x51),
         network: Network::new(rng.fork(), planted),
         oracle: Oracle::new(mailbox.clone()),
         mailbox,
         members: (1..=count).map(member).collect(),
-        policy: Policy { retention_ms: 30_000, ..Policy::default() },
-        planted,
-        newest: match planted {
-            Planted::NobodyExcused => Some(Rules::V5),
-            // Instances of these rules exchange no reports, without which a leader cannot give way.
-            Planted::LeaderNeverQuiet | Planted::LeaderNeverYields => Some(Rules::V11),
-            Planted::StaleRequestsCount => Some(Rules::FIRST),
-            _ => (scenario == Scenario::Mixed).then_some(Rules::FIRST),
+        policy: match planted {
+            Planted::NobodyExcused => Policy { resume_grace_ms: 0, gather_ms: 0, ..policy },
+            _ => policy,
         },
+        planted,
+        newest: (scenario == Scenario::Mixed).then_some(mixed::OLD_RELEASE),
     };
     if planted == Planted::EventsOmitted {
         shared.oracle.omit_events();

@@ -8,7 +8,8 @@ use std::{
 
 use emnetchain_common::base::ids::{Endpoint, Part, RepairId, Socket};
 use emnetchain_service::server::Protocol;
-use serde_json::json;
+use emnetchain_test_support::identity::identified;
+use serde_json::{Value, json};
 
 use crate::client_stream::ClientEnd;
 
@@ -134,16 +135,20 @@ impl SimClient {
         (self.head, self.tail) = (at(2000), at(1000));
     }
 
-    /// Returns the client's protocol 2 CONNECT, with this secret and `seq`.
-    pub(crate) fn v2_connect(&self, secret: &str, seq: u64) -> String {
+    /// Returns the client's protocol 2 CONNECT with this `seq`, and its IDENTIFY.
+    pub(crate) fn v2_connect(&self, seq: u64) -> String {
+        identified(&self.connect_fields(seq))
+    }
+
+    /// Returns the fields of the client's protocol 2 CONNECT, for a caller that changes some.
+    pub(crate) fn connect_fields(&self, seq: u64) -> Value {
         let (head, tail) = (self.head.to_string(), self.tail.to_string());
-        let (name, v) = (self.number.to_string(), 2);
+        let secret = &self.v2.as_ref().expect("it speaks protocol 2").secret;
         let caps: &[&str] = if self.number.is_multiple_of(3) { &[] } else { &["probe"] };
-        let connect = json!({
-            "msg": "CONNECT", "head": head, "tail": tail, "v": v, "secret": secret, "seq": seq,
-            "name": name, "caps": caps,
-        });
-        format!("{connect}\n")
+        json!({
+            "msg": "CONNECT", "head": head, "tail": tail, "v": 2, "secret": secret, "seq": seq,
+            "name": self.number.to_string(), "caps": caps,
+        })
     }
 
     /// Returns the partner that the service last gave a socket.

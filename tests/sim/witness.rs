@@ -16,7 +16,7 @@ use emnetchain_service::{
     cluster::ClientSessions,
     registry::{
         ApplyOutcome, BatchId, Command, Effect, MemberAction, Message, Notification, Proposal,
-        Record, Registry, Rules, Serial, queue::Queued,
+        Record, Serial, queue::Queued,
     },
     server::Outbox,
     storage::{
@@ -83,10 +83,6 @@ fn swap(part: &mut Part) {
 }
 
 impl ClientSessions for &Witness {
-    fn set_rules(&self, rules: Rules) {
-        self.outbox.set_rules(rules);
-    }
-
     fn open(&self, incarnation: Incarnation) {
         self.state.lock().unwrap().open = Some(incarnation);
         let forgets = self.planted == Planted::SessionsOutliveLives;
@@ -212,7 +208,6 @@ impl Witness {
         }
         let view = self.view.get().expect("it sees the registry before it applies");
         self.oracle.on_applied(self.instance, entry, view);
-        self.outbox.set_rules(view.read(Registry::rules));
         if !self.drops_effects(entry) && self.planted != Planted::AnswerBeforeCommit {
             self.tell(index, self.local_effects(effects));
             self.outbox.dispatch_ice(&notices);
@@ -293,6 +288,13 @@ impl Witness {
                 }
                 (Planted::EpochsIgnored | Planted::VersionsIgnored, _) => {
                     proposal.commands.iter_mut().for_each(|command| self.forge_write(command));
+                }
+                (Planted::StaleRequestsCount, _) => {
+                    for command in &mut proposal.commands {
+                        if let Command::Late(late) = command {
+                            *command = late.command();
+                        }
+                    }
                 }
                 (Planted::TermKeepsTimeBase, _) => {
                     proposal.at = proposal.at.plus_ms(3_000 * (leader.term - 1));
