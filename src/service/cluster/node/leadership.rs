@@ -50,7 +50,8 @@ impl<'a> Leadership<'a> {
             }
             let own = self.renew_report(succession.is_resting(clock::now()));
             faults.update(self.0, &own);
-            let successors = if handovers.is_empty() { self.successors() } else { Vec::new() };
+            let may_give_way = handovers.is_empty() && self.0.network.patience().gives_way;
+            let successors = if may_give_way { self.successors() } else { Vec::new() };
             let stuck = self.0.disk.log.stuck().unwrap_or_default();
             let mut progress = self.0.local.stalls().of_quorum().unwrap_or_default();
             progress.lag.stall = progress.lag.stall.max(stuck);

@@ -20,11 +20,14 @@ pub struct Timeouts {
     /// How long a voter has to respond to a probe before leadership is transferred to it; `None`
     /// skips the probe.
     pub heir: Option<Duration>,
+    /// Whether a leader hands over to a voter that is better placed. Only the simulator clears
+    /// this, to plant a bug.
+    pub gives_way: bool,
 }
 
 impl Default for Timeouts {
     fn default() -> Self {
         let quiet_turn = Some(Duration::from_millis(1300));
-        Self { quiet_turn, vote: VOTE_MAX, heir: Some(TRANSFER_PROBE_TIMEOUT) }
+        Self { quiet_turn, vote: VOTE_MAX, heir: Some(TRANSFER_PROBE_TIMEOUT), gives_way: true }
     }
 }
