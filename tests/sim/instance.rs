@@ -346,13 +346,11 @@ impl Instance {
 /// Returns the instance's timeouts, as changed by a planted bug.
 fn patience(planted: Planted) -> Timeouts {
     let usual = Timeouts::default();
-    // No voter answers a probe this fast, so none is handed the leadership.
-    let never_yields = Timeouts { heir: Some(Duration::ZERO), ..usual };
     match planted {
         Planted::HeirsUnasked => Timeouts { heir: None, ..usual },
         // A leader that could give way would not need to be quiet.
-        Planted::LeaderNeverQuiet => Timeouts { quiet_turn: None, ..never_yields },
-        Planted::LeaderNeverYields => never_yields,
+        Planted::LeaderNeverQuiet => Timeouts { quiet_turn: None, gives_way: false, ..usual },
+        Planted::LeaderNeverYields => Timeouts { gives_way: false, ..usual },
         Planted::VotesHurried => Timeouts { vote: Duration::from_millis(250), ..usual },
         _ => usual,
     }
