@@ -117,10 +117,18 @@ impl Session {
         let mut state = Box::new(V2Session::new(reader));
         // The client may disconnect right after sending. Its message still applies.
         let is_hello_sent = self.send_hello(&first).await;
-        let next = match first {
+        let mut next = match first {
             WireEvent::Message(found) => self.handle_message(found, &mut state).await,
             WireEvent::RejectedV2(error) => self.send_error(error.into()).await,
         };
+        // A CONNECT applies only together with the IDENTIFY and the ACCESS that follow it.
+        while matches!(next, Next::Continue)
+            && state.held.is_some()
+            && state.may_read()
+            && let Some(found) = state.reader.next_object()
+        {
+            next = Box::pin(self.handle_message(found, &mut state)).await;
+        }
         let next = self.handle_buffered(if is_hello_sent { next } else { Next::Lost }, &mut state);
         let next = Box::pin(next).await;
         (state, next)
